@@ -60,6 +60,7 @@ void member_name_all(struct membership *membership)
                    : (size_t)snprintf(membership->members + len, sizeof membership->members - len, "%s%s",
                                       len ? " " : "", roster->addresses[i]);
     membership->engine->store.members = membership->members;
+    membership->engine->store.shard_id = roster->shard;
     if (membership->engine->store.follows)
         engine_follow(membership->engine, member_primary(membership));
 }
@@ -485,6 +486,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
         snprintf(why, why_bytes, "%s cannot be read: %s", SHARD_FILE_NAME, error_text(rc));
         return rc;
     }
+    membership->engine->store.node_id = member_id(membership);
     engine_watch_log(membership->engine, on_log, membership);
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     if (rc == 0 && file->node != member_id(membership)) {

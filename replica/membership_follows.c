@@ -148,6 +148,8 @@ static int follow(struct membership *membership, const char *addresses, char *wh
         free(upstream);
         return rc;
     }
+    upstream->uplink.served =
+        (struct identity){.in_shard = membership->is_member, .shard = membership->file.roster.shard};
     member_stop_following(membership);
     membership->upstream = upstream;
     snprintf(membership->sought, sizeof membership->sought, "%s", addresses);

@@ -4,6 +4,7 @@
 #define KV_CLIENT_HELLO_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/client/affinity.h"
 #include "kvcore/rpc/message.h"
 
 /* Message ids of the uplink's own requests. No request of the client has one below 65536 (pending.h). */
@@ -27,7 +28,7 @@ struct welcome {
     bool loads;                 /* the node is well, but has not loaded its data yet */
     struct bytes primary;       /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty: the node knows of none */
     struct bytes members;       /* HOST:PORT of each member of the node's shard, borrowed; empty: it is in none */
-    bool is_replica;
+    struct identity identity;
     uint64_t session;
     int64_t lease_ms; /* term of the leases; 0: the node grants none */
     bool resumed;     /* the node knew the session */

@@ -102,6 +102,15 @@ bool nodes_named_in(const struct client_node *node, struct bytes members)
     return false;
 }
 
+bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but)
+{
+    const struct client_node *node;
+    TAILQ_FOREACH(node, &nodes->list, list)
+        if (node != but && node->standing != NODE_UNKNOWN)
+            return true;
+    return false;
+}
+
 bool nodes_all_failed(const struct nodes *nodes)
 {
     const struct client_node *node;

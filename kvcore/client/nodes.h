@@ -25,6 +25,13 @@ struct uplink;
 
 enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_NAMED };
 
+enum node_standing {
+    NODE_UNKNOWN, /* it has not answered, or is in no shard */
+    NODE_LOADS,   /* it cannot tell yet whether it belongs to a shard */
+    NODE_FOLLOWS, /* it has answered MOVED */
+    NODE_IN_SHARD,
+};
+
 struct client_node {
     TAILQ_ENTRY(client_node) list;
     enum node_origin origin;
@@ -40,6 +47,8 @@ struct client_node {
     int code;
     bool refused;               /* further attempts will probably fail, too */
     char why[ERROR_TEXT_BYTES]; /* "connection refused" */
+    /* What the node has said since the client was last served: */
+    enum node_standing standing;
     /* The question to the name service. It may outlast the attempt, and even the node's place in the list. */
     struct uplink *uplink;
     uv_getaddrinfo_t resolver;
@@ -77,6 +86,9 @@ void nodes_meet_all(struct nodes *nodes, struct bytes members);
 
 /* Does such a text name the node? */
 bool nodes_named_in(const struct client_node *node, struct bytes members);
+
+/* Does another node than `but` belong to a shard, or may it do so? */
+bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but);
 
 /* Has an attempt at every node failed since the last round? */
 bool nodes_all_failed(const struct nodes *nodes);

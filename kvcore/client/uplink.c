@@ -9,8 +9,9 @@
 #include <stdlib.h>
 
 enum {
-    SETTLE_MS = 100, /* a client that prefers another kind of node waits so long for one */
-    SILENT_MS = 250, /* after this silence a node of a shard gets a ping, and after as much again others are asked */
+    SETTLE_MS = 100,   /* a client that prefers another kind of node waits so long for one */
+    FALLBACK_MS = 250, /* and so long for a member of a shard before it takes a node outside */
+    SILENT_MS = 250,   /* after this silence a node of a shard gets a ping, and after as much again others are asked */
 };
 
 static void on_timer(uv_timer_t *timer);
@@ -54,7 +55,7 @@ static void learn(struct uplink *uplink, const struct line *line, const struct w
     if (uplink->serves == UPLINK_ANYBODY)
         return;
     nodes_meet_all(&uplink->nodes, welcome->members);
-    if (!welcome->is_replica)
+    if (!welcome->identity.is_replica)
         nodes_forget(uplink, line->node, welcome->members);
     uplink->in_shard = welcome->members.len || uplink->nodes.count > 1;
 }
@@ -74,6 +75,9 @@ static void follow(struct uplink *uplink, struct bytes primary)
 static void let_down(struct uplink *uplink, int code)
 {
     struct line *line = uplink->up;
+    struct client_node *node;
+    TAILQ_FOREACH(node, &uplink->nodes.list, list)
+        node->standing = NODE_UNKNOWN;
     uplink->up = NULL;
     uplink->watch_ms = 0;
     uplink->events->on_down(uplink, code, true, false);
@@ -103,6 +107,7 @@ static void serve(struct uplink *uplink, struct line *line)
     attempts_stop(uplink, NULL);
     uplink->up_ms = uplink_now_ms(uplink);
     uplink->was_up = true;
+    uplink->served = welcome->identity;
     uplink->failures = uplink->pings = 0;
     uplink->asks_members = false;
     uplink->members_ms = uplink->up_ms + CLIENT_MEMBERS_MS;
@@ -127,6 +132,8 @@ static void choose(struct uplink *uplink, struct line *chosen)
     }
     if (uplink->closing)
         return;
+    if (!chosen->welcome.identity.in_shard)
+        learn(uplink, chosen, &chosen->welcome);
     bool wants_session = uplink->wants_session || (uplink->wants_shard_session && uplink->in_shard);
     if (!wants_session || chosen->hello.wants_session) {
         serve(uplink, chosen);
@@ -152,23 +159,48 @@ static bool is_searching(const struct uplink *uplink)
     return false;
 }
 
-/* Takes the first willing node. If it is not of the kind that is preferred, others get a moment to answer. */
+static enum affinity affinity_of(const struct line *line)
+{
+    const struct uplink *uplink = line->uplink;
+    if (uplink->serves == UPLINK_ANYBODY)
+        return AFFINITY_MEMBER;
+    return affinity_judge(&uplink->served, &line->welcome.identity, nodes_shard_nearby(&uplink->nodes, line->node));
+}
+
+/* Ends the attempts at willing nodes that have another store. That may turn out only by another node's answer. */
+static void refuse_strangers(struct uplink *uplink)
+{
+    for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
+        const char *why = line->state == LINE_WILLING ? affinity_refusal(affinity_of(line)) : NULL;
+        next = TAILQ_NEXT(line, list);
+        if (why)
+            attempt_fail(line, -EXDEV, false, why);
+    }
+}
+
+/* How long other nodes may take to answer before this willing one is taken. */
+static int64_t patience_ms(const struct line *line)
+{
+    if (affinity_of(line) == AFFINITY_FALLBACK)
+        return FALLBACK_MS;
+    return line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER) ? 0 : SETTLE_MS;
+}
+
+/* Takes the best willing node. If it is not of the kind that is preferred, others get a moment to answer. */
 static void pick(struct uplink *uplink)
 {
-    struct line *line, *preferred = NULL, *other = NULL;
-    TAILQ_FOREACH(line, &uplink->lines, list) {
-        bool is_preferred = line->welcome.is_replica == (uplink->serves == UPLINK_READER);
-        struct line **found = is_preferred ? &preferred : &other;
-        if (line->state == LINE_WILLING && !*found)
-            *found = line;
-    }
+    struct line *line, *best = NULL;
+    refuse_strangers(uplink);
+    TAILQ_FOREACH(line, &uplink->lines, list)
+        if (line->state == LINE_WILLING && (!best || patience_ms(line) < patience_ms(best)))
+            best = line;
     bool settled = uplink->settle_ms && uplink_now_ms(uplink) >= uplink->settle_ms;
-    if (preferred)
-        choose(uplink, preferred);
-    else if (other && (settled || !is_searching(uplink)))
-        choose(uplink, other);
-    else if (other && !uplink->settle_ms)
-        uplink->settle_ms = uplink_now_ms(uplink) + SETTLE_MS;
+    if (!best)
+        uplink->settle_ms = 0;
+    else if (!patience_ms(best) || settled || !is_searching(uplink))
+        choose(uplink, best);
+    else if (!uplink->settle_ms)
+        uplink->settle_ms = uplink_now_ms(uplink) + patience_ms(best);
 }
 
 /* Every node has failed since the last report. */
@@ -313,20 +345,31 @@ static void line_refused(struct line *line, const struct welcome *welcome)
     attempt_fail(line, welcome->error, welcome->refused, welcome->why);
 }
 
+static enum node_standing standing_of(const struct welcome *welcome)
+{
+    if (welcome->error == KV_MOVED)
+        return NODE_FOLLOWS;
+    if (welcome->error == KV_LOADING)
+        return NODE_LOADS;
+    return welcome->identity.in_shard ? NODE_IN_SHARD : NODE_UNKNOWN;
+}
+
 static void on_welcome(struct line *line, const struct message *message)
 {
     struct uplink *uplink = line->uplink;
     struct welcome welcome;
     hello_decode(uplink->hub.decoder, message, uplink->while_loading, &welcome);
     uplink->in_shard |= welcome.error == KV_MOVED;
+    line->node->standing = standing_of(&welcome);
     bool asks_again = welcome.error == KV_MOVED && uplink->serves == UPLINK_ANYBODY && !line->hello.from_replica;
     if (asks_again && line_greet(line, false, true) == 0)
         return;
     if (welcome.error) {
         line_refused(line, &welcome);
     } else {
-        learn(uplink, line, &welcome);
         line->welcome = welcome;
+        if (welcome.identity.in_shard && !affinity_refusal(affinity_of(line)))
+            learn(uplink, line, &welcome);
         line->welcome.members = line->welcome.primary = (struct bytes){0};
         line->state = LINE_WILLING;
         if (uplink->chosen == line)
@@ -345,6 +388,7 @@ static void on_members(struct uplink *uplink, const struct message *message)
         uplink_moved(uplink, welcome.primary);
     if (welcome.error)
         return;
+    uplink->served = welcome.identity;
     learn(uplink, uplink->up, &welcome);
     if (!uplink->doubted)
         attempts_stop(uplink, NULL);

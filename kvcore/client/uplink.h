@@ -13,6 +13,9 @@
  * user named one node only. While requests are sent it asks for them again each CLIENT_MEMBERS_MS: replicas come and
  * go, and a store may get its first one long after the client has connected.
  *
+ * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard is
+ * taken only after the other nodes have failed, or have had a moment to answer.
+ *
  * WHEN. An attempt at a node takes at most CLIENT_CONNECT_MS. After it the node rests for a wait that doubles from
  * CLIENT_BACKOFF_FIRST_MS to CLIENT_BACKOFF_LAST_MS, with jitter so that the clients of a restarted server do not come
  * back in step. The wait becomes short again when the peer has answered a request, not when it has answered `hello`: so
@@ -30,6 +33,7 @@
 #ifndef KV_CLIENT_UPLINK_H
 #define KV_CLIENT_UPLINK_H
 
+#include "kvcore/client/affinity.h"
 #include "kvcore/client/nodes.h"
 #include "kvcore/rpc/conn.h"
 
@@ -78,6 +82,7 @@ struct uplink {
     bool takes_rounds;          /* the peer knows the option `round` */
     int64_t hello_sent_ms;      /* a time of clock_mono_ms */
     bool proved;                /* the peer has answered a request */
+    struct identity served;     /* the node that has served us last; may be set after uplink_start, to name a shard */
     /* The fields below are private. */
     struct address address;
     char *name;

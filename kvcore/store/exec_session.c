@@ -239,11 +239,14 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
     return 0;
 }
 
-/* What the answer to `hello` tells about the node's shard. */
+/* What the answer to `hello` tells about the node and its shard. */
 static void add_shard(struct kv_fields *fields, const struct store *store)
 {
+    if (store->node_id)
+        fields_number(fields, "node", store->node_id);
     if (!store->members)
         return;
+    fields_number(fields, "shard", store->shard_id);
     fields_text(fields, "role", "%s", store->follows ? "replica" : "primary");
     fields_bytes(fields, "members", bytes_of(store->members));
 }

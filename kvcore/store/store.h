@@ -124,6 +124,8 @@ struct store {
     const char *refusal; /* why clients' changes are refused now; NULL: they are not; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* while it follows: HOST:PORT of the primary; "": none is known */
     const char *members; /* HOST:PORT of each member of the node's shard, separated by spaces; NULL: none; borrowed */
+    uint64_t shard_id;   /* counts while there are `members` */
+    uint64_t node_id;    /* of the data directory; 0: there is none, or it is not known yet */
     struct coherence *coherence; /* NULL: no leases are granted; borrowed */
     struct deferred_queue deferred;
     struct locks locks;

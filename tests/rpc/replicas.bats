@@ -246,6 +246,31 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
 
 # --- refusals -----------------------------------------------------------------------------------------------------
 
+@test "a primary that comes back with an empty disk is not used beside its replica" {
+    start_shard a b
+    kill_node a
+    rm -r "$T/a"
+    start_node a
+    says 3 'no shard .start it with replica-of' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key lost
+    says 3 'no shard .start it with replica-of' on b --timeout 1s get key
+    on b promote --force
+    is value kv -s "kv://$(address_of a),$(address_of b)" get key
+    fails on a get key
+}
+
+@test "a client goes on at a primary that has left its shard, also after that has started again" {
+    start_shard a b
+    on a watch >"$T/watched" 2>"$T/watch.log" 3>&- &
+    NODE_PID[watcher]=$!
+    is_watched() { on a set "$1" 1 && grep -q "$1" "$T/watched"; }
+    wait_until is_watched before
+    on b replicaof none
+    wait_until on a replicaof none
+    stop_node a
+    start_node a
+    wait_until is_watched after
+}
+
 @test "a node with data of its own gives them up only when told to" {
     start_shard a b
     start_node c

@@ -42,6 +42,7 @@ struct peer {
     unsigned hello_closes;           /* or closes so many connections first */
     const char *moved;               /* it is not the primary, and names this one; "": none; NULL: it is the primary */
     const char *members;             /* of its shard; NULL: it is in none */
+    uint64_t shard, node;            /* the ids that it tells; 0: none */
     unsigned hellos, sessions;       /* how many it was greeted by, and how many of them asked for a session */
     char password[PEER_VALUE_BYTES]; /* of the last hello */
     char name[PEER_VALUE_BYTES];
@@ -82,6 +83,10 @@ static inline void peer_answer(struct peer_request *request)
 static inline size_t peer_introduce(const struct peer *peer, const struct kv_request *hello, struct kv_field *fields)
 {
     size_t count = 0;
+    if (peer->node)
+        fields[count++] = (struct kv_field){.name = "node", .number = peer->node};
+    if (peer->members && peer->shard)
+        fields[count++] = (struct kv_field){.name = "shard", .number = peer->shard};
     if (peer->members) {
         fields[count++] = (struct kv_field){.name = "role", .text = bytes_of(peer->moved ? "replica" : "primary")};
         fields[count++] = (struct kv_field){.name = "members", .text = bytes_of(peer->members)};
@@ -95,7 +100,7 @@ static inline size_t peer_introduce(const struct peer *peer, const struct kv_req
 
 static inline void peer_greet(struct peer *peer, struct conn *conn, const struct message *message)
 {
-    struct kv_field fields[4];
+    struct kv_field fields[6];
     struct kv_reply reply = {.kind = KV_REPLY_MAP, .fields = fields};
     reply.count = peer_introduce(peer, &message->request, fields);
     peer->hellos++;

@@ -56,8 +56,11 @@ static int setup_shard(void **state)
     shard = calloc(1, sizeof *shard);
     fixture_now = &shard->f;
     uv_loop_init(&shard->f.loop);
-    for (int i = 0; i < NODES; i++)
+    for (int i = 0; i < NODES; i++) {
         peer_start(node(i), &shard->f.loop);
+        node(i)->shard = 7;
+        node(i)->node = (uint64_t)i + 1;
+    }
     snprintf(shard->members, sizeof shard->members, "%s %s %s", name_of(0), name_of(1), name_of(2));
     shard->dead = unused_port();
     lead(0);
@@ -434,6 +437,90 @@ static void a_session_may_be_asked_for_in_a_shard_only(void **state)
     assert_int_equal(node(1)->sessions, 0);
 }
 
+/* --- nodes with another store ------------------------------------------------------------------------------- */
+
+static void lose_disk(int which)
+{
+    node(which)->members = node(which)->moved = NULL;
+    node(which)->node += NODES;
+}
+
+/* The first node has served the client, and the others know of no primary. */
+static void begin_served(void)
+{
+    begin_at(name_of(0), NULL, NULL);
+    run_until(&shard->f, is_up());
+    assert_int_equal(served_by(), 0);
+    node(1)->moved = node(2)->moved = "";
+}
+
+/* The client asks the first node again and again, and goes to the second as soon as that one leads. */
+static void expect_first_refused(void)
+{
+    unsigned before = node(0)->hellos;
+    run_until(&shard->f, node(0)->hellos > before + 3 || is_up());
+    assert_false(is_up());
+    node(1)->moved = NULL;
+    run_until(&shard->f, is_up());
+    assert_int_equal(served_by(), 1);
+}
+
+static void break_connection(void)
+{
+    peer_drop(node(0));
+    run_until(&shard->f, !is_up());
+}
+
+static void a_client_of_a_shard_refuses_a_member_that_lost_its_disk(void **state)
+{
+    (void)state;
+    begin_served();
+    lose_disk(0);
+    node(1)->hello_closes = node(2)->hello_closes = 8; /* no other node tells of the shard at first */
+    break_connection();
+    expect_first_refused();
+}
+
+static void a_client_of_a_shard_refuses_another_shard(void **state)
+{
+    (void)state;
+    begin_served();
+    node(0)->node += NODES;
+    node(0)->shard++;
+    break_connection();
+    expect_first_refused();
+}
+
+static void a_new_client_refuses_a_node_in_no_shard_beside_a_replica(void **state)
+{
+    (void)state;
+    lose_disk(0);
+    begin_at(name_of(0), name_of(1), NULL);
+    expect_first_refused();
+}
+
+static void a_new_client_takes_a_node_in_no_shard_after_a_moment(void **state)
+{
+    (void)state;
+    lose_disk(0);
+    node(1)->hello_silent = true;
+    begin_at(name_of(0), name_of(1), NULL);
+    assert_in_range(connect_ms(), 200, CLIENT_CONNECT_MS / 2);
+    assert_int_equal(served_by(), 0);
+}
+
+static void a_primary_that_has_left_its_shard_keeps_its_clients(void **state)
+{
+    (void)state;
+    begin_served();
+    lose_disk(1); /* such a node must not be taken in its place */
+    peer_stop(node(2));
+    node(0)->members = NULL;
+    break_connection();
+    run_until(&shard->f, is_up());
+    assert_int_equal(served_by(), 0);
+}
+
 /* --- silence ------------------------------------------------------------------------------------------------- */
 
 /* Its machine has lost its power, or its process is stopped: no connection breaks. */
@@ -571,6 +658,11 @@ int main(void)
         TEST_SHARD(changes_that_are_answered_with_moved_go_to_the_new_primary),
         TEST_SHARD(an_order_to_a_node_is_not_given_twice),
         TEST_SHARD(a_session_may_be_asked_for_in_a_shard_only),
+        TEST_SHARD(a_client_of_a_shard_refuses_a_member_that_lost_its_disk),
+        TEST_SHARD(a_client_of_a_shard_refuses_another_shard),
+        TEST_SHARD(a_new_client_refuses_a_node_in_no_shard_beside_a_replica),
+        TEST_SHARD(a_new_client_takes_a_node_in_no_shard_after_a_moment),
+        TEST_SHARD(a_primary_that_has_left_its_shard_keeps_its_clients),
         TEST_SHARD(a_primary_that_falls_silent_is_left_for_the_new_one),
         TEST_SHARD(a_primary_that_only_takes_its_time_is_not_doubted),
         TEST_SHARD(a_reader_prefers_a_replica_and_changes_nothing),
