@@ -345,8 +345,8 @@ static bool reconsider(struct shard *shard, const struct shard_peer *peer, int64
         return false;
     if (member) {
         with_member(&config, peer->node, member->incarnation, false);
-        if (is_alone(&config, shard->node) && shard->synced < shard->committed) {
-            todo->sync = true; /* then there is nobody else who has it */
+        if (is_alone(&config, shard->node) && shard->synced < higher(shard->committed, shard->begun)) {
+            todo->sync = true; /* then nobody else has what was committed, in this epoch or before */
             return false;
         }
     } else if (!is_joining(shard, peer, now_ms) || peer->matched < shard->committed ||

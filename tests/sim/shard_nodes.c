@@ -133,9 +133,10 @@ static void on_append(int at, const struct message *message)
         return;
     }
     uint32_t shared = sim_common(node->tail, message->record), end = message->record;
-    if (shared != end && sim_maybe(300)) /* what is missing comes in pieces */
-        end = sim_up_to(end, sim_record_at(shared)->index +
-                                 sim_below((unsigned)(sim_record_at(end)->index - sim_record_at(shared)->index) + 1));
+    if (shared != end && sim_maybe(300)) { /* what is missing comes in pieces; an empty one is a fault of the disk */
+        unsigned count = sim_below((unsigned)(sim_record_at(end)->index - sim_record_at(shared)->index) + 1);
+        end = sim_up_to(end, sim_record_at(shared)->index + (count || !sim.calm ? count : 1));
+    }
     if (shared != end || sim_flawed(SHARD_GOES_BACK)) {
         if (shared != node->tail)
             sim_say("node %d gives up what is behind index %llu", at, (unsigned long long)sim_record_at(shared)->index);

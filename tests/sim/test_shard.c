@@ -155,6 +155,7 @@ static void a_primary_without_a_record_of_its_epoch_asks_for_nothing(void **stat
     shard_tick(&shard, late_ms, &todo);
     assert_false(todo.propose);
     shard_begun(&shard, FIRST_INDEX, late_ms, &todo);
+    shard_written(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.propose);
 }
@@ -191,6 +192,19 @@ static void a_primary_syncs_before_it_is_alone(void **state)
     struct shard_config config = shard.config; /* a read that shows the old version settles nothing */
     shard_configured(&shard, &config, late_ms, &todo);
     assert_int_equal(shard.wanted.version, config.version + 1);
+}
+
+/* Nothing is committed in its epoch yet, but its predecessor has acknowledged what it has inherited. */
+static void a_new_primary_syncs_what_it_has_inherited_before_it_is_alone(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    (void)state;
+    begin_epoch(&shard);
+    shard_written(&shard, FIRST_INDEX, FIRST_INDEX - 5, START_MS, &todo);
+    shard_tick(&shard, START_MS + 2 * SHARD_SILENT_MS, &todo);
+    assert_true(todo.sync);
+    assert_false(todo.propose);
 }
 
 static void who_hands_over_does_not_serve(void **state)
@@ -256,6 +270,7 @@ int main(void)
         cmocka_unit_test(a_primary_without_a_record_of_its_epoch_asks_for_nothing),
         cmocka_unit_test(a_second_run_takes_a_new_epoch),
         cmocka_unit_test(a_primary_syncs_before_it_is_alone),
+        cmocka_unit_test(a_new_primary_syncs_what_it_has_inherited_before_it_is_alone),
         cmocka_unit_test(who_hands_over_does_not_serve),
         cmocka_unit_test(a_primary_without_any_replica_so_far_syncs_when_it_likes),
         cmocka_unit_test(who_lacks_the_epochs_first_record_stays_out),
