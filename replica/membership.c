@@ -438,8 +438,9 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
                                       .options = *options};
     membership->standings = calloc(SHARD_MEMBERS_MAX, sizeof *membership->standings);
     membership->convened = calloc(1, sizeof *membership->convened);
-    int rc = membership->standings && membership->convened ? asker_open(&membership->asker, loop, options->password)
-                                                           : -ENOMEM;
+    int rc = membership->standings && membership->convened
+                 ? peers_open(&membership->peers, loop, "kvcored", options->password)
+                 : -ENOMEM;
     if (rc < 0) {
         free(membership->standings);
         free(membership->convened);
@@ -526,5 +527,5 @@ void membership_close(struct membership *membership, void (*on_closed)(void *use
     member_stop_following(membership);
     uv_close((uv_handle_t *)&membership->tick, on_tick_closed);
     feeders_close(&membership->feeders, member_part_closed);
-    asker_close(&membership->asker, member_part_closed, membership);
+    peers_close(&membership->peers, member_part_closed, membership);
 }

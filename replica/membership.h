@@ -22,10 +22,10 @@
 #ifndef KV_REPLICA_MEMBERSHIP_H
 #define KV_REPLICA_MEMBERSHIP_H
 
+#include "kvcore/client/peers.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
 #include "kvcore/rpc/service.h"
-#include "replica/asker.h"
 #include "replica/convene.h"
 #include "replica/feeders.h"
 #include "replica/shard_file.h"
@@ -73,7 +73,7 @@ struct membership {
     struct shard shard;
     struct feeders feeders;
     struct upstream *upstream; /* NULL: there is none */
-    struct asker asker;
+    struct peers peers;
     uint64_t seen_committed; /* what the primary has called committed; as a replica */
     uint64_t primary_end;    /* the end of its log */
     int64_t fed_ms;          /* when it was heard of last */

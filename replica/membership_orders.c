@@ -63,14 +63,37 @@ static const char *state_of(const struct feeder *feeder)
     return feeder ? states[feeder->state] : "away";
 }
 
+/* Adds how far a member is. What this node does not know is left out. */
+static void add_progress(struct membership *membership, struct kv_fields *fields, uint64_t node)
+{
+    const struct shard *shard = &membership->shard;
+    const struct feeder *feeder = feeders_of_node(&membership->feeders, node);
+    bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS && membership->fed_ms;
+    uint64_t end = member_leads(membership) ? shard->tail.index : membership->primary_end, index = end;
+    int64_t level_ms = member_now_ms();
+    if (node == membership->file.node) {
+        index = shard->tail.index;
+        level_ms = membership->level_ms;
+    } else if (feeder) {
+        index = feeder->ack.matched;
+        level_ms = feeder->level_ms;
+    } else if (node != shard->config.primary || !follows) {
+        return;
+    }
+    fields_number(fields, "index", index);
+    if (!member_leads(membership) && !follows)
+        return;
+    fields_number(fields, "behind_records", end > index ? end - index : 0);
+    if (end <= index || level_ms)
+        fields_number(fields, "behind_ms", end > index ? (uint64_t)(member_now_ms() - level_ms) : 0);
+}
+
 static void add_member(struct membership *membership, struct kv_fields *fields, uint64_t node, const char *address,
                        bool in_sync)
 {
     const struct shard *shard = &membership->shard;
     const struct feeder *feeder = feeders_of_node(&membership->feeders, node);
     bool is_self = node == membership->file.node, is_primary = node == shard->config.primary;
-    uint64_t end = member_leads(membership) ? shard->tail.index : membership->primary_end;
-    uint64_t index = is_self ? shard->tail.index : feeder ? feeder->ack.matched : 0;
     bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS;
     bool is_sub = is_self ? membership->file.is_sub : feeder && feeder->who.is_sub;
     int64_t now_ms = member_now_ms();
@@ -92,12 +115,7 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
                     : is_primary && follows            ? "serving"
                                                        : "unknown");
     fields_number(fields, "in_sync", in_sync);
-    fields_number(fields, "index", index);
-    fields_number(fields, "behind_records", index && end > index ? end - index : 0);
-    fields_number(fields, "behind_ms",
-                  is_self && !is_primary && end > index ? member_behind_ms(membership)
-                  : feeder && end > index               ? (uint64_t)(now_ms - feeder->level_ms)
-                                                        : 0);
+    add_progress(membership, fields, node);
     if (feeder && feeder->state == FEEDER_COPIES && feeder->copy_bytes)
         fields_number(fields, "copied_percent", feeder->ack.received * 100 / feeder->copy_bytes);
     fields_number(fields, "connected_s", feeder ? (uint64_t)(now_ms - feeder->since_ms) / 1000 : 0);
@@ -139,16 +157,20 @@ bool member_is_at(const struct membership *membership, const char *address)
     return false;
 }
 
-static void on_farewell(void *user, const struct standing *standing) { (void)user, (void)standing; }
+static void on_farewell(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
 
 static void leave(struct membership *membership, struct conn *conn, uint32_t id)
 {
+    const struct shard_config *config = &membership->file.roster.config;
     if (!membership->is_member && !membership->joins) {
         say(conn, id, "this node is no replica");
         return;
     }
-    if (member_leads(membership) && membership->file.roster.config.count > 1) {
-        member_refuse(conn, id, -EBUSY, "replicaof: this node is the primary; `kv failover` hands over first");
+    if (config->primary == membership->file.node && config->count > 1) {
+        member_refuse(conn, id, -EBUSY, "replicaof: this node is the primary%s",
+                      member_leads(membership)
+                          ? "; `kv failover` hands over first"
+                          : ", and waits for members that may have more; `kv promote` goes on without them");
         return;
     }
     const struct question farewell = {.leaves = membership->file.node, .roster = membership->file.roster};
@@ -159,8 +181,7 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
     }
     for (uint32_t i = 0; i < farewell.roster.config.count; i++)
         if (farewell.roster.config.members[i].node != farewell.leaves)
-            (void)asker_ask(&membership->asker, farewell.roster.addresses[i], &farewell, FAREWELL_MS, on_farewell,
-                            NULL);
+            (void)member_ask_one(membership, farewell.roster.addresses[i], &farewell, FAREWELL_MS, on_farewell);
     say(conn, id, "this node serves by itself now, with all that it had");
 }
 

@@ -73,6 +73,9 @@ void member_stop_following(struct membership *membership);
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);
 
+/* Asks the member at this address; as peers_call, with the membership as `user`. */
+int member_ask_one(struct membership *membership, const char *address, const struct question *question,
+                   uint32_t patience_ms, peers_on_reply *on_reply);
 /* Asks all other members (membership_rounds.c). Does nothing if a round is under way. */
 void member_ask(struct membership *membership, enum round round, uint64_t epoch);
 /* Begins the round that is due, if any. */

@@ -168,30 +168,56 @@ static void finish(struct membership *membership)
         on_promises(membership);
 }
 
-static void on_answer(void *user, const struct standing *standing)
+/* Two addresses may lead to one member, or to this node. */
+static bool has_answered(const struct membership *membership, uint64_t node)
+{
+    for (size_t i = 1; i < membership->standing_count; i++)
+        if (membership->standings[i].node == node)
+            return true;
+    return node == membership->file.node;
+}
+
+static void on_answer(void *user, const struct kv_reply *reply)
 {
     struct membership *membership = user;
-    if (standing && standing->roster.shard == membership->file.roster.shard)
-        membership->standings[membership->standing_count++] = *standing;
+    struct standing standing;
+    if (!reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0 &&
+        standing.roster.shard == membership->file.roster.shard && !has_answered(membership, standing.node) &&
+        membership->standing_count < SHARD_MEMBERS_MAX)
+        membership->standings[membership->standing_count++] = standing;
     if (--membership->asked == 0)
         finish(membership);
+}
+
+int member_ask_one(struct membership *membership, const char *address, const struct question *question,
+                   uint32_t patience_ms, peers_on_reply *on_reply)
+{
+    struct buf bytes = {0};
+    int rc = question_encode(&bytes, question);
+    const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
+    if (rc == 0)
+        rc = peers_call(&membership->peers, address, &request, patience_ms, on_reply, membership);
+    buf_close(&bytes);
+    return rc;
 }
 
 void member_ask(struct membership *membership, enum round round, uint64_t epoch)
 {
     const struct roster *roster = &membership->file.roster;
     const struct question question = {.epoch = epoch, .roster = *roster};
-    uint64_t patience_ms = round == ROUND_TELLS || round == ROUND_REMOVES ? HASTE_MS : PATIENCE_MS;
+    uint32_t patience_ms = round == ROUND_TELLS || round == ROUND_REMOVES ? HASTE_MS : PATIENCE_MS;
     if (membership->round != ROUND_NONE)
         return;
     membership->round = round;
     membership->round_ms = member_now_ms() + ROUND_PERIOD_MS;
-    membership->standing_count = membership->asked = 1;
+    membership->standing_count = 1;
+    membership->asked = 0;
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (needs_asking(membership, round, roster->config.members[i].node) &&
-            asker_ask(&membership->asker, roster->addresses[i], &question, patience_ms, on_answer, membership) == 0)
+            member_ask_one(membership, roster->addresses[i], &question, patience_ms, on_answer) == 0)
             membership->asked++;
-    on_answer(membership, NULL); /* this node has answered */
+    if (!membership->asked)
+        finish(membership);
 }
 
 static bool follows_nobody(const struct membership *membership)

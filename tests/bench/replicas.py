@@ -34,7 +34,7 @@ def await_that(condition, what):
 def in_sync(rig, address):
     """How many replicas have everything."""
     rows = json.loads(kv(rig, address, "--json", "replicas"))
-    return sum(row["role"] == "replica" and row["in_sync"] and not row["behind_records"] for row in rows)
+    return sum(row["role"] == "replica" and row["in_sync"] and row.get("behind_records") == 0 for row in rows)
 
 
 def kvcored_shard(rig, disk, replicas=REPLICAS):

@@ -17,6 +17,7 @@ teardown() {
         end_server TERM
     done
     umount -l "$T/second" 2>/dev/null || true
+    [ ! -e "$T/hosts" ] || umount /etc/hosts
     teardown_kvfs
 }
 
@@ -183,6 +184,7 @@ forgets() { ! lists "$@"; }
     crash first
     node first
     says 3 '' timeout 1 kv -s "kv://${AT[first]}" --timeout 500ms get key
+    says 4 'waits for members that may have more' kv -s "kv://${AT[first]}" replicaof none
     says 0 'is the primary now' kv -s "kv://${AT[first]}" promote --force
     is v kv -s "kv://${AT[first]}" get key
 }
@@ -216,4 +218,30 @@ forgets() { ! lists "$@"; }
     rm "$T/second/ballast"
     wait_until in_sync first 2
     cmp "$T/value" <(kv --replica -s "kv://${AT[second]}" get f)
+}
+
+@test "how far a member is behind is shown only where it is known" {
+    pair
+    at first set key v
+    at second replicas --json | is_json 'all(member["index"] > 0 for member in v)'
+    crash second
+    wait_until in_sync first 1
+    at first replicas --json | is_json '"index" not in v[1] and "behind_records" not in v[1] and v[0]["behind_ms"] == 0'
+    says 0 'away +no +- +- +-' kv -s "kv://${AT[first]}" replicas
+}
+
+@test "a member whose name has several addresses is asked at each" {
+    [ -n "${KV_OWN_MOUNTS:-}" ] || skip "needs an /etc/hosts of its own"
+    printf '127.0.0.1 localhost\n127.0.0.2 twice\n127.0.0.3 twice\n' >"$T/hosts"
+    mount --bind "$T/hosts" /etc/hosts
+    node first
+    AT[second]=127.0.0.3:0
+    node second
+    crash second
+    node second --announce "twice:${AT[second]#*:}" --replica-of "${AT[first]}"
+    wait_until in_sync first 2
+    at first set key v
+    crash first
+    node first # serves when the other has answered
+    WAIT_S=4 wait_until is v kv -s "kv://${AT[first]}" get key
 }

@@ -1,0 +1,354 @@
+/* A struct peer is one connection with its calls. It is never made again: the next call finds none, and makes another.
+ *
+ *   resolving ──> dialing each address ──> up ──> retired: takes no calls ──> ended
+ *       └───────────────┴───── failure ─────┴────────────────────────────────────^
+ */
+#include "kvcore/client/peers.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/client/hello.h"
+#include "kvcore/rpc/address.h"
+#include "kvcore/rpc/member_address.h"
+
+#include <netdb.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { DIALS_MAX = 16 }; /* addresses of one name that are tried */
+
+struct call {
+    TAILQ_ENTRY(call) list;
+    uint32_t id, patience_ms;
+    enum kv_op op;
+    uint64_t options, due_ms;
+    uint64_t heard; /* peer->heard when it was sent */
+    peers_on_reply *on_reply;
+    void *user;
+};
+
+/* A connection to one of the peer's addresses. */
+struct dial {
+    struct conn conn;
+    uv_connect_t connect;
+    struct peer *peer;
+    LIST_ENTRY(dial) list;
+};
+
+struct peer {
+    struct peers *peers;
+    TAILQ_ENTRY(peer) list; /* until it has ended */
+    char address[MEMBER_ADDRESS_BYTES], host[256], port[16];
+    LIST_HEAD(, dial) dials;
+    struct dial *up;
+    struct buf early; /* requests from before it was up */
+    TAILQ_HEAD(, call) calls;
+    uint32_t call_count, last_id;
+    uint64_t heard; /* number of messages */
+    uv_getaddrinfo_t resolver;
+    uv_timer_t timer;
+    unsigned parts; /* the timer, the resolver and each dial, while libuv uses them */
+    bool begun, resolving, retired, ended;
+};
+
+/* --- the end ------------------------------------------------------------------------------------------------------ */
+
+static void finish_if_closed(struct peers *peers)
+{
+    if (peers->open || !peers->on_closed)
+        return;
+    conn_hub_close(&peers->hub);
+    peers->on_closed(peers->user);
+}
+
+static void release(struct peer *peer)
+{
+    struct peers *peers = peer->peers;
+    if (--peer->parts > 0)
+        return;
+    buf_close(&peer->early);
+    free(peer);
+    peers->open--;
+    finish_if_closed(peers);
+}
+
+static void on_timer_closed(uv_handle_t *handle) { release(handle->data); }
+
+static void answer(struct peer *peer, struct call *call, const struct kv_reply *reply)
+{
+    TAILQ_REMOVE(&peer->calls, call, list);
+    peer->call_count--;
+    call->on_reply(call->user, reply);
+    free(call);
+}
+
+static void end(struct peer *peer, int code, const char *why)
+{
+    struct kv_reply reply = {0};
+    struct dial *dial;
+    if (peer->ended)
+        return;
+    peer->ended = true;
+    TAILQ_REMOVE(&peer->peers->list, peer, list);
+    kv_reply_fail(&reply, code, "%s", why);
+    while (!TAILQ_EMPTY(&peer->calls))
+        answer(peer, TAILQ_FIRST(&peer->calls), &reply);
+    LIST_FOREACH(dial, &peer->dials, list)
+        conn_close(&dial->conn, -ECANCELED);
+    if (peer->resolving)
+        uv_cancel((uv_req_t *)&peer->resolver);
+    uv_close((uv_handle_t *)&peer->timer, on_timer_closed);
+}
+
+/* --- time --------------------------------------------------------------------------------------------------------- */
+
+static void on_timer(uv_timer_t *timer);
+
+static struct call *first_due(const struct peer *peer)
+{
+    struct call *call, *first = NULL;
+    TAILQ_FOREACH(call, &peer->calls, list)
+        first = !first || call->due_ms < first->due_ms ? call : first;
+    return first;
+}
+
+static void timer_set(struct peer *peer)
+{
+    const struct call *first = first_due(peer);
+    uint64_t now_ms = uv_now(peer->peers->loop), wait_ms = peer->retired ? 0 : PEERS_IDLE_MS;
+    if (first)
+        wait_ms = peer->begun && first->due_ms > now_ms ? first->due_ms - now_ms : 0;
+    if (!peer->ended)
+        uv_timer_start(&peer->timer, on_timer, wait_ms, 0);
+}
+
+static void begin(struct peer *peer);
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct peer *peer = timer->data;
+    struct kv_reply reply = {0};
+    if (TAILQ_EMPTY(&peer->calls))
+        end(peer, -ECANCELED, "");
+    else if (!peer->begun)
+        begin(peer);
+    for (struct call *call; (call = first_due(peer)) && call->due_ms <= uv_now(timer->loop);) {
+        peer->retired |= call->heard == peer->heard;
+        kv_reply_fail(&reply, -ETIMEDOUT, "no answer%s within %u ms", peer->resolving ? " from the name service" : "",
+                      call->patience_ms);
+        answer(peer, call, &reply);
+    }
+    timer_set(peer);
+}
+
+/* --- the connection ----------------------------------------------------------------------------------------------- */
+
+/* A node that is not the primary refuses `hello`, and takes the password all the same. */
+static void on_welcome(struct peer *peer, const struct message *message)
+{
+    struct welcome welcome;
+    hello_decode(peer->peers->hub.decoder, message, true, &welcome);
+    if (welcome.error == KV_NOAUTH || welcome.error == -EPROTO)
+        end(peer, welcome.error, welcome.why);
+}
+
+static void on_message(struct conn *conn, const struct message *message)
+{
+    struct peer *peer = ((struct dial *)conn->owner)->peer;
+    struct kv_reply reply;
+    struct call *call;
+    if (peer->heard++ == 0) {
+        on_welcome(peer, message);
+        return;
+    }
+    TAILQ_FOREACH(call, &peer->calls, list)
+        if (message->type == MESSAGE_RESPONSE && call->id == message->id)
+            break;
+    if (!call)
+        return; /* it has timed out */
+    if (decode_result(conn->hub->decoder, call->op, call->options, &reply) < 0) {
+        end(peer, -EPROTO, "its answer is not valid");
+        return;
+    }
+    answer(peer, call, &reply);
+    timer_set(peer);
+}
+
+static void on_close(struct conn *conn, int error)
+{
+    struct dial *dial = conn->owner;
+    struct peer *peer = dial->peer;
+    LIST_REMOVE(dial, list);
+    if (dial == peer->up)
+        end(peer, -ECONNRESET, error ? error_text(error) : "it has closed the connection");
+    else if (LIST_EMPTY(&peer->dials))
+        end(peer, -ECONNREFUSED, uv_strerror(error));
+    free(dial);
+    release(peer);
+}
+
+static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
+
+static void on_connect(uv_connect_t *connect, int status)
+{
+    struct dial *dial = connect->data, *other;
+    struct peer *peer = dial->peer;
+    if (status == 0)
+        status = peer->up || peer->ended ? -ECANCELED : conn_start(&dial->conn);
+    if (status == 0)
+        status = buf_append(&dial->conn.out, peer->early.data, peer->early.len);
+    if (status < 0) {
+        conn_close(&dial->conn, status);
+        return;
+    }
+    peer->up = dial;
+    buf_close(&peer->early);
+    conn_flush(&dial->conn);
+    LIST_FOREACH(other, &peer->dials, list)
+        if (other != dial)
+            conn_close(&other->conn, -ECANCELED);
+}
+
+static void dial_one(struct peer *peer, const struct sockaddr *address)
+{
+    struct dial *dial = calloc(1, sizeof *dial);
+    if (!dial || conn_init(&dial->conn, &peer->peers->hub, false, &handler, dial) < 0) {
+        free(dial);
+        return;
+    }
+    dial->conn.reads_always = true;
+    dial->peer = peer;
+    dial->connect.data = dial;
+    LIST_INSERT_HEAD(&peer->dials, dial, list);
+    peer->parts++;
+    int rc = uv_tcp_connect(&dial->connect, &dial->conn.tcp, address, on_connect);
+    if (rc < 0)
+        conn_close(&dial->conn, rc);
+}
+
+static void dial_all(struct peer *peer, const struct addrinfo *found)
+{
+    for (unsigned count = 0; found && count < DIALS_MAX; found = found->ai_next, count++)
+        dial_one(peer, found->ai_addr);
+    if (LIST_EMPTY(&peer->dials))
+        end(peer, -ECONNREFUSED, "no socket could be made");
+}
+
+static void unresolved(struct peer *peer, int status)
+{
+    char why[ERROR_TEXT_BYTES];
+    snprintf(why, sizeof why, "the host name cannot be resolved: %s", uv_strerror(status));
+    end(peer, -ECONNREFUSED, why);
+}
+
+static void on_resolved(uv_getaddrinfo_t *resolver, int status, struct addrinfo *found)
+{
+    struct peer *peer = resolver->data;
+    peer->resolving = false;
+    if (status < 0)
+        unresolved(peer, status);
+    else if (!peer->ended)
+        dial_all(peer, found);
+    uv_freeaddrinfo(found);
+    release(peer);
+}
+
+/* Runs from the timer, so that no failure is reported inside peers_call. */
+static void begin(struct peer *peer)
+{
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST}, *found;
+    peer->begun = true;
+    if (getaddrinfo(peer->host, peer->port, &hints, &found) == 0) { /* a numeric address needs no thread */
+        dial_all(peer, found);
+        freeaddrinfo(found);
+        return;
+    }
+    hints.ai_flags = AI_NUMERICSERV;
+    int rc = uv_getaddrinfo(peer->peers->loop, &peer->resolver, on_resolved, peer->host, peer->port, &hints);
+    peer->resolving = rc == 0;
+    peer->parts += peer->resolving;
+    if (rc < 0)
+        unresolved(peer, rc);
+}
+
+static int peer_new(struct peers *peers, const char *address, struct peer **ret_peer)
+{
+    const struct hello hello = {.name = peers->name, .password = peers->password ? peers->password : ""};
+    struct address parsed;
+    char why[ERROR_TEXT_BYTES];
+    if (strlen(address) >= MEMBER_ADDRESS_BYTES || !address[0] ||
+        address_parse_host_port(address, &parsed, why, sizeof why) < 0)
+        return -EINVAL;
+    struct peer *peer = calloc(1, sizeof *peer);
+    if (!peer || hello_encode(&peer->early, &hello) < 0) {
+        free(peer);
+        return -ENOMEM;
+    }
+    snprintf(peer->address, sizeof peer->address, "%s", address);
+    snprintf(peer->host, sizeof peer->host, "%s", parsed.host);
+    snprintf(peer->port, sizeof peer->port, "%d", parsed.port);
+    peer->peers = peers;
+    peer->parts = 1;
+    peer->resolver.data = peer->timer.data = peer;
+    TAILQ_INIT(&peer->calls);
+    uv_timer_init(peers->loop, &peer->timer);
+    TAILQ_INSERT_TAIL(&peers->list, peer, list);
+    peers->open++;
+    timer_set(peer);
+    *ret_peer = peer;
+    return 0;
+}
+
+/* --- public ------------------------------------------------------------------------------------------------------- */
+
+int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const char *password)
+{
+    *peers = (struct peers){.loop = loop, .name = name, .password = password};
+    TAILQ_INIT(&peers->list);
+    return conn_hub_init(&peers->hub, loop);
+}
+
+void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user)
+{
+    peers->on_closed = on_closed;
+    peers->user = user;
+    while (!TAILQ_EMPTY(&peers->list))
+        end(TAILQ_FIRST(&peers->list), -ECANCELED, "this program is ending");
+    finish_if_closed(peers);
+}
+
+int peers_call(struct peers *peers, const char *address, const struct kv_request *request, uint32_t patience_ms,
+               peers_on_reply *on_reply, void *user)
+{
+    struct peer *peer;
+    if (peers->on_closed)
+        return -ECANCELED;
+    TAILQ_FOREACH(peer, &peers->list, list)
+        if (!peer->retired && strcmp(peer->address, address) == 0)
+            break;
+    int rc = peer ? 0 : peer_new(peers, address, &peer);
+    if (rc < 0)
+        return rc;
+    if (peer->call_count == PEERS_CALLS_MAX)
+        return KV_BUSY;
+    struct call *call = malloc(sizeof *call);
+    rc = call ? encode_request(peer->up ? &peer->up->conn.out : &peer->early, ++peer->last_id, request) : -ENOMEM;
+    if (rc < 0) {
+        free(call);
+        return rc;
+    }
+    uv_update_time(peers->loop); /* the caller may have waited for its disk */
+    *call = (struct call){.id = peer->last_id,
+                          .patience_ms = patience_ms,
+                          .op = request->op,
+                          .options = request->options,
+                          .due_ms = uv_now(peers->loop) + patience_ms,
+                          .heard = peer->heard,
+                          .on_reply = on_reply,
+                          .user = user};
+    TAILQ_INSERT_TAIL(&peer->calls, call, list);
+    peer->call_count++;
+    if (peer->up)
+        conn_flush_soon(&peer->up->conn);
+    timer_set(peer);
+    return 0;
+}
