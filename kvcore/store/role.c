@@ -92,7 +92,8 @@ void store_retire(struct store *store, struct lasting *lasting)
 void store_follow(struct store *store, const char *primary)
 {
     struct session *session, *next;
-    snprintf(store->primary, sizeof store->primary, "%s", primary);
+    if (primary != store->primary) /* snprintf onto its own argument would empty it */
+        snprintf(store->primary, sizeof store->primary, "%s", primary);
     if (store->follows)
         return;
     store->follows = true;

@@ -23,6 +23,17 @@ teardown() { teardown_nodes; }
     wait_until has c key 2
 }
 
+@test "a sub-replica that began with a copy sends clients to the primary" {
+    start_node a
+    on a set key 1
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_node c --replica-of "$(address_of b)" --sub-replica yes
+    wait_until has c key 1
+    on c --timeout 5s set key 2
+    is 2 on a get key
+}
+
 @test "a sub-replica goes on behind a new primary, and never becomes one" {
     start_node a
     start_node b --replica-of "$(address_of a)"
