@@ -497,6 +497,8 @@ void client_set_root(struct client *client, uint64_t id) { client->root = id; }
 
 struct backend *client_backend(struct client *client) { return &client->backend; }
 
+bool client_lacks_primary(const struct client *client) { return uplink_lacks_primary(&client->uplink); }
+
 bool client_node(const struct client *client, struct address_node *ret_node)
 {
     return uplink_node(&client->uplink, ret_node);

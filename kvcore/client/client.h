@@ -105,6 +105,9 @@ struct backend *client_backend(struct client *client);
 /* The node that the client is connected to. False: it is not, or by a Unix socket. */
 bool client_node(const struct client *client, struct address_node *ret_node);
 
+/* Do replicas answer, while their primary is out of reach or silent? */
+bool client_lacks_primary(const struct client *client);
+
 /* Makes this directory the client's root: from now on the client sees only what is below it (root.h). Call it before
  * any other request that names a node by id. */
 void client_set_root(struct client *client, uint64_t id);

@@ -111,6 +111,18 @@ bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but
     return false;
 }
 
+bool nodes_lack_primary(const struct nodes *nodes)
+{
+    const struct client_node *node;
+    bool follows = false;
+    TAILQ_FOREACH(node, &nodes->list, list) {
+        if (node->standing == NODE_LOADS)
+            return false;
+        follows |= node->standing == NODE_FOLLOWS;
+    }
+    return follows;
+}
+
 bool nodes_all_failed(const struct nodes *nodes)
 {
     const struct client_node *node;

@@ -120,6 +120,12 @@ bool uplink_node(const struct uplink *uplink, struct address_node *ret_node);
 
 static inline bool uplink_is_up(const struct uplink *uplink) { return uplink->up; }
 
+/* Do replicas answer, while their primary is out of reach or silent? */
+static inline bool uplink_lacks_primary(const struct uplink *uplink)
+{
+    return (!uplink->up || uplink->doubted) && nodes_lack_primary(&uplink->nodes);
+}
+
 /* The peer has answered a request: the next wait between attempts is short again. */
 static inline void uplink_proved(struct uplink *uplink) { uplink->proved = true; }
 

@@ -224,6 +224,9 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
     say_why(tool, key, to, &failed);
     const char *next = failed.error == KV_READONLY && !tool->replica ? NULL /* the text says what is missing */
                                                                      : explain_next(tool->last_op, key, failed.error);
+    if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
+        next = "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
+               "kv replicas shows the members";
     if (next)
         fprintf(stderr, "kv: %s\n", next);
     return exit_for(tool->last_op, failed.error);

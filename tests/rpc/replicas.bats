@@ -117,6 +117,15 @@ is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
     ((SECONDS - began < 7))
 }
 
+@test "where the primary is silent or dead, kv says what to do next" {
+    start_shard a b
+    kill -STOP "${NODE_PID[a]}"
+    says 3 'start it again, or .* promote' on b --timeout 1s get key
+    kill_node a
+    says 3 'start it again, or .* promote' on b --timeout 1s get key
+    says 3 'start it again, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
+}
+
 @test "a dead primary: one of two members may lack changes, so only --force promotes it" {
     start_shard a b
     kill_node a
