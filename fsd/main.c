@@ -175,7 +175,6 @@ static void on_turn(struct device *device) { client_check_lease(((struct kvfs *)
 static void on_store_closed(void *user)
 {
     struct kvfs *kvfs = user;
-    device_free(&kvfs->device);
     fs_close(&kvfs->fs);
 }
 
@@ -378,6 +377,7 @@ static int run(struct kvfs *kvfs)
         return fail(1, "no event loop: %s", error_text(rc));
     kvfs->exit_code = mount_store(kvfs) < 0;
     uv_run(&kvfs->loop, UV_RUN_DEFAULT);
+    device_free(&kvfs->device);
     uv_loop_close(&kvfs->loop);
     return kvfs->exit_code;
 }

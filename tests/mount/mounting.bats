@@ -597,3 +597,30 @@ c.recv(1)' >"$T/port" 3>&- &
     says 1 'there is no kvfs store' kvfs "kv://127.0.0.1:$(cat "$T/port")" "$M"
     [ -z "$(mounts_below "$T")" ]
 }
+
+@test "the FUSE session outlives a thread that brings an inode up to date while the mount ends" {
+    local pid
+    need_root
+    [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
+    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/held.so" "$KV_TOP/tests/mount/held_notice.c" -ldl
+    start_server
+    export KV_STORE=kv+unix://$T/s.sock
+    kv set file bytes
+    HELD_NOTICE=$T LD_PRELOAD=$T/held.so mount_kvfs "$KV_STORE" "$M"
+    # A page fault behind a recall reads without a lease, so the thread drops the pages at the next stat.
+    python3 - "$M/file" <<'PYTHON'
+import mmap, os, subprocess, sys
+
+fd = os.open(sys.argv[1], os.O_RDONLY)
+mapped = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
+subprocess.run(["kv", "set", "file", "other"], check=True)
+mapped[0]
+os.fstat(fd)
+PYTHON
+    wait_until test -e "$T/held"
+    for pid in $(processes_of "$T"); do [ "$(cat "/proc/$pid/comm")" != kvfs ] || kill -TERM "$pid"; done
+    wait_until eval '! is_mounted "$M"'
+    wait_until no_kvfs_runs
+    [ ! -e "$T/freed" ]
+    [ -e "$T/alive" ]
+}
