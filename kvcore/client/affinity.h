@@ -1,8 +1,8 @@
 /* Decides whether a willing node has the store that a client means. Pure.
  *
  * A member that comes back with an empty disk answers at its old address as a store of its own. A client that took it
- * would see an empty tree, and write to it. So a client keeps to the shard that has served it, and takes no node outside
- * a shard while another of its nodes is in one.
+ * would see an empty tree, and write to it. So a client keeps to the shard that has served it, and takes no node
+ * outside a shard while another of its nodes is in one.
  *
  * The node that served the client last is an exception: it has the client's data, also after it has left its shard. Its
  * id tells it from a node with an empty disk, which has drawn a new id.
