@@ -19,6 +19,9 @@ REPLICAS = 2
 AWAIT_SECONDS = 120
 AT_ONCE = ("--repl-diskless-sync-delay", "0")  # redis otherwise waits five seconds for further replicas
 NONE_BAR, WAIT_BAR, COPY_BAR, MEMORY_BAR, APPLY_BAR, MOUNT_BAR, CALM_BAR = 0.7, 1.5, 1.5, 5, 1.2, 0.6, 0.5
+PAUSE_BAR_MS = 100
+LARGE_VALUE = b"v" * 1000  # a million of them are 1 GB
+FOLLOW_SECONDS = 3
 
 
 def await_that(condition, what):
@@ -236,6 +239,54 @@ def serving(rig, disk, options, report):
     report.table(f"{keys:,} keys are copied while the primary serves", first)
 
 
+# --- a hand-over ---
+
+def pause_at(rig, address, directory, disturb):
+    """The longest wait in ms, the errors, and the changes that were lost or made twice, while `disturb` is called."""
+    load = rig.start(rigs.tool("followload"), address, str(durable.RATE), str(FOLLOW_SECONDS), directory)
+    if load.stdout.readline() != "running\n":
+        raise SystemExit(f"bench: followload does not run against {address}")
+    disturb()
+    figures = load.stdout.readline().split()
+    stop(rig, load)
+    if not figures:
+        raise SystemExit(f"bench: followload could not read its counters at {address}")
+    return float(figures[0]), int(figures[1]), int(figures[2])
+
+
+def primary_of(rig, address):
+    return "kv://" + next(row["address"] for row in json.loads(kv(rig, address, "--json", "replicas"))
+                          if row["role"] == "primary")
+
+
+def hand_overs(rig, disk, options, report):
+    """The row shows the worst of all rounds, since the bar is a promise for each hand-over."""
+    first = len(report.rows)
+    keys = int(KEYS * min(1, options.scale)) // PER_DIRECTORY * PER_DIRECTORY
+    address, processes = kvcored_shard(rig, disk)
+    progress("replicas: filling a shard")
+    fill(*durable.host_port(address), lambda numbers: kvcored_mset(numbers, LARGE_VALUE), keys)
+    await_that(lambda: in_sync(rig, address) == REPLICAS, "the replicas do not catch up with the filling")
+    subprocess.run(["sync", "-f", disk.top], check=False)
+    calm = pause_at(rig, address, "calm", lambda: None)[0]
+    seen = []
+    for number in range(options.rounds):
+        progress("replicas: a hand-over")
+        seen.append(pause_at(rig, address, f"round{number}", lambda: kv(rig, address, "failover")))
+        before, address = address, primary_of(rig, address)
+        if address == before:
+            raise SystemExit(f"bench: {address} is still the primary after kv failover")
+        await_that(lambda: in_sync(rig, address) == REPLICAS, "the replicas do not follow the new primary")
+    pauses, errors, miscounted = zip(*seen)
+    progress("")
+    report.at_most("longest pause of 20,000 writes/s at a hand-over, ms", max(pauses), PAUSE_BAR_MS,
+                   note=f"median: {statistics.median(pauses):.2f}, without a hand-over: {calm:.2f}")
+    report.at_most("errors at a hand-over", sum(errors), 0, digits=0)
+    report.at_most("changes lost or made twice at a hand-over", sum(miscounted), 0, digits=0)
+    report.table(f"kv failover with {keys * len(LARGE_VALUE) / 1e9:.2g} GB of data", first)
+    stop_all(rig, processes)
+
+
 def run(rig, options, report):
     disk = durable.Disk()
     try:
@@ -245,6 +296,7 @@ def run(rig, options, report):
         if os.geteuid() == 0:
             mounts(rig, disk, options, report)
         serving(rig, disk, options, report)
+        hand_overs(rig, disk, options, report)
     finally:
         subprocess.run(["sync", "-f", disk.top], check=False)
         disk.close()

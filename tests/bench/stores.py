@@ -52,11 +52,11 @@ def redis_mset(numbers):
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def kvcored_mset(numbers):
-    """[0, 1, "mset", [key, value, ...]]: a fixarray of 4, a fixstr, an array 16 of fixstr and bin 8."""
+def kvcored_mset(numbers, value=VALUE):
+    """[0, 1, "mset", [key, value, ...]]: a fixarray of 4, a fixstr, an array 16 of fixstr and bin 8 or bin 16."""
+    packed = (struct.pack(">BB", 0xc4, len(value)) if len(value) < 256 else struct.pack(">BH", 0xc5, len(value))) + value
     return (b"\x94\x00\x01\xa4mset\xdc" + struct.pack(">H", 2 * len(numbers)) +
-            b"".join(bytes([0xa0 + len(key_of(number))]) + key_of(number) + b"\xc4" + bytes([len(VALUE)]) + VALUE
-                     for number in numbers))
+            b"".join(bytes([0xa0 + len(key_of(number))]) + key_of(number) + packed for number in numbers))
 
 
 ANSWER_BYTES = 5  # "+OK\r\n"; [1, 1, nil, nil]
