@@ -210,7 +210,8 @@ def mounts(rig, disk, options, report):
 # --- writers while a replica is copied ---
 
 def longest_waits(rig, disk, keys):
-    """Idle, beside a process that does nothing but use a processor, and while the first replica gets its copy."""
+    """Idle, beside a process that does nothing but use a processor, while the first replica gets its copy and catches
+    up, and when it is in sync."""
     address, primary = kvcored(rig, disk.folder("kvcored"), "--save", "")
     fill(*durable.host_port(address), kvcored_mset, keys)
     kv(rig, address, "snapshot", "--wait")
@@ -219,10 +220,16 @@ def longest_waits(rig, disk, keys):
     beside = durable.openload(rig, address, keys)[1]
     stop(rig, spinner)
     _, replica = kvcored(rig, disk.folder("kvcored.0"), "--replica-of", address)
-    copying = durable.openload(rig, address, keys)[1]
-    await_that(lambda: in_sync(rig, address) == 1, "the copy does not end")
+    copying = []
+
+    def has_joined_under_load():
+        copying.append(durable.openload(rig, address, keys)[1])
+        return len(set_of(rig, address)) == 2
+
+    await_that(has_joined_under_load, "the copy does not end")
+    joined = durable.openload(rig, address, keys)[1]
     stop_all(rig, [replica, primary])
-    return idle, beside, copying
+    return idle, beside, max(copying), joined
 
 
 def serving(rig, disk, options, report):
@@ -232,10 +239,11 @@ def serving(rig, disk, options, report):
     for _ in range(options.rounds):
         progress("replicas: 20,000 sets a second")
         seen.append(longest_waits(rig, disk, keys))
-    idle, beside, copying = zip(*seen)
+    idle, beside, copying, joined = zip(*seen)
     progress("")
     report.add("longest wait of 20,000 sets/s, ms: during a copy / idle", copying, idle, CALM_BAR,
-               note=f"beside a busy process: {statistics.median(beside):.2f}")
+               note=f"beside a busy process: {statistics.median(beside):.2f}, "
+                    f"with the replica in sync: {statistics.median(joined):.2f}")
     report.table(f"{keys:,} keys are copied while the primary serves", first)
 
 
