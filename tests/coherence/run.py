@@ -129,14 +129,14 @@ def main():
     options = options_of_command_line()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
-    count, longest, undecided = 0, {}, 0
+    count, longest, undecided, done = 0, {}, 0, 0
     with Rig(options.mounts, options.lease, "link" in options.faults, options.replicas) as rig:
         for name, fault, calls in rounds(rig, options):
             undecided += not check(name, fault, calls, options)
-            count += len(calls)
+            count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             longest[kind] = max(longest.get(kind, 0), *(call.end - call.start for call in calls))
-    print(f"{count} calls are all explained; the longest took " +
+    print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms" + (f" ({kind})" if kind else "") for kind, took in longest.items()))
     if undecided:
         print(f"but for {undecided} rounds that had too many orders to try")
