@@ -10,7 +10,7 @@
 #define KV_REPLICA_CONVENE_H
 
 #include "kvcore/base/limits.h"
-#include "replica/wire.h"
+#include "kvcore/rpc/standing.h"
 
 enum convened_what {
     CONVENED_WAITS,   /* `why` says what for; or why a person's wish is refused */

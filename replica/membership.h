@@ -28,6 +28,7 @@
 #include "kvcore/rpc/service.h"
 #include "replica/convene.h"
 #include "replica/feeders.h"
+#include "replica/shard.h"
 #include "replica/shard_file.h"
 #include "replica/upstream.h"
 

@@ -26,14 +26,6 @@ static bool is_credible(const struct shard *shard, uint64_t epoch)
 
 /* --- configurations ---------------------------------------------------------------------------------------------- */
 
-const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node)
-{
-    for (uint32_t i = 0; i < config->count; i++)
-        if (config->members[i].node == node)
-            return &config->members[i];
-    return NULL;
-}
-
 /* The member, where it is in the set. */
 static const struct shard_member *in_sync(const struct shard_config *config, uint64_t node)
 {

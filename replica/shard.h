@@ -40,11 +40,9 @@
 #ifndef KV_REPLICA_SHARD_H
 #define KV_REPLICA_SHARD_H
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "kvcore/rpc/standing.h"
 
 enum {
-    SHARD_MEMBERS_MAX = 16,
     SHARD_LEASE_MS = 300,
     SHARD_SILENT_MS = 300,
     SHARD_PARTED_MS = 50,
@@ -56,39 +54,6 @@ enum {
 struct shard_times {
     int64_t lease_ms, silent_ms;
 };
-
-/* A place in a shard's log: the record `index`, written in `epoch`. Two logs that both have it are equal up to there.
- * */
-struct shard_place {
-    uint64_t epoch, index;
-};
-
-/* Is the log that ends at `a` further on than the one that ends at `b`? */
-static inline bool shard_is_ahead(struct shard_place a, struct shard_place b)
-{
-    return a.epoch != b.epoch ? a.epoch > b.epoch : a.index > b.index;
-}
-
-struct shard_member {
-    uint64_t node; /* its id; never 0 */
-    uint64_t
-        incarnation; /* a higher one whenever records that it has acknowledged may be lost: after each restart of its
-                           * machine, and when its log is damaged or removed */
-    bool in_sync;
-};
-
-struct shard_config {
-    uint64_t version; /* 0: there is none */
-    uint64_t epoch;
-    uint64_t primary; /* the id of a member that is in sync */
-    uint32_t count;
-    struct shard_member members[SHARD_MEMBERS_MAX];
-};
-
-/* NULL: no member has this id. */
-const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node);
-
-enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
 
 /* What a primary knows of another member. */
 struct shard_peer {

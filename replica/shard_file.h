@@ -7,7 +7,7 @@
 #define KV_REPLICA_SHARD_FILE_H
 
 #include "kvcore/base/disk.h"
-#include "replica/roster.h"
+#include "kvcore/rpc/roster.h"
 
 #define SHARD_FILE_NAME "shard.conf"
 

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/log/cut.h"
+#include "replica/shard.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -1,15 +1,14 @@
-/* What the members of a shard say to each other, as bytes: the arguments and answers of the operations `member`,
- * `follow` and `feed` (kvcore/rpc/op_list.h). Pure.
+/* What a primary and its replicas say to each other, as bytes (kvcore/rpc/packed.h): the arguments and answers of the
+ * operations `follow` and `feed` (kvcore/rpc/op_list.h). Pure.
  *
  *   replica ──follow(joining)──> primary            the answer is a welcome
  *   replica <──feed(fed)──────── primary            records, a copy's bytes, or a new roster, each a heartbeat, too
  *   replica ──feed(ack)────────> primary
- *   any     ──member(question)─> any                the answer is a standing
  */
 #ifndef KV_REPLICA_WIRE_H
 #define KV_REPLICA_WIRE_H
 
-#include "replica/roster.h"
+#include "kvcore/rpc/roster.h"
 
 /* Who wants to follow. */
 struct joining {
@@ -57,37 +56,16 @@ struct ack {
     int64_t beat_ms;
 };
 
-struct question {
-    uint64_t epoch;       /* to promise; 0: none */
-    uint64_t leaves;      /* this member leaves the shard; 0: none does */
-    struct roster roster; /* a configuration that the other may not know; version 0: none */
-};
-
-/* What a member knows of itself. */
-struct standing {
-    uint64_t node, incarnation;
-    enum shard_role role;
-    bool serves;  /* it leads, and could answer a client now */
-    bool granted; /* it has made the promise that it was asked for */
-    uint64_t promised;
-    struct shard_place tail;
-    struct roster roster;
-};
-
 /* Each appends to `out`. -ENOMEM. */
 int joining_encode(struct buf *out, const struct joining *joining);
 int welcome_encode(struct buf *out, const struct welcome *welcome);
 int fed_encode(struct buf *out, const struct fed *fed);
 int ack_encode(struct buf *out, const struct ack *ack);
-int question_encode(struct buf *out, const struct question *question);
-int standing_encode(struct buf *out, const struct standing *standing);
 
 /* Each returns 0 or -EPROTO: another version of kvfs, or no member of a shard, has sent this. */
 int joining_decode(struct bytes bytes, struct joining *ret_joining);
 int welcome_decode(struct bytes bytes, struct welcome *ret_welcome);
 int fed_decode(struct bytes bytes, struct fed *ret_fed);
 int ack_decode(struct bytes bytes, struct ack *ret_ack);
-int question_decode(struct bytes bytes, struct question *ret_question);
-int standing_decode(struct bytes bytes, struct standing *ret_standing);
 
 #endif

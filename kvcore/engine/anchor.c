@@ -1,7 +1,7 @@
 #include "kvcore/engine/anchor.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
-#include "kvcore/log/code.h"
 
 #include <string.h>
 

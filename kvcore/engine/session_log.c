@@ -11,8 +11,8 @@
  */
 #include "kvcore/engine/session_log.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 
 enum { FLAG_SAME_HOST = 1, FLAG_LAPSED = 2, KEY_BYTES = 8 };
 

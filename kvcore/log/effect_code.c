@@ -13,9 +13,9 @@
 #include "kvcore/log/effect_code.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/log/code.h"
 #include "kvcore/tree/key.h"
 #include "kvcore/tree/tree.h"
 

@@ -2,8 +2,8 @@
  * the epoch before, varint: the least sequence of new ids. Older records end before that. */
 #include "kvcore/log/epoch.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/id.h"
-#include "kvcore/log/code.h"
 
 enum { RESULT_EPOCH = 1 };
 

@@ -1,7 +1,7 @@
 #include "kvcore/log/feed.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/epoch.h"
 #include "kvcore/log/recovery_files.h"
 #include "kvcore/log/segment_read.h"

@@ -7,8 +7,8 @@
 #ifndef KV_LOG_IMAGE_CODE_H
 #define KV_LOG_IMAGE_CODE_H
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/log/code.h"
 #include "kvcore/tree/image.h"
 
 enum image_record {

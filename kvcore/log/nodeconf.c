@@ -33,9 +33,9 @@
  */
 #include "kvcore/log/nodeconf.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 
 #include <stdio.h>
 

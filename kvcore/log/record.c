@@ -17,10 +17,10 @@
 #include "kvcore/log/record.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/effect_code.h"
 #include "kvcore/log/frame.h"
 

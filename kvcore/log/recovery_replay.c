@@ -1,7 +1,7 @@
 #include "kvcore/log/recovery_replay.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/epoch.h"
 #include "kvcore/log/segment_read.h"
 

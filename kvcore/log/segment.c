@@ -13,9 +13,9 @@
  */
 #include "kvcore/log/segment.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 
 #include <inttypes.h>
 #include <stdio.h>

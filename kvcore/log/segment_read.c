@@ -1,7 +1,7 @@
 #include "kvcore/log/segment_read.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 
 /* Large enough that the cost of a call does not matter, and small enough that the bytes are still in the processor's
  * cache when they are decoded. */

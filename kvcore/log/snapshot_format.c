@@ -13,9 +13,9 @@
  */
 #include "kvcore/log/snapshot_format.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/snapshot.h"
 
 #include <inttypes.h>

@@ -1,7 +1,7 @@
 #include "kvcore/log/snapshot_reader.h"
 
+#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 
 #include <stdio.h>
 #include <stdlib.h>

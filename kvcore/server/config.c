@@ -1,10 +1,10 @@
 #include "kvcore/server/config.h"
 
+#include "kvcore/base/credential.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/home.h"
 #include "kvcore/base/size.h"
 #include "kvcore/rpc/password.h"
-#include "kvcore/server/credential.h"
 
 #include <stdio.h>
 #include <stdlib.h>

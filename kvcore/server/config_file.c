@@ -1,9 +1,9 @@
 /* Reads the configuration file: libconfuse splits it into words and values, and config.c takes those. */
 #include "kvcore/base/check.h"
+#include "kvcore/base/config_text.h"
+#include "kvcore/base/credential.h"
 #include "kvcore/base/error.h"
 #include "kvcore/server/config.h"
-#include "kvcore/server/config_text.h"
-#include "kvcore/server/credential.h"
 
 #include <confuse.h>
 #include <stdarg.h>

@@ -10,8 +10,8 @@
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
+#include "kvcore/rpc/endpoint.h"
 #include "kvcore/server/command_line.h"
-#include "kvcore/server/endpoint.h"
 #include "kvcore/server/server.h"
 #include "replica/membership.h"
 

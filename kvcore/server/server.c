@@ -4,9 +4,9 @@
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/server/endpoint.h"
-#include "kvcore/server/listeners.h"
+#include "kvcore/rpc/listeners.h"
 #include "kvcore/server/outbox.h"
 
 #include <stdio.h>

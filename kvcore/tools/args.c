@@ -1,7 +1,7 @@
 #include "kvcore/tools/args.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/tools/duration.h"
+#include "kvcore/base/duration.h"
 
 #include <ctype.h>
 #include <stdarg.h>

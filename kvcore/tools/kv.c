@@ -5,12 +5,12 @@
  * Options before the command are global, those behind it belong to the command. Parsing and the help pages use the
  * table below; docs/man/kv.1 has more detail.
  */
+#include "kvcore/base/duration.h"
 #include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/password.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
-#include "kvcore/tools/duration.h"
 #include "kvcore/tools/output.h"
 
 #include <locale.h>

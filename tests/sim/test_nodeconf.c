@@ -1,7 +1,7 @@
 /* Tests that node.conf is complete after every power loss, and refused if it is damaged. */
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/nodeconf.h"
 #include "tests/sim/disk_sim.h"
 

@@ -1,8 +1,8 @@
 /* kvcored's configuration, its data directory, and where it listens. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/datadir.h"
+#include "kvcore/rpc/endpoint.h"
 #include "kvcore/server/config.h"
-#include "kvcore/server/endpoint.h"
 #include "replica/shard.h"
 
 #include <setjmp.h>

@@ -1,4 +1,4 @@
-#include "kvcore/tools/duration.h"
+#include "kvcore/base/duration.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

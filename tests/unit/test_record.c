@@ -1,7 +1,7 @@
 /* Tests records: decoding gives what was encoded, and an incomplete or damaged record is never accepted. */
+#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/code.h"
 #include "kvcore/log/frame.h"
 #include "kvcore/log/record.h"
 #include "kvcore/log/segment.h"

@@ -1,5 +1,6 @@
 /* Tests the messages between members: what was encoded comes back, and nothing else is accepted. */
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/standing.h"
 #include "replica/wire.h"
 
 #include <setjmp.h>

@@ -1,4 +1,4 @@
-#include "kvcore/server/credential.h"
+#include "kvcore/base/credential.h"
 
 #include <errno.h>
 #include <stdio.h>

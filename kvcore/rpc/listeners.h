@@ -3,8 +3,8 @@
  * libuv accepts no further connection before the last one was accepted. So if there is no memory for a connection, it
  * is accepted all the same, and closed.
  */
-#ifndef KV_SERVER_LISTENERS_H
-#define KV_SERVER_LISTENERS_H
+#ifndef KV_RPC_LISTENERS_H
+#define KV_RPC_LISTENERS_H
 
 #include "kvcore/rpc/address.h"
 
@@ -21,7 +21,8 @@ struct listeners {
     struct listener *first;                         /* private */
 };
 
-/* Each begins to listen (server.h, server_listen_tcp and server_listen_unix). */
+/* Each begins to listen. *ret_port: the port, which the system has chosen if that of the address is 0. Negative with a
+ * sentence in `why`. */
 int listeners_add_tcp(struct listeners *listeners, const struct address *address, int *ret_port, char *why,
                       size_t why_bytes);
 int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes);

@@ -1,8 +1,8 @@
-#include "kvcore/server/listeners.h"
+#include "kvcore/rpc/listeners.h"
 
 #include "kvcore/base/log.h"
 #include "kvcore/base/socket_path.h"
-#include "kvcore/server/endpoint.h"
+#include "kvcore/rpc/endpoint.h"
 
 #include <netinet/in.h>
 #include <stdio.h>

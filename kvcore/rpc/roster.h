@@ -1,12 +1,45 @@
-/* The roster of a shard: its configuration (shard.h), and what its members need to find each other. Pure. */
-#ifndef KV_REPLICA_ROSTER_H
-#define KV_REPLICA_ROSTER_H
+/* The roster of a shard: its configuration (replica/shard.h), and what its members need to find each other. Members
+ * and sentinels tell it to each other. Pure. */
+#ifndef KV_RPC_ROSTER_H
+#define KV_RPC_ROSTER_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/log/code.h"
-#include "replica/shard.h"
+#include "kvcore/base/code.h"
 
 enum { ROSTER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
+
+enum { SHARD_MEMBERS_MAX = 16 };
+
+/* A place in a shard's log: the record `index`, written in `epoch`. Two logs that both have it are equal up to there.
+ * */
+struct shard_place {
+    uint64_t epoch, index;
+};
+
+/* Is the log that ends at `a` further on than the one that ends at `b`? */
+static inline bool shard_is_ahead(struct shard_place a, struct shard_place b)
+{
+    return a.epoch != b.epoch ? a.epoch > b.epoch : a.index > b.index;
+}
+
+struct shard_member {
+    uint64_t node; /* its id; never 0 */
+    uint64_t
+        incarnation; /* a higher one whenever records that it has acknowledged may be lost: after each restart of its
+                           * machine, and when its log is damaged or removed */
+    bool in_sync;
+};
+
+struct shard_config {
+    uint64_t version; /* 0: there is none */
+    uint64_t epoch;
+    uint64_t primary; /* the id of a member that is in sync */
+    uint32_t count;
+    struct shard_member members[SHARD_MEMBERS_MAX];
+};
+
+/* NULL: no member has this id. */
+const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node);
 
 struct roster {
     uint64_t shard; /* a random number that its members share; 0: there is no shard */
@@ -41,5 +74,7 @@ uint64_t roster_version(const struct shard_config *before, uint64_t epoch);
 int roster_encode(struct buf *out, const struct roster *roster);
 /* Sets decode->bad where the bytes are no valid roster. */
 void roster_decode(struct decode *decode, struct roster *ret_roster);
+/* Reads the epoch, then the index. */
+struct shard_place shard_place_decode(struct decode *decode);
 
 #endif

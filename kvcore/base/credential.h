@@ -1,6 +1,6 @@
 /* Finds files that only root may read, for a node that runs as another user. */
-#ifndef KV_SERVER_CREDENTIAL_H
-#define KV_SERVER_CREDENTIAL_H
+#ifndef KV_BASE_CREDENTIAL_H
+#define KV_BASE_CREDENTIAL_H
 
 #include <limits.h>
 

@@ -1,4 +1,4 @@
-#include "kvcore/tools/duration.h"
+#include "kvcore/base/duration.h"
 
 #include <ctype.h>
 #include <errno.h>

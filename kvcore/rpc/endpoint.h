@@ -1,6 +1,6 @@
 /* Addresses that a node listens on: turns the user's text into what bind(2) takes. */
-#ifndef KV_SERVER_ENDPOINT_H
-#define KV_SERVER_ENDPOINT_H
+#ifndef KV_RPC_ENDPOINT_H
+#define KV_RPC_ENDPOINT_H
 
 #include "kvcore/rpc/address.h"
 

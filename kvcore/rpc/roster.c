@@ -1,6 +1,6 @@
-#include "replica/roster.h"
+#include "kvcore/rpc/roster.h"
 
-#include "kvcore/base/error.h"
+#include "kvcore/rpc/packed.h"
 
 #include <string.h>
 
@@ -12,6 +12,12 @@ static uint32_t place_of(const struct shard_config *config, uint64_t node)
     while (i < config->count && config->members[i].node != node)
         i++;
     return i;
+}
+
+const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node)
+{
+    uint32_t i = place_of(config, node);
+    return i < config->count ? &config->members[i] : NULL;
 }
 
 const char *roster_address(const struct roster *roster, uint64_t node)
@@ -65,34 +71,16 @@ uint64_t roster_version(const struct shard_config *before, uint64_t epoch)
     return first > before->version ? first : before->version + 1;
 }
 
-static char *put_text(char *at, const char *text)
-{
-    size_t len = strlen(text);
-    at = put_varint(at, len);
-    memcpy(at, text, len);
-    return at + len;
-}
-
 int roster_encode(struct buf *out, const struct roster *roster)
 {
     const struct shard_config *config = &roster->config;
-    int rc = buf_reserve(out, 5 * VARINT_BYTES_MAX + config->count * (4 * VARINT_BYTES_MAX + ROSTER_ADDRESS_BYTES));
-    if (rc < 0)
-        return rc;
-    char *at = out->data + out->len;
-    at = put_varint(at, roster->shard);
-    at = put_varint(at, config->version);
-    at = put_varint(at, config->epoch);
-    at = put_varint(at, config->primary);
-    at = put_varint(at, config->count);
-    for (uint32_t i = 0; i < config->count; i++) {
-        at = put_varint(at, config->members[i].node);
-        at = put_varint(at, config->members[i].incarnation);
-        at = put_varint(at, config->members[i].in_sync);
-        at = put_text(at, roster->addresses[i]);
+    int rc = PACKED_PUT(out, roster->shard, config->version, config->epoch, config->primary, config->count);
+    for (uint32_t i = 0; rc == 0 && i < config->count; i++) {
+        rc = PACKED_PUT(out, config->members[i].node, config->members[i].incarnation, config->members[i].in_sync);
+        if (rc == 0)
+            rc = packed_put_bytes(out, bytes_of(roster->addresses[i]));
     }
-    out->len = (size_t)(at - out->data);
-    return 0;
+    return rc;
 }
 
 void roster_decode(struct decode *decode, struct roster *ret_roster)
@@ -108,14 +96,16 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
         config->members[i].node = decode_varint(decode);
         config->members[i].incarnation = decode_varint(decode);
         config->members[i].in_sync = decode_varint_to(decode, 1);
-        struct bytes address = decode_bytes(decode);
-        bool is_new = config->members[i].node && place_of(config, config->members[i].node) == i;
-        if (!is_new || address.len >= ROSTER_ADDRESS_BYTES || (address.len && memchr(address.data, 0, address.len)))
-            decode->bad = true;
-        else if (address.len)
-            memcpy(ret_roster->addresses[i], address.data, address.len);
+        packed_get_text(decode, ret_roster->addresses[i], ROSTER_ADDRESS_BYTES);
+        decode->bad |= !config->members[i].node || place_of(config, config->members[i].node) != i;
     }
     const struct shard_member *primary = shard_config_find(config, config->primary);
     if (config->version && (!primary || !primary->in_sync))
         decode->bad = true;
+}
+
+struct shard_place shard_place_decode(struct decode *decode)
+{
+    uint64_t epoch = decode_varint(decode);
+    return (struct shard_place){epoch, decode_varint(decode)};
 }

@@ -1,4 +1,4 @@
-#include "kvcore/server/config_text.h"
+#include "kvcore/base/config_text.h"
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/error.h"

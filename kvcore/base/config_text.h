@@ -1,7 +1,7 @@
 /* Prepares the text of a configuration file for libconfuse, whose own parser surprises people: it drops characters that
  * it does not know (log+snapshots would be two words), knows no byte order mark, and miscounts lines with comments. */
-#ifndef KV_SERVER_CONFIG_TEXT_H
-#define KV_SERVER_CONFIG_TEXT_H
+#ifndef KV_BASE_CONFIG_TEXT_H
+#define KV_BASE_CONFIG_TEXT_H
 
 #include <stddef.h>
 

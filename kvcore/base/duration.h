@@ -1,6 +1,6 @@
 /* Parses durations as people type them: "10" (seconds), "10s", "500ms", "1.5h", "1h30m", "1d". */
-#ifndef KV_TOOLS_DURATION_H
-#define KV_TOOLS_DURATION_H
+#ifndef KV_BASE_DURATION_H
+#define KV_BASE_DURATION_H
 
 #include <stdint.h>
 

@@ -1,4 +1,4 @@
-#include "kvcore/server/endpoint.h"
+#include "kvcore/rpc/endpoint.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/socket_path.h"

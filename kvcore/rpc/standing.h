@@ -1,0 +1,35 @@
+/* What a member of a shard is asked by the others and by sentinels, and what it answers: the argument and the answer of
+ * the operation `member`, as bytes (packed.h). Pure. */
+#ifndef KV_RPC_STANDING_H
+#define KV_RPC_STANDING_H
+
+#include "kvcore/rpc/roster.h"
+
+enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
+
+struct question {
+    uint64_t epoch;       /* to promise; 0: none */
+    uint64_t leaves;      /* this member leaves the shard; 0: none does */
+    struct roster roster; /* a configuration that the other may not know; version 0: none */
+};
+
+/* What a member knows of itself. */
+struct standing {
+    uint64_t node, incarnation;
+    enum shard_role role;
+    bool serves;  /* it leads, and could answer a client now */
+    bool granted; /* it has made the promise that it was asked for */
+    uint64_t promised;
+    struct shard_place tail;
+    struct roster roster;
+};
+
+/* Each appends to `out`. -ENOMEM. */
+int question_encode(struct buf *out, const struct question *question);
+int standing_encode(struct buf *out, const struct standing *standing);
+
+/* Each returns 0 or -EPROTO: another version of kvfs, or no part of it, has sent this. */
+int question_decode(struct bytes bytes, struct question *ret_question);
+int standing_decode(struct bytes bytes, struct standing *ret_standing);
+
+#endif
