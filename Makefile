@@ -59,8 +59,8 @@ LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 # --- what there is -----------------------------------------------------------------------------------
 
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard $1))
-MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c fsd/main.c)
-CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc coherence store engine server client tools,kvcore/$(part)/*.c) replica/*.c))
+MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c sentinel/main.c fsd/main.c)
+CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc coherence store engine server client tools,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
 FSD := $(filter-out $(MAINS),$(call objects,fsd/*.c))
 LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a

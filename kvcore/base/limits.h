@@ -90,6 +90,13 @@
 /* Shards */
 #define MEMBERS_MAX 16 /* a primary and its replicas; largest value of the option `min-in-sync` */
 
+/* Sentinels */
+#define SENTINELS_MAX            7  /* that share registers */
+#define MONITORS_MAX             64 /* shards that one sentinel watches */
+#define REGISTER_NAME_BYTES      64 /* the name of a register or of a shard, with its end */
+#define REGISTER_VALUE_BYTES_MAX (1u << 20)
+#define REGISTERS_MAX            1024 /* names */
+
 /* Connections */
 #define ADDRESS_NODES_MAX          16 /* nodes that one address of a store names */
 #define CONNECTIONS_DEFAULT        16384

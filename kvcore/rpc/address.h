@@ -21,7 +21,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#define KV_PORT_DEFAULT 7400
+#define KV_PORT_DEFAULT          7400
+#define KV_SENTINEL_PORT_DEFAULT 27400
 
 enum address_kind { ADDRESS_TCP, ADDRESS_UNIX, ADDRESS_DIRECTORY };
 

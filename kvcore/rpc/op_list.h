@@ -22,6 +22,7 @@
  *     F   if a key ends at a symlink, the operation follows it
  *     L   answered even while the node loads its data
  *     M   about the node as a member of a shard: answered by replica/, not by the store
+ *     S   answered by sentinels, not by nodes
  *     T   takes its time: once the server has the request, the client sets no deadline for the answer
  */
 #ifndef KV_RPC_OP_LIST_H
@@ -34,7 +35,7 @@
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
     X(HELLO, "hello", "",                                                                                              \
-      KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_LEASE | KV_OPT_SESSION | KV_OPT_HOST | KV_OPT_REPLICA,                  \
+      KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_LEASE | KV_OPT_SESSION | KV_OPT_HOST | KV_OPT_REPLICA | KV_OPT_MONITOR, \
       KV_OP_I | KV_OP_A | KV_OP_L, MAP)                                                                                \
     X(BYE, "bye", "", 0, KV_OP_I | KV_OP_L, NIL)                                                                       \
     X(CLAIM, "claim", "?N", 0, KV_OP_I, NIL)                                                                           \
@@ -55,6 +56,18 @@
     X(FAILOVER, "failover", "?x", 0, KV_OP_L | KV_OP_M | KV_OP_T, TEXT)                                                \
     X(FORGET, "forget", "x", 0, KV_OP_I | KV_OP_L | KV_OP_M, TEXT)                                                     \
     X(PROMOTE, "promote", "", KV_OPT_FORCE, KV_OP_L | KV_OP_M | KV_OP_T, TEXT)                                         \
+    X(UNMONITOR, "unmonitor", "", KV_OPT_FORCE, KV_OP_L | KV_OP_M | KV_OP_T, TEXT)                                     \
+    /* sentinels */                                                                                                    \
+    X(SHARDS, "shards", "?x", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                    \
+    X(NODES, "nodes", "?x", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                      \
+    X(SENTINELS, "sentinels", "", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                \
+    X(EVENTS, "events", "?x", KV_OPT_SINCE, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                         \
+    X(ADVICE, "advice", "?x", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                    \
+    X(ENROLL, "enroll", "x", 0, KV_OP_L | KV_OP_S | KV_OP_T, TEXT)                                                     \
+    X(DISMISS, "dismiss", "x", 0, KV_OP_L | KV_OP_S | KV_OP_T, TEXT)                                                   \
+    X(REGISTER, "register", "v", 0, KV_OP_L | KV_OP_S, BYTES)                                                          \
+    X(ACCEPTOR, "acceptor", "v", 0, KV_OP_L | KV_OP_S, BYTES)                                                          \
+    X(OPINION, "opinion", "v", 0, KV_OP_I | KV_OP_L | KV_OP_S, BYTES)                                                  \
     /* keys */                                                                                                         \
     X(GET, "get", "n", 0, KV_OP_I | KV_OP_F, BYTES)                                                                    \
     X(SET, "set", "nv", KV_OWNER_OPTIONS | KV_OPT_NX | KV_OPT_XX | KV_OPT_TTL | KV_OPT_IF_VERSION, KV_OP_W | KV_OP_F,  \
@@ -162,6 +175,7 @@
     X(PID, "pid", UINT32, pid)                                                                                         \
     X(REPLICA, "replica", BOOL, op)                                                                                    \
     X(FORCE, "force", BOOL, op)                                                                                        \
-    X(SUB, "sub", BOOL, op)
+    X(SUB, "sub", BOOL, op)                                                                                            \
+    X(MONITOR, "monitor", BYTES, after)
 
 #endif

@@ -21,7 +21,16 @@ enum kv_op {
         KV_OP_COUNT
 };
 
-enum kv_op_flag { KV_OP_W = 1, KV_OP_I = 2, KV_OP_A = 4, KV_OP_F = 8, KV_OP_L = 16, KV_OP_T = 32, KV_OP_M = 64 };
+enum kv_op_flag {
+    KV_OP_W = 1,
+    KV_OP_I = 2,
+    KV_OP_A = 4,
+    KV_OP_F = 8,
+    KV_OP_L = 16,
+    KV_OP_T = 32,
+    KV_OP_M = 64,
+    KV_OP_S = 128
+};
 
 enum kv_option_bit {
 #define X(symbol, name, type, field) KV_OPT_BIT_##symbol,

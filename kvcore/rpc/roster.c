@@ -2,6 +2,7 @@
 
 #include "kvcore/rpc/packed.h"
 
+#include <stdio.h>
 #include <string.h>
 
 enum { VERSIONS_OF_AN_EPOCH_BITS = 20 };
@@ -24,6 +25,14 @@ const char *roster_address(const struct roster *roster, uint64_t node)
 {
     uint32_t i = place_of(&roster->config, node);
     return i < roster->config.count ? roster->addresses[i] : "";
+}
+
+void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t text_bytes)
+{
+    size_t len = 0;
+    ret_text[0] = '\0';
+    for (uint32_t i = 0; i < list->count && len < text_bytes; i++)
+        len += (size_t)snprintf(ret_text + len, text_bytes - len, "%s%s", i ? ", " : "", list->addresses[i]);
 }
 
 bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address)
@@ -71,6 +80,25 @@ uint64_t roster_version(const struct shard_config *before, uint64_t epoch)
     return first > before->version ? first : before->version + 1;
 }
 
+int roster_home_encode(struct buf *out, const struct roster_home *home)
+{
+    int rc = PACKED_PUT(out, home->registers_id, home->since, home->sentinels.count);
+    for (uint32_t i = 0; rc == 0 && i < home->sentinels.count; i++)
+        rc = packed_put_bytes(out, bytes_of(home->sentinels.addresses[i]));
+    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(home->name));
+}
+
+void roster_home_decode(struct decode *decode, struct roster_home *ret_home)
+{
+    ret_home->registers_id = decode_varint(decode);
+    ret_home->since = decode_varint(decode);
+    ret_home->sentinels.count = (uint32_t)decode_varint_to(decode, SENTINELS_MAX);
+    for (uint32_t i = 0; i < ret_home->sentinels.count; i++)
+        packed_get_text(decode, ret_home->sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+    packed_get_text(decode, ret_home->name, sizeof ret_home->name);
+    decode->bad |= ret_home->registers_id && (!ret_home->sentinels.count || !ret_home->name[0]);
+}
+
 int roster_encode(struct buf *out, const struct roster *roster)
 {
     const struct shard_config *config = &roster->config;
@@ -80,7 +108,9 @@ int roster_encode(struct buf *out, const struct roster *roster)
         if (rc == 0)
             rc = packed_put_bytes(out, bytes_of(roster->addresses[i]));
     }
-    return rc;
+    if (rc == 0)
+        rc = PACKED_PUT(out, config->cause, config->former);
+    return rc < 0 ? rc : roster_home_encode(out, &roster->home);
 }
 
 void roster_decode(struct decode *decode, struct roster *ret_roster)
@@ -102,6 +132,11 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
     const struct shard_member *primary = shard_config_find(config, config->primary);
     if (config->version && (!primary || !primary->in_sync))
         decode->bad = true;
+    if (!packed_has_more(decode))
+        return; /* of a kvfs without sentinels */
+    config->cause = (enum shard_cause)decode_varint_to(decode, SHARD_SALVAGED);
+    config->former = decode_varint(decode);
+    roster_home_decode(decode, &ret_roster->home);
 }
 
 struct shard_place shard_place_decode(struct decode *decode)

@@ -5,6 +5,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/code.h"
+#include "kvcore/base/limits.h"
 
 enum { ROSTER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
 
@@ -30,25 +31,51 @@ struct shard_member {
     bool in_sync;
 };
 
+/* How an epoch has come about. The numbers are stored. */
+enum shard_cause {
+    SHARD_RENEWED,  /* the primary has taken it: at its start, or since a member had promised a higher one */
+    SHARD_HANDED,   /* the former primary has handed over */
+    SHARD_FAILED,   /* the former primary has failed, and a member with every acknowledged change was named */
+    SHARD_SALVAGED, /* the same, but acknowledged changes may be missing */
+};
+
 struct shard_config {
     uint64_t version; /* 0: there is none */
     uint64_t epoch;
     uint64_t primary; /* the id of a member that is in sync */
     uint32_t count;
     struct shard_member members[SHARD_MEMBERS_MAX];
+    enum shard_cause cause; /* of the epoch */
+    uint64_t former;        /* the primary of the epoch before; 0: there was none */
 };
 
 /* NULL: no member has this id. */
 const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node);
 
+struct sentinel_list {
+    uint32_t count;
+    char addresses[SENTINELS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT */
+};
+
+/* Where sentinels keep a shard's roster. */
+struct roster_home {
+    uint64_t registers_id; /* 0: no sentinels watch the shard, and its primary keeps the roster */
+    uint64_t since;        /* the first version with this home, which the primary has made */
+    char name[REGISTER_NAME_BYTES];
+    struct sentinel_list sentinels;
+};
+
 struct roster {
     uint64_t shard; /* a random number that its members share; 0: there is no shard */
     struct shard_config config;
     char addresses[SHARD_MEMBERS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT of config.members[i] */
+    struct roster_home home;
 };
 
 /* The address of a member, borrowed; "": there is no such member. */
 const char *roster_address(const struct roster *roster, uint64_t node);
+/* Writes the addresses with ", " between them, as far as they fit. */
+void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t text_bytes);
 /* Adds a member that is not in sync, or changes the address of one. False: there are SHARD_MEMBERS_MAX already. */
 bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address);
 /* The member has left: it has no address any more. */
@@ -74,6 +101,9 @@ uint64_t roster_version(const struct shard_config *before, uint64_t epoch);
 int roster_encode(struct buf *out, const struct roster *roster);
 /* Sets decode->bad where the bytes are no valid roster. */
 void roster_decode(struct decode *decode, struct roster *ret_roster);
+/* Likewise for the home alone. */
+int roster_home_encode(struct buf *out, const struct roster_home *home);
+void roster_home_decode(struct decode *decode, struct roster_home *ret_home);
 /* Reads the epoch, then the index. */
 struct shard_place shard_place_decode(struct decode *decode);
 

@@ -7,10 +7,13 @@
 
 enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
 
+enum { SHARD_PRIORITY_DEFAULT = 100 };
+
 struct question {
-    uint64_t epoch;       /* to promise; 0: none */
-    uint64_t leaves;      /* this member leaves the shard; 0: none does */
-    struct roster roster; /* a configuration that the other may not know; version 0: none */
+    uint64_t epoch;           /* to promise; 0: none */
+    uint64_t leaves;          /* this member leaves the shard; 0: none does */
+    struct roster roster;     /* a configuration that the other may not know; version 0: none */
+    struct roster_home offer; /* a sentinel wants a primary without a home to take this one; zeroed: nobody does */
 };
 
 /* What a member knows of itself. */
@@ -22,6 +25,12 @@ struct standing {
     uint64_t promised;
     struct shard_place tail;
     struct roster roster;
+    /* For sentinels: */
+    uint32_t priority; /* of several members that could be named the one with the lowest is; 0: never */
+    uint32_t min_in_sync;
+    bool misses_register; /* it has asked its sentinels in vain */
+    uint64_t host;        /* the same for all programs on one kernel; 0: unknown */
+    int64_t time_ms;      /* its wall clock */
 };
 
 /* Each appends to `out`. -ENOMEM. */

@@ -238,4 +238,7 @@ void exec_fill_attr(const struct exec *exec, const struct node *node, struct kv_
 /* Scratch memory for `count` entries. NULL: out of memory. */
 struct kv_entry *exec_entries(struct exec *exec, size_t count);
 
+/* Refuses a request that is meant for a sentinel. */
+int exec_no_sentinel(struct exec *exec);
+
 #endif

@@ -278,7 +278,7 @@ int exec_HELLO(struct exec *exec)
     if (store->refusal && !leases && !request->session) /* a new session would wait with all other changes */
         lasts = false;
     bool resumed = false, lapsed = false;
-    int rc = authenticate(exec);
+    int rc = request->options & KV_OPT_MONITOR ? exec_no_sentinel(exec) : authenticate(exec);
     if (rc == 0)
         rc = store_check_role(store, request->options & KV_OPT_REPLICA, KV_OP_HELLO, exec->reply);
     /* While loading, the sessions of the last run are not known yet. */

@@ -16,14 +16,20 @@ static struct roster some_roster(void)
     assert_true(roster_name(&roster, 1, 10, "a:7400"));
     assert_true(roster_name(&roster, UINT64_MAX, 11, "[::1]:7401"));
     roster.config.members[0].in_sync = true;
+    roster.config.cause = SHARD_FAILED;
+    roster.config.former = UINT64_MAX;
+    roster.home = (struct roster_home){31, 4, "cache", {2, {"s:27400", "t:27400"}}};
     return roster;
 }
 
-/* Every beginning of the message is refused, and so is one of another version. */
-#define ASSERT_ONLY_WHOLE(decode, buf, into)                                                                           \
+/* Every beginning of the message is refused, but for `older` that are whole messages of an older kvfs. So is a message
+ * of another version. */
+#define ASSERT_ONLY_WHOLE(decode, buf, into, older)                                                                    \
     do {                                                                                                               \
+        int taken = 0;                                                                                                 \
         for (size_t len = 0; len < (buf).len; len++)                                                                   \
-            assert_int_equal(decode(bytes_make((buf).data, len), &(into)), -EPROTO);                                   \
+            taken += decode(bytes_make((buf).data, len), &(into)) != -EPROTO;                                          \
+        assert_int_equal(taken, older);                                                                                \
         (buf).data[0]++;                                                                                               \
         assert_int_equal(decode(buf_bytes(&(buf)), &(into)), -EPROTO);                                                 \
         buf_close(&(buf));                                                                                             \
@@ -37,7 +43,7 @@ static void who_joins_says_what_it_has(void **state)
     assert_int_equal(joining_encode(&buf, &from), 0);
     assert_int_equal(joining_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
-    ASSERT_ONLY_WHOLE(joining_decode, buf, to);
+    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 0);
 }
 
 static void a_welcome_has_the_roster(void **state)
@@ -51,7 +57,7 @@ static void a_welcome_has_the_roster(void **state)
     assert_int_equal(to.common.index, 5);
     assert_string_equal(roster_address(&to.roster, UINT64_MAX), "[::1]:7401");
     assert_memory_equal(&to.roster.config, &from.roster.config, sizeof to.roster.config);
-    ASSERT_ONLY_WHOLE(welcome_decode, buf, to);
+    ASSERT_ONLY_WHOLE(welcome_decode, buf, to, 1);
 }
 
 static void records_and_acknowledgements_come_back(void **state)
@@ -66,29 +72,33 @@ static void records_and_acknowledgements_come_back(void **state)
     assert_int_equal(fed_to.copy_offset, 7);
     assert_int_equal(fed_to.time_ns, 8);
     assert_int_equal(fed_to.to_sync, 9);
-    ASSERT_ONLY_WHOLE(fed_decode, buf, fed_to);
+    ASSERT_ONLY_WHOLE(fed_decode, buf, fed_to, 0);
     assert_int_equal(ack_encode(&buf, &ack), 0);
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
     assert_memory_equal(&ack_to, &ack, sizeof ack);
-    ASSERT_ONLY_WHOLE(ack_decode, buf, ack_to);
+    ASSERT_ONLY_WHOLE(ack_decode, buf, ack_to, 0);
 }
 
 static void questions_and_standings_come_back(void **state)
 {
     (void)state;
-    struct question question = {9, 8, some_roster()}, question_to;
-    struct standing standing = {1, 10, SHARD_LEADS, true, false, 4, {2, 3}, some_roster()}, standing_to;
+    struct question question = {9, 8, some_roster(), some_roster().home}, question_to;
+    struct standing standing = {1, 10, SHARD_LEADS, true, false, 4, {2, 3}, some_roster(), 7, 2, true, 11, 12},
+                    standing_to;
     struct buf buf = {0};
     assert_int_equal(question_encode(&buf, &question), 0);
     assert_int_equal(question_decode(buf_bytes(&buf), &question_to), 0);
     assert_int_equal(question_to.epoch, 9);
     assert_int_equal(question_to.leaves, 8);
-    ASSERT_ONLY_WHOLE(question_decode, buf, question_to);
+    assert_string_equal(question_to.offer.sentinels.addresses[1], "t:27400");
+    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 2);
     assert_int_equal(standing_encode(&buf, &standing), 0);
     assert_int_equal(standing_decode(buf_bytes(&buf), &standing_to), 0);
     assert_true(standing_to.serves && !standing_to.granted && standing_to.role == SHARD_LEADS);
     assert_int_equal(standing_to.tail.index, 3);
-    ASSERT_ONLY_WHOLE(standing_decode, buf, standing_to);
+    assert_string_equal(standing_to.roster.home.name, "cache");
+    assert_true(standing_to.priority == 7 && standing_to.misses_register && standing_to.time_ms == 12);
+    ASSERT_ONLY_WHOLE(standing_decode, buf, standing_to, 2);
 }
 
 static void a_roster_that_cannot_be_is_refused(void **state)
