@@ -55,9 +55,9 @@ __attribute__((format(printf, 2, 3))) static void say(struct convened *convened,
     va_end(args);
 }
 
-/* A new epoch with this primary. Of the set stay those that have answered and kept their logs. */
+/* A new epoch with this primary. `trims`: of the set stay only those that have answered and kept their logs. */
 static void name(struct convened *convened, const struct roster *latest, const struct standing *members, size_t count,
-                 const struct standing *primary, uint64_t chance)
+                 const struct standing *primary, bool trims, uint64_t chance)
 {
     struct roster *roster = &convened->roster;
     struct shard_config *config = &roster->config;
@@ -67,13 +67,15 @@ static void name(struct convened *convened, const struct roster *latest, const s
             config->epoch = members[i].promised;
     config->epoch += 1 + chance % EPOCHS_APART;
     config->version = roster_version(&latest->config, config->epoch);
+    config->cause = convened->lost ? SHARD_SALVAGED : primary->node == config->primary ? SHARD_RENEWED : SHARD_FAILED;
+    config->former = config->primary;
     config->primary = primary->node;
     for (uint32_t i = 0; i < config->count; i++) {
         struct shard_member *member = &config->members[i];
         const struct standing *standing = find(members, count, member->node);
         if (standing == primary)
             *member = (struct shard_member){member->node, standing->incarnation, true};
-        else
+        else if (trims)
             member->in_sync &= standing && kept_its_log(&latest->config, standing);
     }
     convened->what = CONVENED_NAMES;
@@ -108,7 +110,21 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
         return;
     ret_convened->lost = !best;
     name(ret_convened, latest, members, count, best ? best : furthest(&latest->config, members, count, true, false),
-         chance);
+         true, chance);
+}
+
+static void promote_watched(const struct roster *latest, const struct standing *members, size_t count, bool forced,
+                            uint64_t chance, struct convened *convened)
+{
+    const struct standing *whole = furthest(&latest->config, members, count, true, true);
+    convened->lost = !whole;
+    if (whole && whole != &members[0])
+        say(convened, "%s is in sync, and this node is not; promote that one", roster_address(latest, whole->node));
+    else if (!whole && !forced)
+        say(convened, "no member answers that has every acknowledged change, so some may be lost. `kv promote --force` "
+                      "accepts that");
+    else
+        name(convened, latest, members, count, &members[0], convened->lost, chance);
 }
 
 void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
@@ -135,6 +151,10 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
         say(ret_convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
         return;
     }
+    if (latest->home.registers_id) {
+        promote_watched(latest, members, count, forced, chance, ret_convened);
+        return;
+    }
     ret_convened->lost = missing >= (min_in_sync ? min_in_sync : 1);
     if (ret_convened->lost && !forced) {
         say(ret_convened,
@@ -143,5 +163,12 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
             missing, latest->config.count, min_in_sync ? min_in_sync : 1);
         return;
     }
-    name(ret_convened, latest, members, count, self, chance);
+    name(ret_convened, latest, members, count, self, true, chance);
+}
+
+void convene_release(const struct standing *primary, uint64_t chance, struct convened *ret_convened)
+{
+    *ret_convened = (struct convened){0};
+    name(ret_convened, &primary->roster, primary, 1, primary, false, chance);
+    ret_convened->roster.home = (struct roster_home){0};
 }

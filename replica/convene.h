@@ -5,6 +5,8 @@
  * A member KEPT its log if it still has the incarnation that the configuration names. A member in sync that kept its
  * log has every acknowledged change. Each of those changes is with at least `min_in_sync` members. So if fewer than
  * that are missing, one of the others has it, and whoever is furthest on has all that the others have.
+ *
+ * With sentinels a person's choice becomes true by a compare-and-swap on the latest roster, so its set can be trusted.
  */
 #ifndef KV_REPLICA_CONVENE_H
 #define KV_REPLICA_CONVENE_H
@@ -32,5 +34,8 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
 /* A person wants `members[0]` to be the primary. `forced`: even if changes are lost by it. */
 void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
                        struct convened *ret_convened);
+
+/* `primary` serves, and a person wants it to go on in a new epoch, with the same set and without sentinels. */
+void convene_release(const struct standing *primary, uint64_t chance, struct convened *ret_convened);
 
 #endif

@@ -119,11 +119,19 @@ static void step_down(struct membership *membership)
     membership->server.use_lease(membership->server.server, NULL, NULL);
 }
 
+static const char *cause_of(const struct shard_config *config)
+{
+    if (config->cause == SHARD_RENEWED)
+        return "";
+    return config->cause == SHARD_HANDED ? ": the former one has handed over" : ": the former one has failed";
+}
+
 static void lead(struct membership *membership, struct shard_todo *ret_next)
 {
     uint64_t index;
     struct log_end before = engine_log_end(membership->engine);
     member_stop_following(membership);
+    membership->lost |= membership->shard.config.cause == SHARD_SALVAGED;
     int rc = membership->unsaved ? member_save(membership) : 0; /* a restart must not forget this epoch */
     if (rc == 0)
         rc = engine_lead(membership->engine, membership->shard.epoch, membership->lost, &index);
@@ -138,13 +146,16 @@ static void lead(struct membership *membership, struct shard_todo *ret_next)
     membership->lost = false;
     journal_share(member_journal(membership), true);
     membership->server.use_lease(membership->server.server, holds_lease, membership);
-    log_info("this node is the primary of epoch %llu, from index %llu on", (unsigned long long)membership->shard.epoch,
-             (unsigned long long)index);
+    log_info("this node is the primary of epoch %llu, from index %llu on%s",
+             (unsigned long long)membership->shard.epoch, (unsigned long long)index,
+             cause_of(&membership->shard.config));
     for (uint32_t i = 0; i < membership->file.roster.config.count; i++)
         feeders_expect(&membership->feeders, membership->file.roster.config.members[i].node, before.index,
                        member_now_ms());
     shard_begun(&membership->shard, index, member_now_ms(), ret_next);
     membership->round_ms = 0;
+    if (member_is_watched(membership))
+        member_read_register(membership); /* to know who answers, before the first swap */
 }
 
 /* Is a member to go out of the set, or is the epoch to change without a hand-over? */
@@ -159,49 +170,82 @@ static bool removes_any(const struct shard *shard)
     return wanted->primary == now->primary && wanted->epoch != now->epoch;
 }
 
-/* Writes down where the replicas are now, and forgets those that have left. */
-static void name_replicas(struct membership *membership)
+/* The node may listen elsewhere than before it was started. The others are told with the next roster. */
+static void name_self(const struct membership *membership, struct roster *roster)
 {
-    struct roster *roster = &membership->file.roster;
-    for (uint32_t i = roster->config.count; i-- > 0;) {
-        const struct shard_member member = roster->config.members[i];
+    const char *announce = membership->options.announce;
+    const struct shard_file *file = &membership->file;
+    char address[ROSTER_ADDRESS_BYTES], *port;
+    snprintf(address, sizeof address, "%s", announce && announce[0] ? announce : roster_address(roster, file->node));
+    if (!(announce && announce[0]) && (port = strrchr(address, ':')))
+        snprintf(port, (size_t)(address + sizeof address - port), ":%d", membership->options.port);
+    if (shard_config_find(&roster->config, file->node))
+        (void)roster_name(roster, file->node, file->incarnation, address);
+}
+
+/* The roster of the configuration that the shard wants: with the members where they are now, and without those that
+ * have left. */
+static void wanted_roster(const struct membership *membership, struct roster *ret_roster)
+{
+    *ret_roster = membership->file.roster;
+    roster_configure(ret_roster, &membership->shard.wanted);
+    name_self(membership, ret_roster);
+    for (uint32_t i = ret_roster->config.count; i-- > 0;) {
+        const struct shard_member member = ret_roster->config.members[i];
         const struct feeder *feeder = feeders_of_node(&membership->feeders, member.node);
         if (feeder)
-            (void)roster_name(roster, member.node, member.incarnation, feeder->who.address);
-        else if (!roster->addresses[i][0] && !member.in_sync)
-            roster_remove(roster, member.node);
+            (void)roster_name(ret_roster, member.node, member.incarnation, feeder->who.address);
+        else if (!ret_roster->addresses[i][0] && !member.in_sync)
+            roster_remove(ret_roster, member.node);
     }
 }
 
-/* Without a register the primary keeps the configuration: it has changed when it is saved. */
-static void establish(struct membership *membership, const struct shard_config *config, struct shard_todo *ret_next)
+/* The roster is a new one: tells the log, the clients, the replicas and the shard. */
+static void spread(struct membership *membership, const struct roster *before, struct shard_todo *ret_next)
 {
-    struct roster before = membership->file.roster, *roster = &membership->file.roster;
-    roster_configure(roster, config);
-    name_replicas(membership);
-    if (member_save(membership) < 0) {
-        *roster = before; /* it is tried again with the next tick */
-        return;
-    }
+    const struct roster *roster = &membership->file.roster;
     member_name_all(membership);
     feeders_tell(&membership->feeders);
-    for (uint32_t i = 0; i < roster->config.count; i++) {
+    if (roster->home.registers_id != before->home.registers_id || roster->home.since != before->home.since)
+        member_rehoused(membership);
+    for (uint32_t i = 0; member_leads(membership) && i < roster->config.count; i++) {
         const struct shard_member *now = &roster->config.members[i],
-                                  *then = shard_config_find(&before.config, now->node);
+                                  *then = shard_config_find(&before->config, now->node);
         if (now->in_sync != (then && then->in_sync))
             log_info("%s is %s", roster->addresses[i], now->in_sync ? "in sync" : "not in sync any more");
     }
     shard_configured(&membership->shard, &roster->config, member_now_ms(), ret_next);
 }
 
+/* Without a register the primary keeps the configuration: it has changed when it is saved. */
+static void establish(struct membership *membership, const struct roster *roster, struct shard_todo *ret_next)
+{
+    const struct roster before = membership->file.roster;
+    membership->file.roster = *roster;
+    if (member_save(membership) < 0)
+        membership->file.roster = before; /* whoever wants it asks again */
+    else
+        spread(membership, &before, ret_next);
+}
+
+void member_establish(struct membership *membership, const struct roster *roster)
+{
+    struct shard_todo todo = {0};
+    establish(membership, roster, &todo);
+    member_act(membership, &todo);
+}
+
+/* If this does not change the configuration, shard_tick asks again. */
 static void configure(struct membership *membership, struct shard_todo *ret_next)
 {
-    if (removes_any(&membership->shard) && membership->cleared != membership->shard.wanted.version) {
-        if (member_leads(membership)) /* else ROUND_START is due */
-            member_ask(membership, ROUND_REMOVES, 0);
-        return; /* shard_tick asks again */
-    }
-    establish(membership, &membership->shard.wanted, ret_next);
+    struct roster roster;
+    wanted_roster(membership, &roster);
+    if (member_is_watched(membership))
+        member_swap_register(membership, membership->shard.config.version, &roster);
+    else if (!removes_any(&membership->shard) || membership->cleared == roster.config.version)
+        establish(membership, &roster, ret_next);
+    else if (member_leads(membership)) /* else ROUND_START is due */
+        member_ask(membership, ROUND_REMOVES, 0);
 }
 
 /* Has a replica another address than the roster says, or has one left the shard? */
@@ -220,13 +264,9 @@ static bool is_outdated(const struct membership *membership)
 /* Makes a new version of a roster that is outdated. The set stays. */
 static void renew_roster(struct membership *membership)
 {
-    struct shard_config config = membership->shard.config;
     struct shard_todo todo = {0};
-    if (!member_leads(membership) || !membership->shard.begun || membership->shard.wanted.version ||
-        !is_outdated(membership))
-        return;
-    config.version++;
-    establish(membership, &config, &todo);
+    if (is_outdated(membership))
+        shard_renew(&membership->shard, member_now_ms(), &todo);
     member_act(membership, &todo);
 }
 
@@ -256,7 +296,7 @@ void member_push(struct membership *membership, bool beats)
 {
     const struct shard *shard = &membership->shard;
     struct fed head = {.epoch = shard->epoch,
-                       .beat_ms = member_now_ms(),
+                       .beat_ms = member_leads(membership) ? shard_beat_ms(shard, member_now_ms()) : member_now_ms(),
                        .time_ns = engine_time_ns(membership->engine),
                        .committed = shard->committed,
                        .end = shard->tail.index,
@@ -302,17 +342,17 @@ void member_act(struct membership *membership, const struct shard_todo *first)
 void member_adopt(struct membership *membership, const struct roster *roster, bool lost)
 {
     struct shard_todo todo = {0};
-    const struct shard_member *before = shard_config_find(&membership->file.roster.config, membership->file.node);
     if (roster->shard != membership->file.roster.shard ||
         !roster_is_later(&roster->config, &membership->file.roster.config))
         return;
-    if (roster->config.primary == membership->file.node) /* a log that was cut may lead if all others were, too */
-        membership->lost |= lost || (before && before->incarnation != membership->file.incarnation);
+    const struct roster before = membership->file.roster;
+    const struct shard_member *self = shard_config_find(&before.config, membership->file.node);
+    if (roster->config.primary == membership->file.node && !roster->home.registers_id)
+        /* A log that was cut may lead if all others were, too. */
+        membership->lost |= lost || (self && self->incarnation != membership->file.incarnation);
     membership->file.roster = *roster;
     (void)member_save(membership);
-    member_name_all(membership);
-    feeders_tell(&membership->feeders);
-    shard_configured(&membership->shard, &roster->config, member_now_ms(), &todo);
+    spread(membership, &before, &todo);
     member_act(membership, &todo);
 }
 
@@ -386,6 +426,7 @@ static void on_tick(uv_timer_t *timer)
     member_end_handed(membership);
     if (!membership->is_member || engine_is_loading(membership->engine))
         return;
+    member_consult(membership);
     if (membership->unsaved)
         (void)member_save(membership);
     todo.lead = membership->leads_late && member_leads(membership);
@@ -402,6 +443,7 @@ static void on_tick(uv_timer_t *timer)
         renew_roster(membership);
     }
     member_hand_on(membership);
+    member_name_on(membership);
     if (membership->upstream)
         upstream_tick(membership->upstream);
     member_seek(membership);
@@ -455,20 +497,6 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
     return 0;
 }
 
-/* The node may listen elsewhere than before it was started. The others are told with the next roster. */
-static void name_self(struct membership *membership)
-{
-    const char *announce = membership->options.announce;
-    struct shard_file *file = &membership->file;
-    char address[ROSTER_ADDRESS_BYTES], *port;
-    snprintf(address, sizeof address, "%s",
-             announce && announce[0] ? announce : roster_address(&file->roster, file->node));
-    if (!(announce && announce[0]) && (port = strrchr(address, ':')))
-        snprintf(port, (size_t)(address + sizeof address - port), ":%d", membership->options.port);
-    if (shard_config_find(&file->roster.config, file->node))
-        (void)roster_name(&file->roster, file->node, file->incarnation, address);
-}
-
 /* No member: the node serves by itself. */
 static int start_alone(struct membership *membership, char *why, size_t why_bytes)
 {
@@ -504,7 +532,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
         /* A run before may have found less than there was, and ended before that was noted here. */
         if (!engine_is_whole(membership->engine) || membership->engine->loading.conf.lacks)
             file->incarnation = member_next_incarnation(file->incarnation);
-        name_self(membership);
+        name_self(membership, &file->roster);
         (void)member_save(membership);
         member_name_all(membership);
         member_begin(membership);

@@ -11,10 +11,13 @@
  *
  * A NODE OUTSIDE of any shard becomes one with its first replica. Until then nothing here costs it anything.
  *
- * WITHOUT A REGISTER the primary keeps the configuration. It saves each change in its own shard.conf and tells the
+ * WITHOUT SENTINELS the primary keeps the configuration. It saves each change in its own shard.conf and tells the
  * others; every member knows the last one that it was told of. Before it takes a member out it asks all: who was
  * stopped or cut off for a while may have been replaced. A primary that starts again asks them first (convene.h). Once
  * a second it looks for members that are not connected, in case that somebody has named another primary.
+ *
+ * WITH SENTINELS their register keeps it (membership_register.c), and they name a new primary when one fails. Members
+ * still tell each other the roster, but only versions that the register has held.
  *
  * HAND-OVER. The server reads no more requests, which takes the replica the last few records; then the replica is
  * named, and the clients' connections are closed. They find the new primary by themselves.
@@ -48,6 +51,7 @@ struct membership_options {
     const char *password;   /* borrowed; NULL: none */
     int port;               /* on which the server listens; 0: on none */
     uint32_t min_in_sync;
+    uint32_t priority; /* as in struct standing */
     struct shard_times times;
 };
 
@@ -59,6 +63,26 @@ struct pending_order {
     struct conn *conn; /* NULL: there is none, or its connection is gone */
     uint32_t id;
     enum kv_op op;
+};
+
+/* A sentinel, and which questions it has not answered yet. */
+struct consulted {
+    struct membership *membership;
+    bool reads, swaps;
+};
+
+/* How this node gets on with its sentinels. Times of 0: never. */
+struct consulting {
+    struct consulted sentinels[SENTINELS_MAX]; /* in the order of the roster's home */
+    uint32_t preferred;                        /* gets the next swap */
+    uint32_t swap_at;                          /* has got the last one */
+    uint64_t swap_version;
+    int64_t swap_ms, read_ms;
+    int64_t asked_ms;               /* the first question since the last answer */
+    int64_t heard_ms;               /* the last answer that showed this shard */
+    int64_t offered_ms;             /* a sentinel has last asked this node */
+    char refusal[ERROR_TEXT_BYTES]; /* why a sentinel could not answer; "": none has said so */
+    char hindrance[ERROR_TEXT_BYTES];
 };
 
 struct membership {
@@ -91,6 +115,8 @@ struct membership {
     int64_t short_ms;                /* since when there are fewer; 0: there are enough */
     char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];                 /* for the answer to `hello` */
     char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */
+    uint64_t sought_primary; /* whom `upstream` is to find, or has found */
+    struct consulting consulting;
     /* a round of questions */
     enum round round;
     struct standing *standings; /* [0]: this node's own */
@@ -100,12 +126,16 @@ struct membership {
     int64_t round_ms; /* when the next one is due */
     struct convened *convened;
     bool forced, promotes; /* an operator wants this node to be the primary; that was not decided yet */
+    bool releases;         /* ... and the shard to be without sentinels */
     int64_t promotes_until_ms;
+    uint64_t convened_on; /* the version that `convened` follows */
+    bool names;           /* the register is asked for `convened` */
     /* a hand-over */
     uint64_t heir; /* the member that is to lead; 0: no hand-over is under way */
     int64_t heir_since_ms;
     int64_t heir_until_ms;
     bool rested;
+    uint64_t handed_on; /* this node has stepped down, and waits for a version after this one; 0: it has not */
     void (*on_handed)(void *user);
     void *handed_user;
     struct pending_order order;

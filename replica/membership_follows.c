@@ -31,7 +31,8 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
                                     .incarnation = membership->file.incarnation,
                                     .promised = membership->shard.promised,
                                     .tail = member_tail(membership),
-                                    .is_sub = membership->file.is_sub};
+                                    .is_sub = membership->file.is_sub,
+                                    .priority = membership->options.priority};
     if (membership->options.announce && membership->options.announce[0])
         snprintf(ret_joining->address, sizeof ret_joining->address, "%s", membership->options.announce);
     else
@@ -62,6 +63,7 @@ static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
     } else {
         member_adopt(membership, &welcome->roster, false);
     }
+    membership->sought_primary = welcome->roster.config.primary;
     return membership->upstream == upstream;
 }
 
@@ -96,7 +98,7 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
     struct shard_todo todo = {0};
     struct roster roster;
     struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
-    bool heeds = shard_heeds(&membership->shard, fed->epoch, member_now_ms(), &todo);
+    bool heeds = shard_heeds(&membership->shard, fed->epoch, fed->beat_ms, member_now_ms(), &todo);
     ret_ack->epoch = fed->epoch;
     ret_ack->promised = membership->shard.promised;
     if (!heeds)
@@ -156,15 +158,18 @@ static int follow(struct membership *membership, const char *addresses, char *wh
     return 0;
 }
 
-/* Looks for the primary among the other members, unless that is being done. The members may have changed since. */
+/* Looks for the primary among the other members, unless that is being done. The members may have changed since. When
+ * another one is named, the former is left at once, also if it is merely silent. */
 void member_seek(struct membership *membership)
 {
     const struct roster *roster = &membership->file.roster;
     char addresses[sizeof "kv://" + sizeof membership->members] = "kv://", why[ERROR_TEXT_BYTES] = "";
     size_t len = strlen(addresses);
+    bool is_another = !membership->file.is_sub && roster->config.primary != membership->sought_primary;
+    enum upstream_state state = membership->upstream ? membership->upstream->state : UPSTREAM_SEEKS;
     if (membership->on_closed || membership->shard.role != SHARD_FOLLOWS ||
-        roster->config.primary == membership->file.node ||
-        (membership->upstream && membership->upstream->state != UPSTREAM_SEEKS))
+        roster->config.primary == membership->file.node || state == UPSTREAM_LOADS ||
+        (state != UPSTREAM_SEEKS && !is_another))
         return;
     if (membership->file.is_sub)
         len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", membership->file.source);
@@ -172,8 +177,9 @@ void member_seek(struct membership *membership)
         if (roster->config.members[i].node != membership->file.node && roster->addresses[i][0])
             len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
                                     addresses[len - 1] == '/' ? "" : ",", roster->addresses[i]);
-    if (membership->upstream && strcmp(addresses, membership->sought) == 0)
+    if (membership->upstream && !is_another && strcmp(addresses, membership->sought) == 0)
         return;
+    membership->sought_primary = roster->config.primary;
     if (follow(membership, addresses, why, sizeof why) < 0)
         log_error("the primary cannot be looked for at %s: %s", addresses, why);
 }
@@ -213,7 +219,8 @@ int member_leave(struct membership *membership)
     membership->is_member = membership->joins = membership->unsaved = membership->leads_late = false;
     membership->file = (struct shard_file){.incarnation = membership->file.incarnation};
     membership->shard = (struct shard){0};
-    engine->store.members = engine->store.refusal = NULL;
+    engine->store.members = engine->store.refusal = engine->store.hindrance = NULL;
+    membership->consulting.heard_ms = membership->consulting.asked_ms = 0;
     journal_share(member_journal(membership), false);
     membership->server.use_lease(membership->server.server, NULL, NULL);
     return 0;

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { HAND_OVER_MS = 2000, FOLLOW_MS = 300, PROMOTE_MS = 1500, FAREWELL_MS = 1000 };
+enum { HAND_OVER_MS = 2000, FOLLOW_MS = 300, PROMOTE_MS = 1500, WATCHED_MS = 3000 };
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
@@ -157,8 +157,6 @@ bool member_is_at(const struct membership *membership, const char *address)
     return false;
 }
 
-static void on_farewell(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
-
 static void leave(struct membership *membership, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &membership->file.roster.config;
@@ -179,9 +177,7 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
         member_refuse(conn, id, rc, "replicaof: the node cannot leave its shard: %s", error_text(rc));
         return;
     }
-    for (uint32_t i = 0; i < farewell.roster.config.count; i++)
-        if (farewell.roster.config.members[i].node != farewell.leaves)
-            (void)member_ask_one(membership, farewell.roster.addresses[i], &farewell, FAREWELL_MS, on_farewell);
+    member_tell_all(membership, &farewell);
     say(conn, id, "this node serves by itself now, with all that it had");
 }
 
@@ -236,7 +232,7 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
 
 static void end_hand_over(struct membership *membership, int error, const char *text)
 {
-    membership->heir = 0;
+    membership->heir = membership->handed_on = 0;
     membership->heir_until_ms = error ? 0 : member_now_ms() + FOLLOW_MS;
     if (error)
         membership->server.rest(membership->server.server, false);
@@ -261,48 +257,88 @@ static bool is_named(struct bytes name, uint64_t node, const char *address)
     return bytes_equal(name, bytes_of(id)) || bytes_equal(name, bytes_of(address));
 }
 
-/* The member that the address or number names; without one, whoever has the most. */
+static bool is_fitter(const struct feeder *a, const struct feeder *b)
+{
+    return a->who.priority != b->who.priority ? a->who.priority < b->who.priority : a->ack.matched > b->ack.matched;
+}
+
+/* The member that the address or number names; without one, of those with the best priority whoever has the most. */
 static const struct feeder *find_heir(const struct membership *membership, struct bytes name)
 {
     const struct feeder *best = NULL;
     for (const struct feeder *feeder = membership->feeders.first; feeder; feeder = feeder->next) {
         const struct shard_member *member = shard_config_find(&membership->shard.config, feeder->who.node);
         if (feeder->conn && member && member->in_sync &&
-            (!name.len || is_named(name, feeder->who.node, feeder->who.address)) &&
-            (!best || feeder->ack.matched > best->ack.matched))
+            (name.len ? is_named(name, feeder->who.node, feeder->who.address) : feeder->who.priority != 0) &&
+            (!best || is_fitter(feeder, best)))
             best = feeder;
     }
     return best;
 }
 
-/* The heir has to answer a heartbeat first: it may have been stopped. Answers leave when what they tell of is
- * committed. When all is, and they have had a turn of the loop to leave, the heir has everything. */
-void member_hand_on(struct membership *membership)
+/* This node has stepped down. The hand-over ends when the roster is a later one. */
+static void await_handed(struct membership *membership)
+{
+    const struct roster *roster = &membership->file.roster;
+    char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
+    if (roster->config.version > membership->handed_on && roster->config.primary != membership->file.node) {
+        member_tell_all(membership, &(struct question){.roster = *roster});
+        end_hand_over(membership, 0, roster_address(roster, roster->config.primary));
+    } else if (roster->config.version > membership->handed_on) {
+        end_hand_over(membership, -EBUSY, "the shard has changed meanwhile; try again");
+    } else if (member_now_ms() > membership->heir_until_ms) {
+        if (member_is_watched(membership))
+            member_explain_register(membership, text);
+        end_hand_over(membership, KV_UNCERTAIN, text);
+    }
+}
+
+/* Why the hand-over that is under way cannot be done; "": it may yet. */
+static void find_obstacle(const struct membership *membership, char text[ERROR_TEXT_BYTES])
+{
+    const struct shard_member *member = shard_config_find(&membership->shard.config, membership->heir);
+    text[0] = '\0';
+    if (member_misses_register(membership))
+        member_explain_register(membership, text);
+    else if (!member_leads(membership) || member_now_ms() > membership->heir_until_ms || !member || !member->in_sync ||
+             !feeders_of_node(&membership->feeders, membership->heir))
+        snprintf(text, ERROR_TEXT_BYTES, "the replica does not have everything yet, or does not answer");
+}
+
+/* The heir has to answer a heartbeat first: it may have been stopped. So has the register, without which nobody would
+ * serve afterwards. Answers leave when what they tell of is committed. When all is, and they have had a turn of the
+ * loop to leave, the heir has everything. */
+static void step_aside(struct membership *membership)
 {
     struct shard *shard = &membership->shard;
     struct shard_todo todo = {0};
-    if (!membership->heir)
-        return;
     const struct feeder *heir = feeders_of_node(&membership->feeders, membership->heir);
-    const struct shard_member *member = shard_config_find(&shard->config, membership->heir);
-    if (!member_leads(membership) || member_now_ms() > membership->heir_until_ms || !heir || !member ||
-        !member->in_sync) {
-        end_hand_over(membership, -EBUSY, "the replica does not have everything yet, or does not answer");
-        return;
-    }
-    bool settled = shard->committed == shard->tail.index && heir->ack.beat_ms >= membership->heir_since_ms;
+    bool settled = shard->committed == shard->tail.index && heir->ack.beat_ms >= membership->heir_since_ms &&
+                   (!member_is_watched(membership) || membership->consulting.heard_ms >= membership->heir_since_ms);
     if (!settled || !membership->rested) {
         membership->rested = settled;
         return;
     }
     if (!shard_hand_over(shard, membership->heir, member_now_ms(), &todo))
         return;
-    char address[ROSTER_ADDRESS_BYTES];
-    snprintf(address, sizeof address, "%s", roster_address(&membership->file.roster, membership->heir));
-    log_info("handing over to %s", address);
+    log_info("handing over to %s", roster_address(&membership->file.roster, membership->heir));
+    membership->handed_on = shard->config.version;
     member_act(membership, &todo);
     membership->server.rest(membership->server.server, false);
-    end_hand_over(membership, 0, address);
+}
+
+void member_hand_on(struct membership *membership)
+{
+    char obstacle[ERROR_TEXT_BYTES];
+    if (membership->heir && !membership->handed_on) {
+        find_obstacle(membership, obstacle);
+        if (obstacle[0])
+            end_hand_over(membership, -EBUSY, obstacle);
+        else
+            step_aside(membership);
+    }
+    if (membership->handed_on)
+        await_handed(membership);
 }
 
 static bool begin_hand_over(struct membership *membership, struct bytes name)
@@ -316,6 +352,8 @@ static bool begin_hand_over(struct membership *membership, struct bytes name)
     membership->rested = false;
     membership->server.rest(membership->server.server, true);
     member_push(membership, true);
+    if (member_is_watched(membership))
+        member_read_register(membership);
     return true;
 }
 
@@ -339,8 +377,9 @@ static void failover(struct membership *membership, struct conn *conn, const str
         member_refuse(conn, message->id, KV_BUSY, "failover: another operator's request is under way; try again");
     else if (!begin_hand_over(membership, message->request.name))
         member_refuse(conn, message->id, -ENOENT, "failover: %s",
-                      message->request.name.len ? "no such replica is in sync; `kv replicas` lists them"
-                                                : "no replica is in sync; `kv replicas` shows why");
+                      message->request.name.len
+                          ? "no such replica is in sync; `kv replicas` lists them"
+                          : "no replica is in sync that has a priority above 0; `kv replicas` lists them");
     else
         membership->order = (struct pending_order){conn, message->id, KV_OP_FAILOVER};
 }
@@ -369,29 +408,40 @@ static void forget(struct membership *membership, struct conn *conn, const struc
     }
 }
 
+/* Why this node cannot be promoted, or take its shard away from the sentinels; NULL: it may try. */
+static const char *promotion_refusal(const struct membership *membership, bool releases)
+{
+    int64_t offered_ms = membership->consulting.offered_ms;
+    if (membership->file.is_foreign)
+        return "this node has nothing of the shard yet";
+    if (releases && offered_ms && member_now_ms() - offered_ms < WATCHED_MS && !member_misses_register(membership))
+        return "the sentinels still watch this shard; first take it out of their configuration, or stop them";
+    return NULL;
+}
+
+/* `promote`; and `unmonitor`, which is a promotion that leaves the sentinels behind. */
 static void promote(struct membership *membership, struct conn *conn, const struct message *message)
 {
+    enum kv_op op = message->request.op;
+    const char *name = kv_op_info(op)->name, *refusal = promotion_refusal(membership, op == KV_OP_UNMONITOR);
     if (!membership->is_member) {
-        member_refuse(conn, message->id, -ENOENT, "promote: this node is no replica");
-        return;
-    }
-    if (member_serves(membership)) {
+        member_refuse(conn, message->id, -ENOENT, "%s: this node is no replica", name);
+    } else if (op == KV_OP_PROMOTE && member_serves(membership)) {
         say(conn, message->id, "this node is the primary already");
-        return;
+    } else if (op == KV_OP_UNMONITOR && !member_is_watched(membership)) {
+        say(conn, message->id, "no sentinels watch this shard");
+    } else if (refusal) {
+        member_refuse(conn, message->id, -EBUSY, "%s: %s", name, refusal);
+    } else if (membership->order.conn || membership->names) {
+        member_refuse(conn, message->id, KV_BUSY, "%s: another operator's request is under way; try again", name);
+    } else {
+        membership->forced = message->request.options & KV_OPT_FORCE;
+        membership->releases = op == KV_OP_UNMONITOR;
+        membership->order = (struct pending_order){conn, message->id, op};
+        membership->promotes = true;
+        membership->promotes_until_ms = member_now_ms() + PROMOTE_MS;
+        member_ask_if_due(membership);
     }
-    if (membership->file.is_foreign) {
-        member_refuse(conn, message->id, -EBUSY, "promote: this node has nothing of the shard yet");
-        return;
-    }
-    if (membership->order.conn) {
-        member_refuse(conn, message->id, KV_BUSY, "promote: another operator's request is under way; try again");
-        return;
-    }
-    membership->forced = message->request.options & KV_OPT_FORCE;
-    membership->order = (struct pending_order){conn, message->id, KV_OP_PROMOTE};
-    membership->promotes = true;
-    membership->promotes_until_ms = member_now_ms() + PROMOTE_MS;
-    member_ask_if_due(membership);
 }
 
 void member_ordered(struct membership *membership, struct conn *conn, const struct message *message)

@@ -12,6 +12,12 @@ static inline bool member_leads(const struct membership *membership)
     return membership->is_member && membership->shard.role == SHARD_LEADS;
 }
 
+/* Do sentinels keep the roster? */
+static inline bool member_is_watched(const struct membership *membership)
+{
+    return membership->is_member && membership->file.roster.home.registers_id;
+}
+
 static inline struct journal *member_journal(struct membership *membership)
 {
     return engine_journal(membership->engine);
@@ -49,6 +55,8 @@ void member_push(struct membership *membership, bool beats);
 void member_act(struct membership *membership, const struct shard_todo *todo);
 /* Takes over a roster that is later than the own one. `lost`: acknowledged changes may be missing in it. */
 void member_adopt(struct membership *membership, const struct roster *roster, bool lost);
+/* Makes this the roster, where no register has to be asked. Nothing happens if it cannot be saved. */
+void member_establish(struct membership *membership, const struct roster *roster);
 /* All who matter were asked, and know of no later configuration than this node does. */
 void member_confirm(struct membership *membership);
 /* -errno: nothing may be promised until it was saved. */
@@ -67,17 +75,34 @@ int member_leave(struct membership *membership);
 void member_seek(struct membership *membership);
 void member_stop_following(struct membership *membership);
 
+/* --- membership_register.c --- */
+
+/* To be called with each tick. */
+void member_consult(struct membership *membership);
+/* Each asks the sentinels, unless that is being done. The answer is adopted. A swap has to be repeated until the roster
+ * is a later one than `expected`. */
+void member_read_register(struct membership *membership);
+void member_swap_register(struct membership *membership, uint64_t expected, const struct roster *roster);
+/* Has it asked in vain for a while? member_explain_register says whom to start then. */
+bool member_misses_register(const struct membership *membership);
+void member_explain_register(const struct membership *membership, char text[ERROR_TEXT_BYTES]);
+/* A sentinel has asked a question with this offer (struct question). */
+void member_offered(struct membership *membership, const struct roster_home *offer);
+/* The roster has got a home, or another one, or has none any more. */
+void member_rehoused(struct membership *membership);
+
 /* --- membership_serves.c --- */
 
 /* What the server passes on to its service. */
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);
 
-/* Asks the member at this address; as peers_call, with the membership as `user`. */
-int member_ask_one(struct membership *membership, const char *address, const struct question *question,
-                   uint32_t patience_ms, peers_on_reply *on_reply);
 /* Asks all other members (membership_rounds.c). Does nothing if a round is under way. */
 void member_ask(struct membership *membership, enum round round, uint64_t epoch);
+/* Sends the question to all other members of its roster, and waits for nobody. */
+void member_tell_all(struct membership *membership, const struct question *question);
+/* Looks how the promotion gets on that waits for the register, if any. */
+void member_name_on(struct membership *membership);
 /* Begins the round that is due, if any. */
 void member_ask_if_due(struct membership *membership);
 struct standing member_standing(const struct membership *membership);

@@ -6,9 +6,12 @@
  *   REMOVES     a primary wants to take a member out, or was refused by one: has somebody else become the primary?
  *   PROMOTION   an operator's wish: convene_promotion decides ...
  *   PROMISES    ... and the others promise the new epoch
+ *
+ * With sentinels their register stands in for START and REMOVES, and has the last word on a promotion.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/host.h"
 #include "kvcore/base/log.h"
 #include "replica/membership_parts.h"
 
@@ -20,6 +23,7 @@ enum {
     TIME_BYTES = sizeof "2026-01-01 00:00:00",
     ROUND_PERIOD_MS = 1000,
     PATIENCE_MS = 1000,
+    NAMING_MS = 3000,
     HASTE_MS = 100, /* while writers wait for a silent member */
 };
 
@@ -31,7 +35,12 @@ struct standing member_standing(const struct membership *membership)
                              .serves = member_serves(membership),
                              .promised = membership->shard.promised,
                              .tail = membership->shard.tail,
-                             .roster = membership->file.roster};
+                             .roster = membership->file.roster,
+                             .priority = membership->options.priority,
+                             .min_in_sync = membership->options.min_in_sync,
+                             .misses_register = member_misses_register(membership),
+                             .host = host_number(),
+                             .time_ms = clock_real_ns(clock_system()) / 1000000};
 }
 
 static uint64_t a_chance(void)
@@ -77,6 +86,15 @@ static bool hears_primary(const struct membership *membership) { return member_n
 static void on_promotion(struct membership *membership)
 {
     struct convened *convened = membership->convened;
+    membership->convened_on = membership->file.roster.config.version;
+    for (size_t i = 0; membership->releases && i < membership->standing_count; i++)
+        membership->standings[i].roster.home = (struct roster_home){0};
+    if (membership->releases && member_serves(membership)) {
+        convene_release(membership->standings, a_chance(), convened);
+        member_adopt(membership, &convened->roster, false);
+        member_order_done(membership, 0, "no sentinels watch this shard any more");
+        return;
+    }
     convene_promotion(membership->standings, membership->standing_count, membership->options.min_in_sync,
                       membership->forced, a_chance(), convened);
     if (convened->what == CONVENED_WAITS)
@@ -96,6 +114,57 @@ static void write_time(int64_t seconds, char text[TIME_BYTES])
     strftime(text, TIME_BYTES, "%Y-%m-%d %H:%M:%S", &parts);
 }
 
+/* The roster is the one that was convened, or another one has come first. */
+static void end_promotion(struct membership *membership)
+{
+    char since[TIME_BYTES] = "", text[ERROR_TEXT_BYTES];
+    if (membership->file.roster.config.epoch != membership->convened->roster.config.epoch) {
+        member_order_done(membership, -EBUSY, "the shard has changed meanwhile; `kv replicas` shows who leads it");
+        return;
+    }
+    if (membership->fed_ms)
+        write_time(clock_real_ns(clock_system()) / 1000000000 - (member_now_ms() - membership->fed_ms) / 1000, since);
+    snprintf(text, sizeof text, "this node is the primary now; acknowledged changes may be missing since %s",
+             since[0] ? since : "some time before this node was started");
+    member_order_done(membership, 0,
+                      membership->convened->lost ? text : "this node is the primary now, and has everything");
+}
+
+void member_name_on(struct membership *membership)
+{
+    char text[ERROR_TEXT_BYTES];
+    if (!membership->names)
+        return;
+    bool is_decided = membership->file.roster.config.version > membership->convened_on;
+    membership->names = !is_decided && member_is_watched(membership) && member_now_ms() < membership->promotes_until_ms;
+    if (membership->names) {
+        member_swap_register(membership, membership->convened_on, &membership->convened->roster);
+    } else if (is_decided) {
+        end_promotion(membership);
+    } else {
+        member_explain_register(membership, text);
+        member_order_done(membership, -EBUSY, text);
+    }
+}
+
+/* This node has to promise as well: until the register answers it might go on acknowledging the old epoch. */
+static void begin_naming(struct membership *membership)
+{
+    struct shard_todo todo = {0};
+    char text[ERROR_TEXT_BYTES];
+    bool granted = shard_promise(&membership->shard, membership->convened->roster.config.epoch, member_now_ms(), &todo);
+    member_act(membership, &todo);
+    if (!granted || membership->unsaved) {
+        member_explain_register(membership, text);
+        promote_later(membership,
+                      member_misses_register(membership) ? text : "this node cannot promise a new epoch now");
+        return;
+    }
+    membership->names = true;
+    membership->promotes_until_ms = member_now_ms() + NAMING_MS;
+    member_name_on(membership);
+}
+
 static void on_promises(struct membership *membership)
 {
     struct convened *convened = membership->convened;
@@ -112,18 +181,12 @@ static void on_promises(struct membership *membership)
         promote_later(membership, "this node hears the primary again");
         return;
     }
-    char since[TIME_BYTES] = "";
-    if (membership->fed_ms)
-        write_time(clock_real_ns(clock_system()) / 1000000000 - (member_now_ms() - membership->fed_ms) / 1000, since);
-    member_adopt(membership, &convened->roster, convened->lost);
-    if (membership->file.roster.config.primary != membership->file.node) {
-        member_order_done(membership, -EBUSY, "another member has become the primary meanwhile");
+    if (convened->roster.home.registers_id) {
+        begin_naming(membership);
         return;
     }
-    if (convened->lost)
-        snprintf(text, sizeof text, "this node is the primary now; acknowledged changes may be missing since %s",
-                 since[0] ? since : "some time before this node was started");
-    member_order_done(membership, 0, convened->lost ? text : "this node is the primary now, and has everything");
+    member_adopt(membership, &convened->roster, convened->lost);
+    end_promotion(membership);
 }
 
 /* Nobody knows of a later configuration. So a member that refuses this epoch has promised a higher one in vain. */
@@ -156,8 +219,12 @@ static void finish(struct membership *membership)
     membership->standings[0] = member_standing(membership);
     if (!membership->is_member || membership->on_closed)
         return;
-    if (round == ROUND_TELLS || round == ROUND_REMOVES)
+    if (round == ROUND_TELLS || round == ROUND_REMOVES || latest_told(membership)->home.registers_id) {
         member_adopt(membership, latest_told(membership), false);
+        membership->standings[0] = member_standing(membership);
+    }
+    if (member_is_watched(membership) && (round == ROUND_START || round == ROUND_REMOVES))
+        return; /* sentinels have come meanwhile */
     if (round == ROUND_REMOVES)
         on_removes(membership);
     else if (round == ROUND_START)
@@ -189,7 +256,7 @@ static void on_answer(void *user, const struct kv_reply *reply)
         finish(membership);
 }
 
-int member_ask_one(struct membership *membership, const char *address, const struct question *question,
+static int ask_one(struct membership *membership, const char *address, const struct question *question,
                    uint32_t patience_ms, peers_on_reply *on_reply)
 {
     struct buf bytes = {0};
@@ -214,10 +281,20 @@ void member_ask(struct membership *membership, enum round round, uint64_t epoch)
     membership->asked = 0;
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (needs_asking(membership, round, roster->config.members[i].node) &&
-            member_ask_one(membership, roster->addresses[i], &question, patience_ms, on_answer) == 0)
+            ask_one(membership, roster->addresses[i], &question, patience_ms, on_answer) == 0)
             membership->asked++;
     if (!membership->asked)
         finish(membership);
+}
+
+static void on_told(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
+
+void member_tell_all(struct membership *membership, const struct question *question)
+{
+    const struct roster *roster = &question->roster;
+    for (uint32_t i = 0; i < roster->config.count; i++)
+        if (roster->config.members[i].node != member_id(membership))
+            (void)ask_one(membership, roster->addresses[i], question, PATIENCE_MS, on_told);
 }
 
 static bool follows_nobody(const struct membership *membership)
@@ -228,14 +305,14 @@ static bool follows_nobody(const struct membership *membership)
 void member_ask_if_due(struct membership *membership)
 {
     bool is_named = membership->file.roster.config.primary == membership->file.node;
-    if (membership->round != ROUND_NONE)
+    if (membership->round != ROUND_NONE || membership->names)
         return;
     if (membership->promotes) {
         membership->promotes = false;
         member_ask(membership, ROUND_PROMOTION, 0);
     } else if (member_now_ms() < membership->round_ms) {
         return;
-    } else if (is_named && !member_leads(membership)) {
+    } else if (is_named && !member_leads(membership) && !member_is_watched(membership)) {
         member_ask(membership, ROUND_START, 0);
     } else if (is_named || follows_nobody(membership)) {
         member_ask(membership, ROUND_TELLS, 0);

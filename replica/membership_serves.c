@@ -96,7 +96,9 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
                                     .beat_ms = ack.beat_ms};
     if (feeder->who.is_sub)
         return; /* nobody waits for it */
-    if (ack.promised > ack.epoch && ack.epoch == membership->shard.epoch) {
+    if (ack.promised > ack.epoch && member_is_watched(membership)) {
+        shard_refused(&membership->shard, ack.epoch, ack.promised, now_ms, &todo);
+    } else if (ack.promised > ack.epoch && ack.epoch == membership->shard.epoch) {
         membership->refused = ack.promised;
         member_ask(membership, ROUND_REMOVES, 0);
     } else {
@@ -122,9 +124,12 @@ static void on_question(struct membership *membership, struct conn *conn, const 
         member_adopt(membership, &question.roster, false);
     if (ours && question.leaves && question.leaves != membership->file.node && member_leads(membership))
         roster_name_nowhere(&membership->file.roster, question.leaves);
-    if (ours && question.epoch)
+    if (membership->is_member)
+        member_offered(membership, &question.offer);
+    if (ours && question.epoch && question.roster.home.registers_id == membership->file.roster.home.registers_id)
         granted = shard_promise(&membership->shard, question.epoch, member_now_ms(), &todo);
     member_act(membership, &todo);
+    member_seek(membership);
     struct standing standing = member_standing(membership);
     standing.granted = granted && !membership->unsaved;
     int rc = standing_encode(&bytes, &standing);

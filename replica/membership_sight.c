@@ -37,10 +37,12 @@ bool member_are_enough(struct membership *membership)
     return enough;
 }
 
-/* Where fewer than min_in_sync answer, the others can name another primary without a word to this one (convene.h). */
+/* Where fewer than min_in_sync answer, the others can name another primary without a word to this one (convene.h).
+ * With sentinels they cannot. */
 bool member_may_read(const struct membership *membership)
 {
-    uint32_t least = membership->options.min_in_sync, members = membership->file.roster.config.count;
+    uint32_t least = member_is_watched(membership) ? 0 : membership->options.min_in_sync;
+    uint32_t members = membership->file.roster.config.count;
     return shard_may_read(&membership->shard, member_now_ms()) &&
            member_count_in_sync(&membership->shard) >= (least < members ? least : members);
 }
@@ -78,4 +80,11 @@ void member_add_info(struct store_info_source *source, struct kv_fields *fields)
                   member_leads(membership) ? shard->committed : membership->seen_committed);
     fields_number(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0);
     fields_number(fields, "replication.behind_ms", member_behind_ms(membership));
+    fields_number(fields, "replication.priority", membership->options.priority);
+    if (!member_is_watched(membership))
+        return;
+    char sentinels[sizeof roster->home.sentinels.addresses + 2 * SENTINELS_MAX];
+    sentinel_list_text(&roster->home.sentinels, sentinels, sizeof sentinels);
+    fields_text(fields, "replication.monitor", "%s", roster->home.name);
+    fields_bytes(fields, "replication.sentinels", bytes_of(sentinels));
 }

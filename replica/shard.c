@@ -111,10 +111,15 @@ static void propose(struct shard *shard, const struct shard_config *config, int6
     todo->propose = true;
 }
 
-static void propose_epoch(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
+/* Asks for an epoch above `taken` as well. Where the present one has no record, its cause is that of the next. */
+static void propose_epoch(struct shard *shard, uint64_t taken, int64_t now_ms, struct shard_todo *todo)
 {
     struct shard_config config = shard->config;
-    config.epoch = higher(config.epoch, shard->promised) + 1;
+    if (shard->tail.epoch >= config.epoch) {
+        config.cause = SHARD_RENEWED;
+        config.former = shard->node;
+    }
+    config.epoch = higher(higher(config.epoch, shard->promised), taken) + 1;
     propose(shard, &config, now_ms, todo);
 }
 
@@ -142,6 +147,8 @@ static void begin(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
         if (shard->config.members[i].node != shard->node)
             shard->peers[shard->peer_count++] =
                 (struct shard_peer){.node = shard->config.members[i].node, .beat_ms = NEVER_MS, .heard_ms = now_ms};
+    if (shard->config.cause == SHARD_FAILED) /* it was missed for long enough */
+        shard_parted(shard, shard->config.former, now_ms);
     todo->lead = true;
 }
 
@@ -154,7 +161,7 @@ static void lead(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
     if (shard->config.epoch >= shard->promised && shard->tail.epoch < shard->config.epoch)
         begin(shard, now_ms, todo);
     else
-        propose_epoch(shard, now_ms, todo);
+        propose_epoch(shard, 0, now_ms, todo);
 }
 
 void shard_configured(struct shard *shard, const struct shard_config *config, int64_t now_ms, struct shard_todo *todo)
@@ -214,7 +221,8 @@ void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_
     if (heard->matched > peer->matched || heard->matched == shard->tail.index)
         peer->heard_ms = now_ms; /* else it answers, and cannot write: its disk may be full */
     peer->matched = higher(peer->matched, heard->matched);
-    peer->beat_ms = heard->beat_ms > peer->beat_ms ? heard->beat_ms : peer->beat_ms;
+    if (heard->beat_ms && heard->beat_ms > peer->beat_ms)
+        peer->beat_ms = heard->beat_ms;
     commit(shard, now_ms, todo);
 }
 
@@ -231,9 +239,24 @@ void shard_refused(struct shard *shard, uint64_t epoch, uint64_t promised, int64
     if (shard->role != SHARD_LEADS || epoch != shard->epoch || promised <= epoch || !is_credible(shard, promised) ||
         !shard->begun || shard->wanted.version)
         return;
-    struct shard_config config = shard->config;
-    config.epoch = higher(promised, shard->promised) + 1;
-    propose(shard, &config, now_ms, todo);
+    propose_epoch(shard, promised, now_ms, todo);
+}
+
+void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
+{
+    if (shard->role == SHARD_LEADS && shard->begun && !shard->wanted.version)
+        propose(shard, &shard->config, now_ms, todo);
+}
+
+int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms)
+{
+    for (uint32_t i = 0; i < shard->peer_count; i++) {
+        const struct shard_peer *peer = &shard->peers[i];
+        uint64_t incarnation = needed(shard, peer);
+        if (incarnation && (peer->incarnation > incarnation || now_ms - peer->heard_ms >= SHARD_STUCK_MS))
+            return 0;
+    }
+    return now_ms;
 }
 
 bool shard_may_read(const struct shard *shard, int64_t now_ms)
@@ -259,6 +282,8 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
         return false;
     struct shard_config config = shard->config;
     config.primary = node;
+    config.cause = SHARD_HANDED;
+    config.former = shard->node;
     config.epoch = higher(shard->epoch, shard->promised) + 1;
     step_down(shard, todo);
     propose(shard, &config, now_ms, todo);
@@ -267,7 +292,7 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
 
 /* --- as a replica ------------------------------------------------------------------------------------------------ */
 
-bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_todo *todo)
+bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo)
 {
     bool is_own = shard->role == SHARD_LEADS && epoch == shard->epoch; /* an epoch has one primary */
     if (epoch < shard->promised || is_own || !is_credible(shard, epoch))
@@ -276,7 +301,8 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t now_ms, struct sha
         step_down(shard, todo);
     promise(shard, epoch, todo);
     shard->epoch = epoch;
-    shard->guard_ms = now_ms + guard_of(&shard->times);
+    if (beat_ms)
+        shard->guard_ms = now_ms + guard_of(&shard->times);
     return true;
 }
 

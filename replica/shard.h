@@ -17,7 +17,8 @@
  * LEASES. A primary answers reads only while each other member of the set has acknowledged a heartbeat that was sent
  * less than a lease ago. Who has acknowledged one promises no other epoch for a lease and the drift of clocks, and none
  * for as long after a start, since the process may have forgotten. So a primary that was cut off has stopped before
- * there is another one.
+ * there is another one. A primary that has long been unable to take a failed member out asks for no lease any more, so
+ * that the members which still hear it can help to replace it.
  *
  * OUT AND BACK. A member that does not answer for silent_ms, or whose process has ended, is taken out of the set before
  * anything is acknowledged without it. It is taken back when it has all that is committed, and the first record of this
@@ -46,6 +47,7 @@ enum {
     SHARD_LEASE_MS = 300,
     SHARD_SILENT_MS = 300,
     SHARD_PARTED_MS = 50,
+    SHARD_STUCK_MS = 1000,
     SHARD_DRIFT = 8,      /* one clock may gain an eighth on another */
     SHARD_REPEAT_MS = 50, /* a change of the configuration that has no answer */
 };
@@ -115,6 +117,13 @@ void shard_parted(struct shard *shard, uint64_t node, int64_t now_ms);
 /* A member has refused the epoch `epoch`, because it has promised a higher one. */
 void shard_refused(struct shard *shard, uint64_t epoch, uint64_t promised, int64_t now_ms, struct shard_todo *todo);
 
+/* Asks for a new version of the same configuration, since the owner has something else to say in it. Does nothing while
+ * the configuration is being changed. */
+void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo);
+
+/* What to send as the time of a heartbeat; 0: it asks for no lease. */
+int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms);
+
 /* Does the lease hold for a read that began before `now_ms`? The time is to be read from the clock after the request
  * has come. The answer also waits until shard->committed is not 0 and has reached the last change that the read saw. To
  * find nothing is to see a deletion. */
@@ -129,7 +138,7 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
 /* Records or a heartbeat have come from the primary of `epoch`. False: it is not to be heeded, and told
  * shard->promised. Else the message is acknowledged once its records are written and `save` is done: up to its last
  * record, not to the end of this log, which may go on with records that the primary does not have. */
-bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_todo *todo);
+bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo);
 /* The log ends here now: the primary's records are written, or own ones were given up for them. */
 void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced);
 

@@ -6,7 +6,8 @@
 #include <string.h>
 
 enum {
-    VERSION = 1,
+    VERSION = 2, /* of a shard with sentinels, which an older kvfs must not take for one without */
+    VERSION_UNWATCHED = 1,
     HALF_BYTES = 8192,
     AT_VERSION = 8,
     AT_LENGTH = 12,
@@ -14,6 +15,9 @@ enum {
     HEAD_BYTES = 24,
     CRC_BYTES = 4,
 };
+
+static_assert(sizeof(struct shard_file) + (SHARD_MEMBERS_MAX + 2) * 2 * VARINT_BYTES_MAX < HALF_BYTES,
+              "the longest fits");
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
 
@@ -38,7 +42,7 @@ static int encode(const struct shard_file *file, struct buf *out)
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
-    put_u32(out->data + AT_VERSION, VERSION);
+    put_u32(out->data + AT_VERSION, file->roster.home.registers_id ? VERSION : VERSION_UNWATCHED);
     put_u32(out->data + AT_LENGTH, (uint32_t)out->len + CRC_BYTES);
     put_u64(out->data + AT_SAVES, file->saves);
     put_u32(crc, crc32c(0, out->data, out->len));

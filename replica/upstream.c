@@ -303,6 +303,7 @@ int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *eng
     if (rc == 0)
         rc = uplink_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
     upstream->open = rc == 0;
+    upstream->uplink.while_waiting = true; /* it may wait for this very replica */
     if (rc == 0 && any)
         upstream->uplink.serves = UPLINK_ANYBODY;
     return rc;

@@ -8,7 +8,9 @@ int joining_encode(struct buf *out, const struct joining *joining)
 {
     int rc = PACKED_PUT(out, PACKED_VERSION, joining->shard, joining->node, joining->incarnation, joining->promised,
                         joining->tail.epoch, joining->tail.index, joining->is_sub);
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(joining->address));
+    if (rc == 0)
+        rc = packed_put_bytes(out, bytes_of(joining->address));
+    return rc < 0 ? rc : PACKED_PUT(out, joining->priority);
 }
 
 int joining_decode(struct bytes bytes, struct joining *ret_joining)
@@ -22,6 +24,8 @@ int joining_decode(struct bytes bytes, struct joining *ret_joining)
     ret_joining->tail = shard_place_decode(&decode);
     ret_joining->is_sub = decode_varint_to(&decode, 1);
     packed_get_text(&decode, ret_joining->address, sizeof ret_joining->address);
+    ret_joining->priority =
+        packed_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : SHARD_PRIORITY_DEFAULT;
     decode.bad |= !ret_joining->node || !ret_joining->incarnation;
     return packed_end(&decode);
 }

@@ -8,7 +8,7 @@
 #ifndef KV_REPLICA_WIRE_H
 #define KV_REPLICA_WIRE_H
 
-#include "kvcore/rpc/roster.h"
+#include "kvcore/rpc/standing.h"
 
 /* Who wants to follow. */
 struct joining {
@@ -18,6 +18,7 @@ struct joining {
     struct shard_place tail; /* the end of its log; 0: it has none, or one that it gives up */
     bool is_sub;             /* a sub-replica: never in sync, never a primary, and any member may feed it */
     char address[ROSTER_ADDRESS_BYTES];
+    uint32_t priority; /* as in struct standing */
 };
 
 enum welcome_start {
@@ -37,7 +38,7 @@ struct welcome {
 /* Every message of a primary to a replica. */
 struct fed {
     uint64_t epoch;
-    int64_t beat_ms;      /* the primary's clock, which comes back in the acknowledgement */
+    int64_t beat_ms;      /* the primary's clock, which comes back in the acknowledgement; 0: it wants no lease */
     int64_t time_ns;      /* the time by which keys expire there (engine_time_ns) */
     uint64_t committed;   /* in this epoch; 0: nothing yet */
     uint64_t end;         /* the last index of the primary's log */

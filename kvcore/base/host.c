@@ -15,3 +15,11 @@ const char *host_boot_id(void)
     fclose(file);
     return id;
 }
+
+uint64_t host_number(void)
+{
+    unsigned first, second, third;
+    if (sscanf(host_boot_id(), "%8x-%4x-%4x", &first, &second, &third) != 3)
+        return 0;
+    return (uint64_t)first << 32 | (uint64_t)second << 16 | third;
+}

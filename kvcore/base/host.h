@@ -3,7 +3,11 @@
 #ifndef KV_BASE_HOST_H
 #define KV_BASE_HOST_H
 
+#include <stdint.h>
+
 /* Linux's boot id (random(4)), 36 characters; "" if it cannot be read. Static. */
 const char *host_boot_id(void);
+/* Its first 64 bits; 0 if it cannot be read. */
+uint64_t host_number(void);
 
 #endif

@@ -61,8 +61,6 @@ static void take_error(const struct kv_reply *reply, struct welcome *welcome)
     if (reply->error == KV_MOVED && reply->primary.len)
         snprintf(welcome->why, sizeof welcome->why, "not the primary, which is %.*s", (int)reply->primary.len,
                  reply->primary.data);
-    else if (reply->error == KV_MOVED)
-        snprintf(welcome->why, sizeof welcome->why, "not the primary, and it knows of none");
 }
 
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
@@ -85,6 +83,10 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         snprintf(welcome.why, sizeof welcome.why, "the server is loading its data, %u %% are done",
                  (unsigned)field_of(&reply, "loading")->number);
     } else {
+        struct bytes waits = text_of(&reply, "waits");
+        welcome.waits = waits.len;
+        if (waits.len)
+            snprintf(welcome.why, sizeof welcome.why, "%.*s", (int)waits.len, waits.data);
         welcome.members = text_of(&reply, "members");
         welcome.identity = (struct identity){
             .in_shard = welcome.members.len > 0,

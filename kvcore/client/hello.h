@@ -26,6 +26,7 @@ struct welcome {
     char why[ERROR_TEXT_BYTES]; /* with an error: the reason, for people */
     bool refused;               /* further attempts will probably fail, too */
     bool loads;                 /* the node is well, but has not loaded its data yet */
+    bool waits;                 /* the node would take requests, but cannot answer them; `why` has the reason */
     struct bytes primary;       /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty: the node knows of none */
     struct bytes members;       /* HOST:PORT of each member of the node's shard, borrowed; empty: it is in none */
     struct identity identity;

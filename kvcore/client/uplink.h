@@ -72,6 +72,7 @@ struct uplink {
     bool forbidden;             /* the last address that failed is a Unix socket that we may not use */
     enum uplink_serves serves;  /* set after uplink_start */
     bool while_loading;         /* set after uplink_start: accept a peer that is loading its data */
+    bool while_waiting;         /* set after uplink_start: accept a primary that cannot answer now */
     bool wants_lease;           /* set after uplink_start: ask for leases */
     int64_t lease_ms;           /* term of the leases that the peer grants; 0: none */
     bool wants_session;         /* set after uplink_start: ask for a session that outlives the connection */

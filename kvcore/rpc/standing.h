@@ -10,10 +10,12 @@ enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
 enum { SHARD_PRIORITY_DEFAULT = 100 };
 
 struct question {
-    uint64_t epoch;           /* to promise; 0: none */
-    uint64_t leaves;          /* this member leaves the shard; 0: none does */
-    struct roster roster;     /* a configuration that the other may not know; version 0: none */
-    struct roster_home offer; /* a sentinel wants a primary without a home to take this one; zeroed: nobody does */
+    uint64_t epoch;       /* to promise; 0: none */
+    uint64_t leaves;      /* this member leaves the shard; 0: none does */
+    struct roster roster; /* a configuration that the other may not know; version 0: none */
+    /* The sentinel that asks; zeroed: a member does. With `since` it invites a primary without a home to take this one,
+     * in that version or a higher one. */
+    struct roster_home offer;
 };
 
 /* What a member knows of itself. */

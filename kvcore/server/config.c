@@ -5,6 +5,7 @@
 #include "kvcore/base/home.h"
 #include "kvcore/base/size.h"
 #include "kvcore/rpc/password.h"
+#include "kvcore/rpc/standing.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,6 +20,7 @@ void config_init(struct config *config)
     config->lease_ms = LEASE_TERM_MS_DEFAULT;
     config->history_bytes = HISTORY_BYTES_DEFAULT;
     config->min_in_sync = 1;
+    config->priority = SHARD_PRIORITY_DEFAULT;
     config->log_level = LOG_LEVEL_INFO;
 }
 
@@ -150,6 +152,19 @@ static int set_min_in_sync(struct config *config, const char *text, char *why, s
     return 0;
 }
 
+static int set_priority(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    char *end;
+    long number = strtol(text, &end, 10);
+    if (end == text || *end || number < 0 || number > 1000000) {
+        snprintf(why, why_bytes, "priority takes a number from 1 (first choice) to 1000000, or 0 (never), not '%s'",
+                 text);
+        return -EINVAL;
+    }
+    config->priority = (uint32_t)number;
+    return 0;
+}
+
 static int set_log_level(struct config *config, const char *text, char *why, size_t why_bytes)
 {
     static const char *const names[] = {"error", "warning", "info", "debug"};
@@ -215,6 +230,8 @@ const struct config_setting config_settings[] = {
      set_announce},
     {"min-in-sync", 0, "N", "as a primary, refuse changes while fewer than N members have them all (default 1)",
      set_min_in_sync},
+    {"priority", 0, "N", "of the replicas in sync the one with the lowest takes over; 0: never this one (default 100)",
+     set_priority},
     {"max-connections", 0, "N", "how many clients at once (default 16384)", set_connections},
     {"lease", 0, "TIME", "how long a mount that does not answer may keep others waiting (2s, 500ms; default 10s)",
      set_lease},

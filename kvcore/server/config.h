@@ -33,6 +33,7 @@ struct config {
     bool sub_replica;                      /* follow that very node, and take no part in the shard */
     char announce[MEMBER_ADDRESS_BYTES];   /* HOST:PORT by which others reach this node; "": as they see it */
     uint32_t min_in_sync;                  /* a primary takes no changes while fewer members are in sync */
+    uint32_t priority;                     /* of this node as the next primary: the lowest first; 0: never */
     enum log_level log_level;
 };
 

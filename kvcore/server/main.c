@@ -194,6 +194,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
                                                .announce = config->announce,
                                                .password = config->password,
                                                .min_in_sync = config->min_in_sync,
+                                               .priority = config->priority,
                                                .times = {SHARD_LEASE_MS, SHARD_SILENT_MS}};
     int rc = membership_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
     if (rc == 0)

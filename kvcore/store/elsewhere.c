@@ -5,13 +5,12 @@
 
 static int tell_moved(const struct store *store, const char *name, struct kv_reply *reply)
 {
-    reply->primary = bytes_of(store->primary);
+    reply->primary = bytes_of(store->hindrance ? "" : store->primary);
+    if (store->hindrance)
+        return kv_reply_fail(reply, KV_MOVED, "%s: %s", name, store->hindrance);
     if (store->primary[0])
         return kv_reply_fail(reply, KV_MOVED, "%s: this node is a replica; the primary is %s", name, store->primary);
-    return kv_reply_fail(reply, KV_MOVED,
-                         "%s: this node is a replica, and knows of no primary now; try again soon, or ask another "
-                         "member of its shard",
-                         name);
+    return kv_reply_fail(reply, KV_MOVED, "%s: not the primary, and it knows of none", name);
 }
 
 /* The table of locks is the primary's, too. */

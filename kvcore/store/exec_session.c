@@ -249,6 +249,8 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
     fields_number(fields, "shard", store->shard_id);
     fields_text(fields, "role", "%s", store->follows ? "replica" : "primary");
     fields_bytes(fields, "members", bytes_of(store->members));
+    if (store->hindrance)
+        fields_bytes(fields, "waits", bytes_of(store->hindrance));
 }
 
 /* Logs what a restarted store must know of the session, unless the log knows it already. */

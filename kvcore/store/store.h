@@ -120,8 +120,9 @@ struct store {
     /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
      * happens here changes the data (kvcore/engine/follow.h). */
     bool follows;
-    bool is_ahead;       /* it follows, and has changes that may never be committed: nobody may read them yet */
-    const char *refusal; /* why clients' changes are refused now; NULL: they are not; borrowed */
+    bool is_ahead;         /* it follows, and has changes that may never be committed: nobody may read them yet */
+    const char *refusal;   /* why clients' changes are refused now; NULL: they are not; borrowed */
+    const char *hindrance; /* why the shard serves nobody, and what to do; NULL: nothing is known; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* while it follows: HOST:PORT of the primary; "": none is known */
     const char *members; /* HOST:PORT of each member of the node's shard, separated by spaces; NULL: none; borrowed */
     uint64_t shard_id;   /* counts while there are `members` */

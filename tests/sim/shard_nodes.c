@@ -56,7 +56,7 @@ static void send_log(int at)
                                       .to = to,
                                       .epoch = node->shard.epoch,
                                       .record = node->tail,
-                                      .beat_ms = sim_clock_ms(at)});
+                                      .beat_ms = shard_beat_ms(&node->shard, sim_clock_ms(at))});
 }
 
 static void turn_away(struct node *node, int at)
@@ -124,7 +124,7 @@ static void on_append(int at, const struct message *message)
         sim_fail("epoch %llu has the primaries %d and %d", (unsigned long long)message->epoch, at, message->from);
         return;
     }
-    if (!shard_heeds(&node->shard, message->epoch, sim_clock_ms(at), &todo)) {
+    if (!shard_heeds(&node->shard, message->epoch, message->beat_ms, sim_clock_ms(at), &todo)) {
         sim_send((struct message){.kind = REFUSE,
                                   .from = at,
                                   .to = message->from,

@@ -92,7 +92,7 @@ static void an_epoch_that_no_count_reaches_is_not_promised(void **state)
     begin_epoch(&shard);
     shard_refused(&shard, 1, UINT64_MAX, late_ms, &todo);
     assert_false(todo.propose);
-    assert_false(shard_heeds(&shard, UINT64_MAX, late_ms, &todo));
+    assert_false(shard_heeds(&shard, UINT64_MAX, late_ms, late_ms, &todo));
     assert_false(shard_promise(&shard, UINT64_MAX, late_ms, &todo));
     assert_int_equal(shard.promised, 1);
     assert_int_equal(shard.role, SHARD_LEADS);
@@ -207,6 +207,44 @@ static void a_new_primary_syncs_what_it_has_inherited_before_it_is_alone(void **
     assert_false(todo.propose);
 }
 
+/* The register does not answer it. Its heartbeats would keep the other members from promising another epoch. */
+static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **state)
+{
+    const struct shard_times times = {SHARD_LEASE_MS, SHARD_SILENT_MS};
+    struct shard shard, other;
+    struct shard_todo todo = {0};
+    int64_t late_ms = START_MS + SHARD_STUCK_MS;
+    (void)state;
+    begin_epoch(&shard);
+    assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
+    assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
+    shard_init(&other, &times, OTHER, 1, 0, shard.tail, 0, START_MS);
+    shard_configured(&other, &shard.config, START_MS, &todo);
+    assert_true(shard_heeds(&other, 1, 0, late_ms, &todo));
+    assert_true(shard_promise(&other, 2, late_ms, &todo));
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0}, late_ms, &todo);
+    assert_false(shard_may_read(&shard, late_ms));
+    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms); /* the member is back */
+}
+
+static void a_failed_primary_is_not_waited_for_again(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    (void)state;
+    begin_epoch(&shard);
+    struct shard_config config = shard.config;
+    config.version++;
+    config.epoch++;
+    config.cause = SHARD_FAILED;
+    config.former = OTHER;
+    shard_configured(&shard, &config, START_MS, &todo);
+    shard_begun(&shard, FIRST_INDEX + 1, START_MS, &todo);
+    shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, START_MS, &todo);
+    shard_tick(&shard, START_MS + SHARD_PARTED_MS, &todo);
+    assert_true(todo.propose);
+}
+
 static void who_hands_over_does_not_serve(void **state)
 {
     struct shard shard;
@@ -271,6 +309,8 @@ int main(void)
         cmocka_unit_test(a_second_run_takes_a_new_epoch),
         cmocka_unit_test(a_primary_syncs_before_it_is_alone),
         cmocka_unit_test(a_new_primary_syncs_what_it_has_inherited_before_it_is_alone),
+        cmocka_unit_test(a_primary_that_cannot_take_a_member_out_lets_the_others_go),
+        cmocka_unit_test(a_failed_primary_is_not_waited_for_again),
         cmocka_unit_test(who_hands_over_does_not_serve),
         cmocka_unit_test(a_primary_without_any_replica_so_far_syncs_when_it_likes),
         cmocka_unit_test(who_lacks_the_epochs_first_record_stays_out),

@@ -55,7 +55,8 @@ static void who_was_promoted_meanwhile_is_followed(void **state)
     struct convened convened;
     struct standing members[] = {who(A, FIRST, 99, shard_of(2, 2)), who(B, FIRST, 9, shard_of(2, 2))};
     struct shard_config *config = &members[1].roster.config;
-    *config = (struct shard_config){2, 4, B, 2, {{A, FIRST, false}, {B, FIRST, true}}}; /* with a lower version */
+    *config = (struct shard_config){2, 4, B, 2, {{A, FIRST, false}, {B, FIRST, true}}, SHARD_FAILED,
+                                    A}; /* with a lower version */
     convene_start(members, 2, 0, &convened);
     assert_int_equal(convened.what, CONVENED_FOLLOWS);
     assert_int_equal(convened.roster.config.primary, B);

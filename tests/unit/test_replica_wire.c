@@ -38,12 +38,12 @@ static struct roster some_roster(void)
 static void who_joins_says_what_it_has(void **state)
 {
     (void)state;
-    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1"}, to;
+    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5}, to;
     struct buf buf = {0};
     assert_int_equal(joining_encode(&buf, &from), 0);
     assert_int_equal(joining_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
-    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 0);
+    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 1);
 }
 
 static void a_welcome_has_the_roster(void **state)
