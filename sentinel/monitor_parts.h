@@ -1,0 +1,49 @@
+/* What the files sentinel/monitor*.c share. */
+#ifndef KV_SENTINEL_MONITOR_PARTS_H
+#define KV_SENTINEL_MONITOR_PARTS_H
+
+#include "sentinel/monitor.h"
+
+static inline bool monitor_has_roster(const struct monitor *monitor) { return monitor->roster.config.version; }
+
+/* The primary's place among the members, and so among the nodes. Only with a roster. */
+static inline uint32_t monitor_primary_at(const struct monitor *monitor)
+{
+    const struct shard_config *config = &monitor->roster.config;
+    return (uint32_t)(shard_config_find(config, config->primary) - config->members);
+}
+
+/* --- monitor_roster.c: which roster holds, and which nodes there are --- */
+
+/* Makes the nodes those of the roster, or of the settings. Who stays keeps what is known of it. */
+void monitor_list_nodes(struct monitor *monitor);
+/* Takes over a roster that the register has held, if it is a later one. */
+void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+/* A node has told its roster. */
+void monitor_consider(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+/* Is nodes[i] the primary to invite? */
+bool monitor_invites(const struct monitor *monitor, uint32_t i);
+/* Wants a swap if the roster names other sentinels than there are. */
+void monitor_relist(struct monitor *monitor, int64_t now_ms);
+
+/* --- monitor_elect.c --- */
+
+/* Who could be named, by the promises so far: a place among the members; negative: nobody. */
+int monitor_candidate(const struct monitor *monitor);
+/* Has everybody promised who could be a better choice than that? */
+bool monitor_has_all(const struct monitor *monitor, uint32_t candidate);
+/* The roster that names that member. */
+void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct roster *ret_roster);
+
+/* --- monitor_words.c: for people --- */
+
+void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+/* Says how the roster differs from the one before. */
+void monitor_say_changes(const struct monitor *monitor, const struct roster *before);
+/* Says that this sentinel misses the primary, and why. */
+void monitor_say_down(const struct monitor *monitor);
+/* Brings the note up to date, and says a new one. `votes`: how many sentinels miss the primary. */
+void monitor_write_note(struct monitor *monitor, uint32_t votes, int64_t now_ms);
+
+#endif
