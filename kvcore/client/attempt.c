@@ -202,6 +202,14 @@ static bool is_alone(const struct line *line)
     return TAILQ_FIRST(&uplink->lines) == line && !TAILQ_NEXT(line, list);
 }
 
+/* A node writes a lasting session to its log. So the first hello asks for one only where the node will not be refused
+ * for its answer (affinity.h): an emptied member with a session in its log could not join its shard again. */
+static bool may_begin_session(const struct line *line)
+{
+    const struct uplink *uplink = line->uplink;
+    return is_alone(line) && !uplink->served.in_shard && !nodes_shard_nearby(&uplink->nodes, line->node);
+}
+
 static void on_connect(uv_connect_t *connect, int status)
 {
     struct line *line = connect->data;
@@ -214,7 +222,7 @@ static void on_connect(uv_connect_t *connect, int status)
     if (status == 0)
         status = conn_start(&line->conn);
     if (status == 0)
-        status = line_greet(line, uplink->wants_session && is_alone(line), uplink->serves == UPLINK_READER);
+        status = line_greet(line, uplink->wants_session && may_begin_session(line), uplink->serves == UPLINK_READER);
     if (status == 0)
         return;
     address_failed(uplink, node, status);

@@ -9,9 +9,11 @@
  * WHO SERVES. By default the primary of a shard. Any other node refuses `hello` with MOVED and may name the primary,
  * which is then tried, too. The first node that is willing is chosen, and all other attempts end. While several are
  * tried, the first `hello` asks for no session: two addresses may lead to one node, and a session that lasts is to be
- * resumed once. From the primary the uplink learns the members of the shard, and so finds the next primary although the
- * user named one node only. While requests are sent it asks for them again each CLIENT_MEMBERS_MS: replicas come and
- * go, and a store may get its first one long after the client has connected.
+ * resumed once. Nor does it once a shard has served the client or is nearby, since the node may be refused then.
+ *
+ * MEMBERS. From the primary the uplink learns the members of the shard, and so finds the next primary although the user
+ * named one node only. While requests are sent it asks for them again each CLIENT_MEMBERS_MS: replicas come and go, and
+ * a store may get its first one long after the client has connected.
  *
  * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard is
  * taken only after the other nodes have failed, or have had a moment to answer.
