@@ -112,7 +112,7 @@
 #define CLIENT_CONNECT_MS          3000         /* one attempt to connect: resolve, connect, hello */
 #define CLIENT_BACKOFF_FIRST_MS    20           /* wait between two attempts to connect; doubles up to ... */
 #define CLIENT_BACKOFF_LAST_MS     1000
-#define CLIENT_MEMBERS_MS          3000  /* how often a client that sends requests asks who belongs to the shard */
+#define CLIENT_MEMBERS_MS          3000  /* how often a client that is not idle asks who belongs to the shard */
 #define CLIENT_DEAD_PEER_MS        10000 /* a peer whose machine acknowledges nothing for this long is gone */
 
 static_assert(4ull * RECALL_CHANGES_MAX < MESSAGE_ITEMS_MAX, "a recall is one message");

@@ -395,6 +395,7 @@ static void answer_deliver(struct client *client, struct pending *pending)
 static void on_message(struct uplink *uplink, const struct message *message)
 {
     struct client *client = uplink->owner;
+    uplink_refresh(uplink);
     if (message->type == MESSAGE_NOTIFICATION && message->is_recall && client->lease.term_ms) {
         root_recall(client->root, &message->recall);
         client->options.on_recall(client->options.user, &message->recall);

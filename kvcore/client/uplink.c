@@ -80,6 +80,7 @@ static void let_down(struct uplink *uplink, int code)
         node->standing = NODE_UNKNOWN;
     uplink->up = NULL;
     uplink->watch_ms = 0;
+    uplink->expects = false;
     uplink->events->on_down(uplink, code, true, false);
     if (line->node)
         line_drop(line, code);
@@ -233,14 +234,23 @@ static void ask_members(struct uplink *uplink)
     conn_flush_soon(&uplink->up->conn);
 }
 
-void uplink_expect(struct uplink *uplink)
+void uplink_refresh(struct uplink *uplink)
 {
     if (uplink->serves != UPLINK_ANYBODY && uplink_now_ms(uplink) >= uplink->members_ms)
         ask_members(uplink);
-    if (uplink->watch_ms || !uplink->in_shard || uplink->serves == UPLINK_ANYBODY)
+}
+
+void uplink_expect(struct uplink *uplink)
+{
+    bool begins_watch = uplink->in_shard && !uplink->watch_ms;
+    uplink_refresh(uplink);
+    if (uplink->serves == UPLINK_ANYBODY || (uplink->expects && !begins_watch))
         return;
-    uplink->heard = uplink->pinged = uplink->doubted = false;
-    uplink->watch_ms = uplink_now_ms(uplink) + SILENT_MS;
+    uplink->expects = true;
+    if (begins_watch) {
+        uplink->heard = uplink->pinged = uplink->doubted = false;
+        uplink->watch_ms = uplink_now_ms(uplink) + SILENT_MS;
+    }
     timer_set(uplink);
 }
 
@@ -297,6 +307,8 @@ static void timer_set(struct uplink *uplink)
         due_ms = uplink->settle_ms;
     if (uplink->watch_ms && uplink->watch_ms < due_ms)
         due_ms = uplink->watch_ms;
+    if (uplink->expects && uplink->members_ms < due_ms)
+        due_ms = uplink->members_ms;
     int64_t left_ms = due_ms - uplink_now_ms(uplink);
     if (due_ms == INT64_MAX)
         uv_timer_stop(&uplink->timer);
@@ -329,6 +341,9 @@ static void on_timer(uv_timer_t *timer)
     }
     if (uplink->watch_ms && uplink->watch_ms <= uplink_now_ms(uplink))
         watch(uplink);
+    uplink->expects = uplink->expects && uplink->events->awaits(uplink);
+    if (uplink->expects)
+        uplink_refresh(uplink);
     uplink_settle(uplink);
 }
 
@@ -394,6 +409,8 @@ static void on_members(struct uplink *uplink, const struct message *message)
     learn(uplink, uplink->up, &welcome);
     if (!uplink->doubted)
         attempts_stop(uplink, NULL);
+    if (uplink->expects && uplink->events->awaits(uplink))
+        uplink_expect(uplink); /* in a shard the node must not be silent for long */
 }
 
 static void on_line_message(struct conn *conn, const struct message *message)

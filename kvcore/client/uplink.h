@@ -12,8 +12,9 @@
  * resumed once. Nor does it once a shard has served the client or is nearby, since the node may be refused then.
  *
  * MEMBERS. From the primary the uplink learns the members of the shard, and so finds the next primary although the user
- * named one node only. While requests are sent it asks for them again each CLIENT_MEMBERS_MS: replicas come and go, and
- * a store may get its first one long after the client has connected.
+ * named one node only. While messages go either way, or a request waits, it asks for them again each
+ * CLIENT_MEMBERS_MS: replicas come and go, and a store may get its first one long after the client has connected. An
+ * idle client does not ask.
  *
  * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard is
  * taken only after the other nodes have failed, or have had a moment to answer.
@@ -104,6 +105,7 @@ struct uplink {
     unsigned pings;           /* without an answer */
     int64_t members_ms;       /* when to ask again who belongs to the shard */
     bool asks_members;        /* ... which has no answer yet */
+    bool expects;             /* a request may still wait at members_ms, so the timer fires then */
     bool in_shard;
     bool was_up;
     bool closing;
@@ -134,6 +136,9 @@ static inline void uplink_proved(struct uplink *uplink) { uplink->proved = true;
 
 /* Requests are without an answer: the peer must not be silent for long. Cheap to call often. */
 void uplink_expect(struct uplink *uplink);
+
+/* Asks who belongs to the shard, if that is due. Only while the uplink is up. Cheap to call often. */
+void uplink_refresh(struct uplink *uplink);
 
 /* Breaks the connection because of something invalid that the peer sent. Calls on_down before it returns. */
 void uplink_break(struct uplink *uplink, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));

@@ -540,6 +540,24 @@ static void a_primary_that_falls_silent_is_left_for_the_new_one(void **state)
     assert_int_equal(call.error, 0);
 }
 
+/* The request is a watch, for example, and was sent when the store had no replica. */
+static void a_client_that_only_waits_learns_of_the_shard_and_leaves_a_silent_primary(void **state)
+{
+    (void)state;
+    struct call call;
+    node(0)->members = NULL;
+    begin_at(name_of(0), NULL, NULL);
+    call_start(&shard->f, &call, KV_OP_GET, 5);
+    run_until(&shard->f, node(0)->count == 1);
+    lead(0);
+    run_until(&shard->f, node(0)->hellos == 2);
+    lead(1);
+    run_until(&shard->f, node(1)->count == 1);
+    peer_answer(&node(1)->requests[0]);
+    run_until(&shard->f, call.ended);
+    assert_int_equal(call.error, 0);
+}
+
 static void on_ping(struct peer *peer, struct peer_request *request)
 {
     (void)peer;
@@ -664,6 +682,7 @@ int main(void)
         TEST_SHARD(a_new_client_takes_a_node_in_no_shard_after_a_moment),
         TEST_SHARD(a_primary_that_has_left_its_shard_keeps_its_clients),
         TEST_SHARD(a_primary_that_falls_silent_is_left_for_the_new_one),
+        TEST_SHARD(a_client_that_only_waits_learns_of_the_shard_and_leaves_a_silent_primary),
         TEST_SHARD(a_primary_that_only_takes_its_time_is_not_doubted),
         TEST_SHARD(a_reader_prefers_a_replica_and_changes_nothing),
         TEST_SHARD(a_reader_takes_the_primary_if_there_is_no_replica),
