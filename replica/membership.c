@@ -183,8 +183,29 @@ static void name_self(const struct membership *membership, struct roster *roster
         (void)roster_name(roster, file->node, file->incarnation, address);
 }
 
+/* Is this member out of the set and not connected, while another member is fed at its address? Then its disk was lost,
+ * and its id will not come back. */
+static bool is_replaced(const struct membership *membership, const struct roster *roster, uint32_t at)
+{
+    const struct shard_config *config = &roster->config;
+    if (config->members[at].in_sync || feeders_of_node(&membership->feeders, config->members[at].node))
+        return false;
+    for (uint32_t i = 0; i < config->count; i++) {
+        const struct feeder *feeder = feeders_of_node(&membership->feeders, config->members[i].node);
+        if (feeder && strcmp(feeder->who.address, roster->addresses[at]) == 0)
+            return true;
+    }
+    return false;
+}
+
+static bool is_gone(const struct membership *membership, const struct roster *roster, uint32_t at)
+{
+    bool has_left = !roster->addresses[at][0] && !roster->config.members[at].in_sync;
+    return has_left || is_replaced(membership, roster, at);
+}
+
 /* The roster of the configuration that the shard wants: with the members where they are now, and without those that
- * have left. */
+ * have left or were replaced. */
 static void wanted_roster(const struct membership *membership, struct roster *ret_roster)
 {
     *ret_roster = membership->file.roster;
@@ -195,7 +216,7 @@ static void wanted_roster(const struct membership *membership, struct roster *re
         const struct feeder *feeder = feeders_of_node(&membership->feeders, member.node);
         if (feeder)
             (void)roster_name(ret_roster, member.node, member.incarnation, feeder->who.address);
-        else if (!ret_roster->addresses[i][0] && !member.in_sync)
+        else if (is_gone(membership, ret_roster, i))
             roster_remove(ret_roster, member.node);
     }
 }
@@ -248,14 +269,13 @@ static void configure(struct membership *membership, struct shard_todo *ret_next
         member_ask(membership, ROUND_REMOVES, 0);
 }
 
-/* Has a replica another address than the roster says, or has one left the shard? */
+/* Has a replica another address than the roster says, or is one gone for good? */
 static bool is_outdated(const struct membership *membership)
 {
     const struct roster *roster = &membership->file.roster;
     for (uint32_t i = 0; i < roster->config.count; i++) {
         const struct feeder *feeder = feeders_of_node(&membership->feeders, roster->config.members[i].node);
-        if (feeder ? strcmp(feeder->who.address, roster->addresses[i]) != 0
-                   : !roster->addresses[i][0] && !roster->config.members[i].in_sync)
+        if (feeder ? strcmp(feeder->who.address, roster->addresses[i]) != 0 : is_gone(membership, roster, i))
             return true;
     }
     return false;

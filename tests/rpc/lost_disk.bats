@@ -1,0 +1,47 @@
+#!/usr/bin/env bats
+# A member of a shard comes back with an empty disk, or with data of its own.
+
+load ../lib
+load ../expect
+load ../shard
+
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
+
+@test "a member that has joined again with an empty disk counts once" {
+    start_node a --min-in-sync 2
+    start_node b --min-in-sync 2 --replica-of "$(address_of a)"
+    start_node c --min-in-sync 2 --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    on a set key value
+    kill_node c
+    rm -r "$T/c"
+    start_node c --min-in-sync 2 --replica-of "$(address_of a)"
+    WAIT_S=4 wait_until in_sync a b c
+    wait_until counts_members b 3
+    kill_node a
+    says 0 'has everything' on b promote
+}
+
+@test "a watcher from before the first replica refuses the emptied node, and follows the shard" {
+    start_node a
+    on a set early 1
+    timeout 20 on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
+    local watcher=$!
+    wait_until grep -q early "$T/watch.out"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    sleep 3.3 # CLIENT_MEMBERS_MS; nothing shows from outside that the watcher has asked
+    kill_node a
+    rm -r "$T/a"
+    start_node a
+    on a set stranger 1
+    on b promote --force
+    on b set later 1
+    WAIT_S=4 wait_until grep -q later "$T/watch.out" || { cat "$T/watch.out" && kill "$watcher" && return 1; }
+    kill "$watcher" || true
+    fails grep -q stranger "$T/watch.out"
+}
