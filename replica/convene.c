@@ -147,6 +147,12 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
                           "itself what it has");
         return;
     }
+    const struct standing *primary = find(members, count, latest->config.primary);
+    if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail)) {
+        say(ret_convened, "%s is the primary already; `kv replicas` shows who follows it",
+            roster_address(latest, primary->node));
+        return;
+    }
     if (shard_is_ahead(best->tail, self->tail)) {
         say(ret_convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
         return;

@@ -135,6 +135,20 @@ static void a_promotion_is_refused_where_another_has_more(void **state)
     assert_int_equal(convened.what, CONVENED_WAITS);
 }
 
+static void a_promotion_is_refused_where_another_was_just_promoted(void **state)
+{
+    (void)state;
+    struct convened convened;
+    struct standing members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
+    members[1].roster.config.epoch++;
+    members[1].roster.config.version++;
+    members[1].roster.config.primary = C;
+    members[1].role = SHARD_LEADS; /* it serves only when a replica follows it */
+    convene_promotion(members, 2, 2, false, 0, &convened);
+    assert_int_equal(convened.what, CONVENED_WAITS);
+    assert_non_null(strstr(convened.why, "c:1 is the primary already"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -144,6 +158,7 @@ int main(void)
         cmocka_unit_test(where_all_may_have_lost_their_ends_the_furthest_leads),
         cmocka_unit_test(a_promotion_is_refused_where_it_might_lose_something),
         cmocka_unit_test(a_promotion_is_refused_where_another_has_more),
+        cmocka_unit_test(a_promotion_is_refused_where_another_was_just_promoted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
