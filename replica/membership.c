@@ -444,6 +444,7 @@ static void on_tick(uv_timer_t *timer)
     int64_t now_ms = member_now_ms();
     membership->ticks++;
     member_end_handed(membership);
+    member_tell_joining(membership);
     if (!membership->is_member || engine_is_loading(membership->engine))
         return;
     member_consult(membership);

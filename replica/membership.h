@@ -115,7 +115,8 @@ struct membership {
     int64_t short_ms;                /* since when there are fewer; 0: there are enough */
     char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];                 /* for the answer to `hello` */
     char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */
-    uint64_t sought_primary; /* whom `upstream` is to find, or has found */
+    uint64_t sought_primary;           /* whom `upstream` is to find, or has found */
+    char not_let_in[ERROR_TEXT_BYTES]; /* what clients are told while it joins */
     struct consulting consulting;
     /* a round of questions */
     enum round round;

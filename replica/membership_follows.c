@@ -55,6 +55,7 @@ static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
         engine_follow(membership->engine, member_primary(membership));
         membership->server.close_clients(membership->server.server);
         membership->joins = false;
+        membership->engine->store.hindrance = NULL;
         member_name_all(membership);
         member_begin(membership);
     } else if (welcome->roster.shard != membership->file.roster.shard) {
@@ -201,6 +202,17 @@ int member_join(struct membership *membership, const char *address, bool gives_u
         membership->file = before;
     membership->joins = rc == 0;
     return rc;
+}
+
+void member_tell_joining(struct membership *membership)
+{
+    struct store *store = &membership->engine->store;
+    if (!membership->joins || !store->follows || !membership->upstream)
+        return;
+    const char *why = membership->upstream->why;
+    snprintf(membership->not_let_in, sizeof membership->not_let_in, "this node was not let in by %.80s yet: %.200s",
+             membership->file.source, why[0] ? why : "no answer so far");
+    store->hindrance = membership->not_let_in;
 }
 
 int member_leave(struct membership *membership)

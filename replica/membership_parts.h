@@ -75,6 +75,9 @@ int member_leave(struct membership *membership);
 void member_seek(struct membership *membership);
 void member_stop_following(struct membership *membership);
 
+/* A node that serves nobody until it is let in tells its clients why it was not. */
+void member_tell_joining(struct membership *membership);
+
 /* --- membership_register.c --- */
 
 /* To be called with each tick. */

@@ -43,4 +43,7 @@ int error_from_name(const char *name, unsigned long len);
 /* The positive errno that a program behind a mount sees for this error. */
 int error_to_errno(int code);
 
+/* The text of a KV_MOVED that names neither a primary nor a reason. Clients tell it from a reason by these words. */
+#define ERROR_NO_PRIMARY_TEXT "not the primary, and it knows of none"
+
 #endif

@@ -56,6 +56,7 @@ static void take_error(const struct kv_reply *reply, struct welcome *welcome)
     welcome->error = reply->error;
     welcome->refused = reply->error != KV_LOADING && reply->error != KV_BUSY && reply->error != KV_MOVED;
     welcome->primary = reply->primary;
+    welcome->hindered = reply->error == KV_MOVED && !reply->primary.len && !strstr(text, ERROR_NO_PRIMARY_TEXT);
     /* Without the operation's name: the user did not ask for a hello. */
     snprintf(welcome->why, sizeof welcome->why, "%s", strncmp(text, "hello: ", 7) == 0 ? text + 7 : text);
     if (reply->error == KV_MOVED && reply->primary.len)

@@ -27,6 +27,7 @@ struct welcome {
     bool refused;               /* further attempts will probably fail, too */
     bool loads;                 /* the node is well, but has not loaded its data yet */
     bool waits;                 /* the node would take requests, but cannot answer them; `why` has the reason */
+    bool hindered;              /* with KV_MOVED: `why` says what keeps the node from serving */
     struct bytes primary;       /* with KV_MOVED: HOST:PORT of the primary, borrowed; empty: the node knows of none */
     struct bytes members;       /* HOST:PORT of each member of the node's shard, borrowed; empty: it is in none */
     struct identity identity;

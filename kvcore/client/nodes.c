@@ -116,7 +116,7 @@ bool nodes_lack_primary(const struct nodes *nodes)
     const struct client_node *node;
     bool follows = false;
     TAILQ_FOREACH(node, &nodes->list, list) {
-        if (node->standing == NODE_LOADS)
+        if (node->standing == NODE_LOADS || node->standing == NODE_WAITS)
             return false;
         follows |= node->standing == NODE_FOLLOWS;
     }

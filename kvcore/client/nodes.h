@@ -26,9 +26,11 @@ struct uplink;
 enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_NAMED };
 
 enum node_standing {
-    NODE_UNKNOWN, /* it has not answered, or is in no shard */
-    NODE_LOADS,   /* it cannot tell yet whether it belongs to a shard */
-    NODE_FOLLOWS, /* it has answered MOVED */
+    NODE_UNKNOWN,  /* it has not answered, or is in no shard */
+    NODE_LOADS,    /* it cannot tell yet whether it belongs to a shard */
+    NODE_FOLLOWS,  /* it has answered MOVED */
+    NODE_HINDERED, /* it has answered MOVED with a reason, which says what to do */
+    NODE_WAITS,    /* it would serve us, and has said why it cannot now */
     NODE_IN_SHARD,
 };
 
@@ -90,7 +92,7 @@ bool nodes_named_in(const struct client_node *node, struct bytes members);
 /* Does another node than `but` belong to a shard, or may it do so? */
 bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but);
 
-/* Do replicas answer, while no node is loading that may be their primary? */
+/* Do replicas answer, while no node loads or waits that may be their primary? A node that gives a reason of its own does not count. */
 bool nodes_lack_primary(const struct nodes *nodes);
 
 /* Has an attempt at every node failed since the last round? */

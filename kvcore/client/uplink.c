@@ -363,7 +363,9 @@ static void line_refused(struct line *line, const struct welcome *welcome)
 static enum node_standing standing_of(const struct welcome *welcome)
 {
     if (welcome->error == KV_MOVED)
-        return NODE_FOLLOWS;
+        return welcome->hindered ? NODE_HINDERED : NODE_FOLLOWS;
+    if (welcome->waits)
+        return NODE_WAITS;
     if (welcome->error == KV_LOADING)
         return NODE_LOADS;
     return welcome->identity.in_shard ? NODE_IN_SHARD : NODE_UNKNOWN;

@@ -10,7 +10,7 @@ static int tell_moved(const struct store *store, const char *name, struct kv_rep
         return kv_reply_fail(reply, KV_MOVED, "%s: %s", name, store->hindrance);
     if (store->primary[0])
         return kv_reply_fail(reply, KV_MOVED, "%s: this node is a replica; the primary is %s", name, store->primary);
-    return kv_reply_fail(reply, KV_MOVED, "%s: not the primary, and it knows of none", name);
+    return kv_reply_fail(reply, KV_MOVED, "%s: " ERROR_NO_PRIMARY_TEXT, name);
 }
 
 /* The table of locks is the primary's, too. */

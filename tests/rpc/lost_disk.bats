@@ -26,6 +26,26 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     says 0 'has everything' on b promote
 }
 
+@test "a node that is not let in tells clients why, and nobody is told to promote" {
+    start_node a
+    start_node b
+    on b set own value
+    kill_node b
+    start_node b --replica-of "$(address_of a)"
+    WAIT_S=3 wait_until says 4 'data of its own' on b replicas
+    run on b --timeout 500ms get own
+    [[ $output == *'was not let in'*'data of its own'* && $output != *promote* ]]
+}
+
+@test "a replica whose primary is dead has clients told to promote" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    kill_node a
+    run on b --timeout 500ms get key
+    [[ $output == *'no primary answers'*promote* ]]
+}
+
 @test "a watcher from before the first replica refuses the emptied node, and follows the shard" {
     start_node a
     on a set early 1
