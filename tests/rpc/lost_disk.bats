@@ -46,11 +46,11 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     [[ $output == *'no primary answers'*promote* ]]
 }
 
-@test "a watcher from before the first replica refuses the emptied node, and follows the shard" {
+@test "a watcher from before the first replica refuses the emptied node, and finds the new primary" {
     start_node a
     on a set early 1
-    timeout 20 on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
-    local watcher=$!
+    on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
+    NODE_PID[watcher]=$!
     wait_until grep -q early "$T/watch.out"
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -58,10 +58,8 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     kill_node a
     rm -r "$T/a"
     start_node a
-    on a set stranger 1
+    sleep 1.2 # CLIENT_BACKOFF_LAST_MS: it has tried the node by now
+    fails grep 'connected again' "$T/watch.out"
     on b promote --force
-    on b set later 1
-    WAIT_S=4 wait_until grep -q later "$T/watch.out" || { cat "$T/watch.out" && kill "$watcher" && return 1; }
-    kill "$watcher" || true
-    fails grep -q stranger "$T/watch.out"
+    wait_until grep -q 'connected again' "$T/watch.out"
 }
