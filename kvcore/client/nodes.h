@@ -92,7 +92,8 @@ bool nodes_named_in(const struct client_node *node, struct bytes members);
 /* Does another node than `but` belong to a shard, or may it do so? */
 bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but);
 
-/* Do replicas answer, while no node loads or waits that may be their primary? A node that gives a reason of its own does not count. */
+/* Do replicas answer, while no node loads or waits that may be their primary? A node that gives a reason of its own
+ * does not count. */
 bool nodes_lack_primary(const struct nodes *nodes);
 
 /* Has an attempt at every node failed since the last round? */
