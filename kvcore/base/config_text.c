@@ -82,10 +82,15 @@ static const char *comment_end(const char *text)
     return end ? end + 2 : text + strlen(text);
 }
 
+/* Where a value stands. */
+enum place { AT_TOP, IN_LIST, IN_SECTION, IN_TITLE };
+
 /* The end of the value without quotes at `text`. */
-static const char *value_end(const char *text, bool in_list)
+static const char *value_end(const char *text, enum place place)
 {
-    while (*text && !strchr(in_list ? "\n#,}" : "\n#", *text) && !text_blank_len(text))
+    static const char *const ends[] = {
+        [AT_TOP] = "\n#", [IN_LIST] = "\n#,}", [IN_SECTION] = "\n#}", [IN_TITLE] = "\n#{"};
+    while (*text && !strchr(ends[place], *text) && !text_blank_len(text))
         text = is_variable(text) ? variable_end(text) : text + 1;
     return text;
 }
@@ -109,22 +114,29 @@ static bool is_setting(const char *text)
     return behind > text && (*behind == '=' || strncmp(behind, "+=", 2) == 0);
 }
 
+/* Does the text begin with the word `section` (NULL: there is none), and a blank? */
+static bool is_section(const char *text, const char *section)
+{
+    return section && strncmp(text, section, strlen(section)) == 0 && text_blank_len(text + strlen(section));
+}
+
 /* Is the value behind the '=' at `text` missing, so that nothing follows, or the next setting on a later line? On the
  * same line c2VjcmV0= is a value, though it looks like a setting. */
-static bool is_empty(const char *text)
+static bool is_empty(const char *text, const char *section)
 {
     bool same_line = true;
     for (text++; *text == '\n' || text_blank_len(text) || is_comment(text);) {
         same_line = same_line && *text != '\n';
         text = is_comment(text) ? comment_end(text) : *text == '\n' ? text + 1 : blanks_end(text);
     }
-    return !*text || (!same_line && is_setting(text));
+    return !*text || (!same_line && (is_setting(text) || is_section(text, section)));
 }
 
+static const char comma[] = "no ',' stands between two settings";
 static const char semicolon[] = "no ';' stands behind a value; where it belongs to the value, that stands in quotes";
 
 /* What is wrong with the unquoted value from `text` to `end`; NULL: nothing. */
-static const char *value_fault(const char *text, const char *end, bool in_list)
+static const char *value_fault(const char *text, const char *end, enum place place)
 {
     const char *behind = blanks_end(end);
     bool curly = strncmp(text, "\xe2\x80", 2) == 0 && (unsigned char)text[2] >= 0x98 && (unsigned char)text[2] <= 0x9f;
@@ -132,9 +144,15 @@ static const char *value_fault(const char *text, const char *end, bool in_list)
         return "these are a typesetter's quotes; write \" or '";
     if (end[-1] == ';')
         return semicolon;
-    if (!in_list && end[-1] == ',')
+    if (place == IN_LIST || place == IN_TITLE)
+        return NULL;
+    if (end[-1] == ',' && is_setting(behind))
+        return comma;
+    if (end[-1] == ',')
         return "several values stand in braces: {a, b}";
-    if (!in_list && *behind && *behind != '\n' && !is_comment(behind) && !is_setting(behind))
+    if (place == IN_SECTION && *behind == '}')
+        return NULL;
+    if (*behind && *behind != '\n' && !is_comment(behind) && !is_setting(behind))
         return "words are left over behind a value; one with a blank in it stands in quotes";
     return NULL;
 }
@@ -176,6 +194,9 @@ static int count_lines(const char *text, const char *end)
 /* The output so far. */
 struct plain {
     struct buf text;
+    const char *section;       /* the word that begins a section; NULL: there are none */
+    const char *section_start; /* of the section that is open; NULL: none is */
+    bool in_title;             /* between that word and its '{' */
     bool in_list;
     bool value_comes;  /* the last token was '=', or ',' in a list: a value must follow */
     const char *fault; /* why the text is invalid; NULL: it is not */
@@ -183,8 +204,12 @@ struct plain {
 
 static int put_unquoted(struct plain *plain, const char *text, const char **ret_end)
 {
-    *ret_end = value_end(text, plain->in_list);
-    plain->fault = value_fault(text, *ret_end, plain->in_list);
+    enum place place = plain->in_title        ? IN_TITLE
+                       : plain->in_list       ? IN_LIST
+                       : plain->section_start ? IN_SECTION
+                                              : AT_TOP;
+    *ret_end = value_end(text, place);
+    plain->fault = value_fault(text, *ret_end, place);
     plain->value_comes = false;
     return plain->fault ? -EINVAL : put_value(&plain->text, text, *ret_end);
 }
@@ -200,16 +225,28 @@ static int put_quoted(struct plain *plain, const char *text, const char **ret_en
     return buf_append(&plain->text, text, (size_t)(end - text));
 }
 
+/* Notes where lists and sections begin and end, for the name or character at `text`. */
+static void follow_braces(struct plain *plain, const char *text)
+{
+    bool opens_section = *text == '{' && plain->in_title;
+    if (*text == '}' && !plain->in_list)
+        plain->section_start = NULL;
+    plain->in_title = !plain->in_list && is_section(text, plain->section) && !is_setting(text);
+    if (opens_section)
+        plain->section_start = text;
+    plain->in_list = !opens_section && (*text == '{' || (plain->in_list && *text != '}'));
+    plain->value_comes = plain->in_title || *text == '=' || (*text == '{' && !opens_section) || *text == ',';
+}
+
 /* Copies a name or a single character. */
 static int put_other(struct plain *plain, const char *text, const char **ret_end)
 {
     const char *end = name_end(text);
     *ret_end = end + (end == text);
-    plain->fault = *text == ';' ? semicolon : NULL;
-    plain->in_list = *text == '{' || (plain->in_list && *text != '}');
-    plain->value_comes = *text == '=' || *text == '{' || *text == ',';
+    plain->fault = *text == ';' ? semicolon : *text == ',' && plain->section_start && !plain->in_list ? comma : NULL;
+    follow_braces(plain, text);
     int rc = plain->fault ? -EINVAL : buf_append(&plain->text, text, (size_t)(*ret_end - text));
-    if (rc < 0 || *text != '=' || !is_empty(text))
+    if (rc < 0 || *text != '=' || !is_empty(text, plain->section))
         return rc;
     plain->value_comes = false;
     return buf_append(&plain->text, "\"\"", 2);
@@ -233,13 +270,18 @@ static int put_next(struct plain *plain, const char *text, const char **ret_end)
     return put_other(plain, text, ret_end);
 }
 
-int config_text_plain(const char *text, char **ret_plain, int *ret_line, const char **ret_fault)
+int config_text_plain(const char *text, const char *section, char **ret_plain, int *ret_line, const char **ret_fault)
 {
-    struct plain plain = {0};
+    struct plain plain = {.section = section};
     const char *start = text;
     int rc = 0;
     for (const char *end = text; rc == 0 && *text; text = rc == 0 ? end : text)
         rc = put_next(&plain, text, &end);
+    if (rc == 0 && plain.section_start) { /* libconfuse would take the end of the file for the brace */
+        plain.fault = "the '{' here lacks its '}'";
+        text = plain.section_start;
+        rc = -EINVAL;
+    }
     if (rc == 0)
         rc = buf_append(&plain.text, "", 1);
     if (rc == 0) {

@@ -14,8 +14,10 @@ int config_text_read(const char *path, char **ret_text, char *why, size_t why_by
  *   - blanks in place of comments: # and // to the end of the line, slash-star to star-slash; none of them in quotes or
  *     in ${...}; # ends a word, // and slash-star do not: /srv//x is one word;
  *   - spaces in place of other blanks and of a byte order mark;
- *   - double quotes around each value that has none. Such a value ends at a blank, in a list also at ',' and '}'.
+ *   - double quotes around each value that has none. Such a value ends at a blank, in a list also at ',' and '}', in a
+ *     section also at '}';
+ *   - double quotes around the title in `SECTION TITLE { ... }`, unless `section` is NULL.
  * -EINVAL: a value would be taken for something else than was meant; ret_fault says why, ret_line where. -ENOMEM. */
-int config_text_plain(const char *text, char **ret_plain, int *ret_line, const char **ret_fault);
+int config_text_plain(const char *text, const char *section, char **ret_plain, int *ret_line, const char **ret_fault);
 
 #endif

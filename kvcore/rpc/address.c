@@ -93,7 +93,7 @@ static int split_host_port(const char *text, char *host, size_t host_bytes, cons
     return 0;
 }
 
-static int parse_host_port(const char *text, struct address *address, struct why why)
+static int parse_host_port(const char *text, int default_port, struct address *address, struct why why)
 {
     const char *port = NULL;
     int rc = split_host_port(text, address->host, sizeof address->host, &port, why);
@@ -105,7 +105,7 @@ static int parse_host_port(const char *text, struct address *address, struct why
         strcpy(address->host, host_default);
     }
     address->kind = ADDRESS_TCP;
-    address->port = KV_PORT_DEFAULT;
+    address->port = default_port;
     return port ? parse_port(port, &address->port, why) : 0;
 }
 
@@ -175,7 +175,7 @@ static int parse_node(const char *text, size_t len, bool listed, struct address 
     char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* its '%' as RFC 6874 has it: fe80::1%25eth0 */
     if (zone && isalpha((unsigned char)zone[3]))
         memmove(zone + 1, zone + 3, strlen(zone + 3) + 1);
-    int rc = parse_host_port(server, &node, why);
+    int rc = parse_host_port(server, KV_PORT_DEFAULT, &node, why);
     if (rc < 0)
         return rc;
     if (node.port == 0) /* port 0 means "any" to a listener, and nothing to a client */
@@ -312,11 +312,17 @@ bool address_overlap(const struct address *a, const struct address *b)
 
 int address_parse_host_port(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
 {
+    return address_parse_with_port(text, KV_PORT_DEFAULT, ret_address, ret_why, why_bytes);
+}
+
+int address_parse_with_port(const char *text, int default_port, struct address *ret_address, char *ret_why,
+                            size_t why_bytes)
+{
     struct address address = {0};
     struct why why = {ret_why, why_bytes};
     if (!copy(address.text, sizeof address.text, text, strlen(text)))
         return wrong(why, "the address is longer than %zu bytes", sizeof address.text - 1);
-    int rc = parse_host_port(text, &address, why);
+    int rc = parse_host_port(text, default_port, &address, why);
     if (rc == 0)
         *ret_address = address;
     return rc;

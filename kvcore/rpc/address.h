@@ -56,6 +56,9 @@ bool address_overlap(const struct address *a, const struct address *b);
 /* Parses HOST:PORT, [IPv6]:PORT, HOST or :PORT, as --listen takes them; the host defaults to 127.0.0.1. 0 or
  * -EINVAL. */
 int address_parse_host_port(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
+/* The same with another default for the port. */
+int address_parse_with_port(const char *text, int default_port, struct address *ret_address, char *ret_why,
+                            size_t why_bytes);
 
 /* Does this host name or address mean this machine only (127.0.0.0/8, ::1, localhost)? */
 bool address_is_loopback(const char *host);

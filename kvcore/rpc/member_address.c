@@ -44,19 +44,35 @@ static const char *fault_of(const char *text, const struct address *address)
     return NULL;
 }
 
+static int write_address(const char *text, const struct address *address, char ret_address[MEMBER_ADDRESS_BYTES],
+                         char *why, size_t why_bytes)
+{
+    const char *fault = fault_of(text, address);
+    if (fault) {
+        snprintf(why, why_bytes, "%s", fault);
+        return -EINVAL;
+    }
+    snprintf(ret_address, MEMBER_ADDRESS_BYTES, strchr(address->host, ':') ? "[%s]:%d" : "%s:%d", address->host,
+             address->port);
+    return 0;
+}
+
 int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES], char *why, size_t why_bytes)
 {
     struct address address;
     int rc = strstr(text, "://") ? address_parse(text, &address, why, why_bytes)
                                  : address_parse_host_port(text, &address, why, why_bytes);
-    if (rc < 0)
-        return rc;
-    const char *fault = fault_of(text, &address);
-    if (fault) {
-        snprintf(why, why_bytes, "%s", fault);
+    return rc < 0 ? rc : write_address(text, &address, ret_address, why, why_bytes);
+}
+
+int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES], char *why,
+                             size_t why_bytes)
+{
+    struct address address;
+    if (strstr(text, "://")) {
+        snprintf(why, why_bytes, "write HOST or HOST:PORT, with nothing before it");
         return -EINVAL;
     }
-    snprintf(ret_address, MEMBER_ADDRESS_BYTES, strchr(address.host, ':') ? "[%s]:%d" : "%s:%d", address.host,
-             address.port);
-    return 0;
+    int rc = address_parse_with_port(text, default_port, &address, why, why_bytes);
+    return rc < 0 ? rc : write_address(text, &address, ret_address, why, why_bytes);
 }

@@ -10,4 +10,8 @@ enum { MEMBER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the p
  * sentence in `why`: that is no address, or none at which another node can be reached. */
 int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES], char *why, size_t why_bytes);
 
+/* The same for a sentinel or another daemon: HOST[:PORT], with this default for the port. */
+int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES], char *why,
+                             size_t why_bytes);
+
 #endif

@@ -1,8 +1,9 @@
 #include "kvcore/server/config.h"
 
+#include "kvcore/base/check.h"
+#include "kvcore/base/config_words.h"
 #include "kvcore/base/credential.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/home.h"
 #include "kvcore/base/size.h"
 #include "kvcore/rpc/password.h"
 #include "kvcore/rpc/standing.h"
@@ -24,18 +25,6 @@ void config_init(struct config *config)
     config->log_level = LOG_LEVEL_INFO;
 }
 
-/* Copies a text. It is an error if the text does not fit. */
-static int copy(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes)
-{
-    size_t len = strlen(text);
-    if (len >= into_bytes) {
-        snprintf(why, why_bytes, "%s is longer than %zu bytes", what, into_bytes - 1);
-        return -EINVAL;
-    }
-    memcpy(into, text, len + 1);
-    return 0;
-}
-
 static int add_listen(struct config *config, const char *text, char *why, size_t why_bytes)
 {
     if (!text[0]) {
@@ -51,25 +40,14 @@ static int add_listen(struct config *config, const char *text, char *why, size_t
     return rc;
 }
 
-/* Copies a path, which must not be empty. */
-static int copy_path(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes)
-{
-    if (!text[0]) {
-        snprintf(why, why_bytes, "%s takes a path, and is empty", what);
-        return -EINVAL;
-    }
-    int rc = home_check(text, why, why_bytes);
-    return rc < 0 ? rc : copy(into, into_bytes, what, text, why, why_bytes);
-}
-
 static int set_unix(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    return copy_path(config->unix_path, sizeof config->unix_path, "unix", text, why, why_bytes);
+    return config_words_path(config->unix_path, sizeof config->unix_path, "unix", text, why, why_bytes);
 }
 
 static int set_dir(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    return copy_path(config->dir, sizeof config->dir, "dir", text, why, why_bytes);
+    return config_words_path(config->dir, sizeof config->dir, "dir", text, why, why_bytes);
 }
 
 static int set_watch_history(struct config *config, const char *text, char *why, size_t why_bytes)
@@ -167,14 +145,7 @@ static int set_priority(struct config *config, const char *text, char *why, size
 
 static int set_log_level(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    static const char *const names[] = {"error", "warning", "info", "debug"};
-    for (int level = 0; level < 4; level++)
-        if (strcmp(text, names[level]) == 0) {
-            config->log_level = (enum log_level)level;
-            return 0;
-        }
-    snprintf(why, why_bytes, "log-level takes error, warning, info or debug, not '%s'", text);
-    return -EINVAL;
+    return config_words_log_level(&config->log_level, text, why, why_bytes);
 }
 
 static int read_password(struct config *config, const char *path, char *why, size_t why_bytes)
@@ -185,7 +156,7 @@ static int read_password(struct config *config, const char *path, char *why, siz
 
 static int set_password(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    return copy(config->password, sizeof config->password, "password", text, why, why_bytes);
+    return config_words_text(config->password, sizeof config->password, "password", text, why, why_bytes);
 }
 
 #define KEEPING_SETTER(name, word)                                                                                     \
@@ -250,6 +221,22 @@ int config_set(struct config *config, const char *word, const char *text, char *
         return setting->set(config, text, why, why_bytes);
     snprintf(why, why_bytes, "there is no '%s'", word);
     return -EINVAL;
+}
+
+static int take(void *config, const char *word, const char *text, char *why, size_t why_bytes)
+{
+    return config_set(config, word, text, why, why_bytes);
+}
+
+int config_read(struct config *config, const char *path, char *why, size_t why_bytes)
+{
+    struct config_syntax syntax = {.manual = "kvcored.conf(5)", .take = take};
+    for (const struct config_setting *setting = config_settings; setting->word; setting++) {
+        CHECK(syntax.word_count < CONFIG_WORDS_MAX);
+        syntax.words[syntax.word_count++] =
+            (struct config_word){.word = setting->word, .is_list = setting->set == add_listen};
+    }
+    return config_words_read(&syntax, path, config, why, why_bytes);
 }
 
 static int check_password(const struct config *config, char *why, size_t why_bytes)
