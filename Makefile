@@ -43,6 +43,8 @@ CORE_CFLAGS = $(call ask,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call ask,CORE_LIBS,--libs $(CORE_PACKAGES))
 FUSE_CFLAGS = $(call ask,FUSE_CFLAGS,--cflags fuse3)
 FUSE_LIBS = $(call ask,FUSE_LIBS,--libs fuse3)
+CURL_CFLAGS = $(call ask,CURL_CFLAGS,--cflags libcurl)
+CURL_LIBS = $(call ask,CURL_LIBS,--libs libcurl)
 TEST_CFLAGS = $(call ask,TEST_CFLAGS,--cflags cmocka)
 TEST_LIBS = $(call ask,TEST_LIBS,--libs cmocka)
 # The sanitizers bring an allocator of their own.
@@ -190,6 +192,7 @@ packages:
 # --- how things are made -----------------------------------------------------------------------------
 
 $(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
+$(BUILD)/obj/sentinel/http.o: CPPFLAGS += $(CURL_CFLAGS)
 $(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS)
 
 $(BUILD)/obj/%.o: %.c Makefile | packages
@@ -230,6 +233,8 @@ $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
 $(BUILD)/tests/unit/test_tree_memory: EXTRA_LIBS += $(MALLOC_LIBS)
 # Makes it fail.
 $(BUILD)/tests/unit/test_server: EXTRA_LIBS += -Wl,--wrap=calloc
+# Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
+$(BIN)/kvsentinel $(BUILD)/tests/unit/test_etcd: EXTRA_LIBS += $(CURL_LIBS)
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # As the programs have it.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)

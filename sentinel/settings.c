@@ -114,20 +114,21 @@ static int add_sentinel(struct settings *settings, const char *text, struct why 
     return check_sentinel(list, list->count++, why);
 }
 
-/* [http://]HOST[:PORT][/] */
+/* [http:// or https://]HOST[:PORT][/] */
 static int add_etcd(struct settings *settings, const char *text, struct why why)
 {
     char given[SETTINGS_URL_BYTES], address[MEMBER_ADDRESS_BYTES], reason[ERROR_TEXT_BYTES];
     if (settings->etcd_count == SETTINGS_ETCD_MAX)
         return wrong(why, "etcd names more than %d members", SETTINGS_ETCD_MAX);
-    text += strncasecmp(text, "http://", 7) == 0 ? 7 : 0;
+    const char *scheme = strncasecmp(text, "https://", 8) == 0 ? "https://" : "http://";
+    text += strncasecmp(text, scheme, strlen(scheme)) == 0 ? strlen(scheme) : 0;
     if (strstr(text, "://"))
-        return wrong(why, "etcd is reached by plain HTTP: write http://HOST:PORT");
+        return wrong(why, "etcd is reached by HTTP: write http://HOST:PORT or https://HOST:PORT");
     size_t len = strlen(text);
     snprintf(given, sizeof given, "%.*s", (int)(len - (len && text[len - 1] == '/')), text);
     if (member_address_with_port(given, ETCD_PORT_DEFAULT, address, reason, sizeof reason) < 0)
         return wrong(why, "etcd: %s", reason);
-    snprintf(settings->etcd[settings->etcd_count++], SETTINGS_URL_BYTES, "http://%s", address);
+    snprintf(settings->etcd[settings->etcd_count++], SETTINGS_URL_BYTES, "%s%s", scheme, address);
     return 0;
 }
 

@@ -1,8 +1,8 @@
 #include "kvcore/tools/output.h"
 
+#include "kvcore/base/base64.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/quote.h"
-#include "kvcore/tools/base64.h"
 #include "kvcore/tools/tool.h"
 
 #include <signal.h>

@@ -1,9 +1,9 @@
 /* One object, {"KEY": "VALUE", ...}, or several. Its members are read one by one, so that no tree of all of them is
  * built and each has its line. What is decoded is no longer than its text, and takes its place. */
+#include "kvcore/base/base64.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/quote.h"
 #include "kvcore/base/utf8.h"
-#include "kvcore/tools/base64.h"
 #include "kvcore/tools/output.h"
 #include "kvcore/tools/table_formats.h"
 

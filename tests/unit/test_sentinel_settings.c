@@ -110,7 +110,7 @@ static void a_fault_is_told_with_its_line(void **state)
     expect_refused(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is no name");
     expect_refused(BASE "monitor m { nodes = a }\nmonitor m { nodes = b }\n", ":4:", "duplicate");
     expect_refused(BASE "monitor { nodes = a }\n", ":3:", "monitor NAME {");
-    expect_refused(BASE "etcd = https://e\n", ":3:", "http://HOST:PORT");
+    expect_refused(BASE "etcd = ftp://e\n", ":3:", "http://HOST:PORT");
     expect_refused("sentinels = {a, A:27400}\n", ":1:", "twice");
     expect_refused("sentinels = {a, b, c, d, e, f, g, h}\n", ":1:", "more than 7");
 }

@@ -1,4 +1,4 @@
-#include "kvcore/tools/base64.h"
+#include "kvcore/base/base64.h"
 
 #include "kvcore/base/check.h"
 

@@ -1,6 +1,6 @@
 /* Base64 (RFC 4648, section 4). */
-#ifndef KV_TOOLS_BASE64_H
-#define KV_TOOLS_BASE64_H
+#ifndef KV_BASE_BASE64_H
+#define KV_BASE_BASE64_H
 
 #include "kvcore/base/bytes.h"
 
