@@ -17,6 +17,10 @@ void engine_mind_clock(struct engine *engine);
 int loading_open(struct engine_loading *loading, uint64_t history_bytes);
 void loading_close(struct engine_loading *loading);
 
+/* Names the history for watchers. The members of a shard have one history, which is named by what their trees have had
+ * in common since the store's first start. */
+uint64_t engine_history_id(const struct engine *engine);
+
 /* The store leads: waits for the sessions that are expected back, and serves expiry. */
 void engine_begin_to_lead(struct engine *engine);
 

@@ -299,7 +299,10 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     if (rc < 0)
         return rc;
     *ret_index = start.index;
+    bool founds = !engine->follower.member;
     engine->follower.member = true;
+    if (founds)
+        watches_rename(&engine->watches, engine_history_id(engine));
     if (!store->follows)
         return 0;
     store_lead(store);

@@ -262,9 +262,7 @@ static void continue_timeline(struct engine *engine)
     anchor_save(engine->disk, anchor);
 }
 
-/* Names the history for watchers. The members of a shard have one history, which is named by what their trees have had
- * in common since the store's first start. */
-static uint64_t history_id(const struct engine *engine)
+uint64_t engine_history_id(const struct engine *engine)
 {
     const struct tree *tree = engine->store.state.tree;
     const uint64_t beginning[] = {tree->origin, (uint64_t)tree->root->btime_ns};
@@ -286,7 +284,7 @@ static int take_over(struct engine *engine, char *why, size_t why_bytes)
         snprintf(why, why_bytes, "%s", error_text(rc));
         return rc;
     }
-    watches_continue(&engine->watches, history_id(engine));
+    watches_continue(&engine->watches, engine_history_id(engine));
     tell_loaded(engine);
     rc = go_on(engine, why, why_bytes);
     if (rc < 0)

@@ -366,7 +366,8 @@ int exec_WATCH(struct exec *exec)
                                 .count = request->node_count ? request->node_count : 1,
                                 .prefixes = prefixes};
     question.limit = question.limit < LISTING_MAX ? question.limit : LISTING_MAX;
-    if (request->options & KV_OPT_HISTORY && told_id(request->if_version) != watches->id)
+    uint64_t named = told_id(request->if_version);
+    if (request->options & KV_OPT_HISTORY && named != watches->id && named != watches->former_id)
         return kv_reply_fail(
             exec->reply, -ERANGE,
             "watch: the store has begun anew since index %llu, which means something else now; read the "
@@ -394,8 +395,11 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
 
 int watches_open(struct watches *watches, struct store *store, uint64_t history_bytes, uint64_t id)
 {
-    *watches =
-        (struct watches){.store = store, .id = told_id(id), .sink = {NULL, on_end, NULL}, .info = {add_info, NULL}};
+    *watches = (struct watches){.store = store,
+                                .id = told_id(id),
+                                .former_id = told_id(id),
+                                .sink = {NULL, on_end, NULL},
+                                .info = {add_info, NULL}};
     TAILQ_INIT(&watches->waiting);
     int rc = history_init(&watches->store->state.history, history_bytes);
     if (rc < 0)
@@ -410,6 +414,13 @@ int watches_open(struct watches *watches, struct store *store, uint64_t history_
 
 void watches_close(struct watches *watches) { CHECK(watches->count == 0); }
 
-void watches_continue(struct watches *watches, uint64_t id) { watches->id = told_id(id); }
+void watches_continue(struct watches *watches, uint64_t id) { watches->id = watches->former_id = told_id(id); }
+
+void watches_rename(struct watches *watches, uint64_t id)
+{
+    watches_go_on(watches);
+    watches->former_id = watches->id;
+    watches->id = told_id(id);
+}
 
 void watches_go_on(struct watches *watches) { wake_all(watches, NULL, watches->told_index); }

@@ -28,6 +28,7 @@ LIST_HEAD(spots, spot);
 struct watches {
     struct store *store;
     uint64_t id; /* the history's id, which is another one after a restart from which indexes may mean something else */
+    uint64_t former_id; /* of the same history, before watches_rename */
     TAILQ_HEAD(, watch) waiting;
     struct spots spots[WATCH_SPOTS]; /* the watched keys, by hash */
     uint64_t count;
@@ -46,6 +47,8 @@ void watches_close(struct watches *watches);
 
 /* Continues the history from before a restart, which had this id. */
 void watches_continue(struct watches *watches, uint64_t id);
+/* The history has this id from now on. All who wait are answered, and so learn it; the former one is still accepted. */
+void watches_rename(struct watches *watches, uint64_t id);
 /* The store has another history, which goes on behind that of before: answers all who wait, so that they ask again. */
 void watches_go_on(struct watches *watches);
 

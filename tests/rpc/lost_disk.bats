@@ -63,3 +63,16 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     on b promote --force
     wait_until grep -q 'connected again' "$T/watch.out"
 }
+
+@test "a watcher from before the first replica goes on after a hand-over" {
+    start_node a
+    on a set early 1
+    on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
+    NODE_PID[watcher]=$!
+    wait_until grep -q early "$T/watch.out"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover
+    on b set late 1
+    WAIT_S=5 wait_until grep -q late "$T/watch.out"
+}
