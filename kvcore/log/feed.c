@@ -3,6 +3,7 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/log/epoch.h"
+#include "kvcore/log/feed_seek.h"
 #include "kvcore/log/recovery_files.h"
 #include "kvcore/log/segment_read.h"
 #include "kvcore/log/snapshot.h"
@@ -185,6 +186,19 @@ static int look_ahead(struct feed *feed, uint64_t written, struct buf *scratch, 
     return epoch_follows(ret_record, end.index) ? 1 : -EBADMSG;
 }
 
+/* Moves the reader ahead to the last record that both logs may have, so that those before it are not checked. */
+static int skip_ahead(struct segment_reader *reader, struct log_end theirs, struct log_end ours)
+{
+    const struct log_end end = {theirs.epoch, theirs.index < ours.index ? theirs.index : ours.index};
+    uint64_t offset;
+    int rc = feed_seek(reader->file, reader->size, end, &offset);
+    if (rc == 0 && offset > segment_reader_offset(reader)) {
+        reader->offset = offset;
+        reader->at = reader->window.len = 0;
+    }
+    return rc;
+}
+
 /* Searches a segment for the last record that a log which ends at `theirs` may have, and leaves the feed behind it. 1;
  * 0: the segment has none; -EBADMSG: that cannot be told, because the segment is damaged. */
 static int search_segment(struct feed *feed, uint64_t first_index, struct log_end theirs, struct log_end ours)
@@ -199,6 +213,8 @@ static int search_segment(struct feed *feed, uint64_t first_index, struct log_en
     if (rc < 0)
         return rc;
     rc = segment_reader_header(&reader, &header);
+    if (rc >= 0)
+        rc = skip_ahead(&reader, theirs, ours);
     while (rc >= 0 && !(found && feed->end.index == ours.index) && (rc = segment_reader_next(&reader, &frame)) > 0) {
         if (frame.kind == FRAME_MARK)
             continue;

@@ -38,7 +38,8 @@ enum feed_start { FEED_GOES_ON, FEED_CUTS, FEED_COPIES };
  * takes a copy too, since a log does not say how the store began (struct origin).
  *
  * -ESTALE: the replica has records behind `ours`, and this log has no later epoch: it must not be cut for that. -errno,
- * -ENOMEM. May take as long as reading a segment. */
+ * -ENOMEM. Near the end of the log it reads what was written since the sync before (feed_seek.h); elsewhere it may
+ * take as long as reading a segment twice. */
 int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, struct feed **ret_feed,
               enum feed_start *ret_start, struct log_end *ret_common);
 

@@ -147,6 +147,79 @@ static void a_caught_up_replica_costs_one_read(void **state)
     disk_free(disk);
 }
 
+enum { LONG_RECORDS = 40000, SYNC_EVERY = 1000 };
+
+/* One segment of 8 MB. Each record holds what looks like a mark and a record of its own index. */
+static struct aof *long_log(struct disk *disk, bool syncs)
+{
+    struct aof *aof = open_log_of(disk, 64 << 20);
+    struct buf value = {0}, record = {0};
+    char filling[100] = {0}, mark[MARK_BYTES];
+    for (uint64_t i = 1, synced; i <= LONG_RECORDS; i++) {
+        const struct record_head head = {.epoch = 1, .index = i};
+        size_t start;
+        value.len = record.len = 0;
+        segment_mark_encode(SEGMENT_HEADER_BYTES, i - 1, mark);
+        assert_int_equal(buf_append(&value, mark, sizeof mark), 0);
+        assert_int_equal(record_begin(&value, &head, &start), 0);
+        assert_int_equal(record_end(&value, start, bytes_make(filling, sizeof filling)), 0);
+        assert_int_equal(buf_append(&value, filling, i % 50), 0);
+        assert_int_equal(record_begin(&record, &head, &start), 0);
+        assert_int_equal(record_end(&record, start, buf_bytes(&value)), 0);
+        assert_int_equal(aof_append(aof, i, buf_bytes(&record)), 0);
+        if (i % 100 == 0)
+            assert_int_equal(aof_write(aof), 0);
+        if (syncs && i % SYNC_EVERY == 0)
+            assert_int_equal(aof_sync(aof, &synced), 0);
+    }
+    buf_close(&value);
+    buf_close(&record);
+    return aof;
+}
+
+/* Returns how many reads it took. */
+static uint64_t expect_to_go_on(struct disk *disk, uint64_t had)
+{
+    struct feed *feed;
+    struct buf out = {0};
+    uint64_t before = disk_sim_calls(disk, DISK_SIM_READ), index;
+    assert_int_equal(ask(disk, at(had), at(LONG_RECORDS), &feed), FEED_GOES_ON);
+    uint64_t reads = disk_sim_calls(disk, DISK_SIM_READ) - before;
+    assert_int_equal(feed_read(feed, LONG_RECORDS, 1, &out, &index), 0);
+    assert_int_equal(index, had < LONG_RECORDS ? had + 1 : 0);
+    buf_close(&out);
+    feed_close(feed);
+    return reads;
+}
+
+/* After a change of primary all writers wait for this. */
+static void a_replica_near_the_end_of_a_long_segment_costs_few_reads(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = long_log(disk, true);
+    for (uint64_t had = LONG_RECORDS - SYNC_EVERY - 2; had <= LONG_RECORDS; had++)
+        assert_in_range(expect_to_go_on(disk, had), 1, 12);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void a_replica_goes_on_anywhere_in_a_long_segment(void **state)
+{
+    (void)state;
+    struct chance chance = chance_start(__func__);
+    for (int syncs = 0; syncs <= 1; syncs++) {
+        struct disk *disk = disk_sim_new(1);
+        struct aof *aof = long_log(disk, syncs);
+        expect_to_go_on(disk, 1);
+        expect_to_go_on(disk, LONG_RECORDS);
+        for (int i = 0; i < 20; i++)
+            expect_to_go_on(disk, 1 + chance_below(&chance, LONG_RECORDS));
+        aof_close(aof);
+        disk_free(disk);
+    }
+}
+
 /* Longer than what is read at once. */
 static void long_records_come_whole(void **state)
 {
@@ -558,6 +631,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_replica_gets_every_record_byte_for_byte),
         cmocka_unit_test(a_caught_up_replica_costs_one_read),
+        cmocka_unit_test(a_replica_near_the_end_of_a_long_segment_costs_few_reads),
+        cmocka_unit_test(a_replica_goes_on_anywhere_in_a_long_segment),
         cmocka_unit_test(long_records_come_whole),
         cmocka_unit_test(each_call_that_fails_is_reported_and_leaves_the_feed_whole),
         cmocka_unit_test(segments_that_a_replica_needs_stay_unless_there_is_no_room),
