@@ -6,9 +6,11 @@
 
 #define NEVER_MS INT64_MIN
 
-/* A member this close to the end of the log is about to be taken back: what is committed waits for it, or else it could
- * come ever nearer under a steady load, and never be there. */
-enum { CLOSE_RECORDS = 4096 };
+/* A member close to the end of the log is about to be taken back: what is committed waits for it, or else it could come
+ * ever nearer under a steady load, and never be there. Writers feel that wait, so close is CLOSE_RECORDS at first. Long
+ * pipelines keep a member further behind: once it has been within NEAR_RECORDS, the distance doubles every WIDEN_MS, up
+ * to that. */
+enum { CLOSE_RECORDS = 128, NEAR_RECORDS = 4096, WIDEN_MS = 100 };
 
 /* Epochs are counted, so a message that names one this far ahead is damaged. A promise of it would be kept for good. */
 static const uint64_t epochs_ahead_max = 1ull << 32;
@@ -75,10 +77,28 @@ static bool may_be_alone(const struct shard *shard)
  * goes out stays in the configuration), the node goes by its own durability, as without a shard. */
 bool shard_commits_synced(const struct shard *shard) { return may_be_alone(shard) && shard->config.count > 1; }
 
+static uint64_t close_records(const struct shard_peer *peer, int64_t now_ms)
+{
+    uint64_t records = CLOSE_RECORDS;
+    for (int64_t ms = peer->near_ms; ms && ms + WIDEN_MS <= now_ms && records < NEAR_RECORDS; ms += WIDEN_MS)
+        records *= 2;
+    return records;
+}
+
+/* The member has more than before, or everything. One that was in the set or silent meanwhile begins anew. */
+static void note_progress(const struct shard *shard, struct shard_peer *peer, uint64_t matched, int64_t now_ms)
+{
+    if (needed(shard, peer) || now_ms - peer->heard_ms >= shard->times.silent_ms)
+        peer->near_ms = 0;
+    if (!needed(shard, peer) && !peer->near_ms && matched + NEAR_RECORDS >= shard->tail.index)
+        peer->near_ms = now_ms;
+    peer->heard_ms = now_ms;
+}
+
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
     return shard->begun && peer->incarnation && now_ms - peer->heard_ms < shard->times.silent_ms &&
-           peer->matched >= shard->begun && peer->matched + CLOSE_RECORDS >= shard->tail.index;
+           peer->matched >= shard->begun && peer->matched + close_records(peer, now_ms) >= shard->tail.index;
 }
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
@@ -219,7 +239,8 @@ void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_
     if (heard->incarnation > peer->incarnation)
         *peer = (struct shard_peer){.node = heard->node, .incarnation = heard->incarnation, .beat_ms = NEVER_MS};
     if (heard->matched > peer->matched || heard->matched == shard->tail.index)
-        peer->heard_ms = now_ms; /* else it answers, and cannot write: its disk may be full */
+        note_progress(shard, peer, heard->matched,
+                      now_ms); /* else it answers, and cannot write: its disk may be full */
     peer->matched = higher(peer->matched, heard->matched);
     if (heard->beat_ms && heard->beat_ms > peer->beat_ms)
         peer->beat_ms = heard->beat_ms;

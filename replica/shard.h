@@ -63,6 +63,7 @@ struct shard_peer {
     uint64_t matched;           /* its log and the primary's are equal up to this index, and it has written that */
     int64_t beat_ms;            /* when the primary sent the last heartbeat that it has acknowledged */
     int64_t heard_ms;           /* when it last had more than before, or everything */
+    int64_t near_ms;            /* out of the set: when it first came near the end of the log; 0: it has not */
 };
 
 struct shard {

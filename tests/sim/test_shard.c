@@ -107,11 +107,11 @@ static void a_member_that_cannot_write_leaves_the_set(void **state)
     int64_t now_ms = START_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0}, now_ms, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0, 0}, now_ms, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX);
     shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, now_ms, &todo);
     for (; !todo.propose && now_ms < START_MS + 2 * SHARD_SILENT_MS; now_ms += SHARD_TICK_MS) {
-        shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0}, now_ms, &todo);
+        shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0, 0}, now_ms, &todo);
         shard_tick(&shard, now_ms, &todo);
     }
     assert_true(todo.propose);
@@ -133,7 +133,7 @@ static void a_member_that_has_parted_leaves_the_set_soon(void **state)
     shard_parted(&shard, OTHER, START_MS);
     shard_tick(&shard, late_ms - 1, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0}, late_ms - 1, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, late_ms - 1, &todo);
     shard_tick(&shard, late_ms, &todo); /* it was back in time */
     assert_false(todo.propose);
     shard_parted(&shard, OTHER, late_ms);
@@ -149,7 +149,7 @@ static void a_primary_without_a_record_of_its_epoch_asks_for_nothing(void **stat
     int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
     (void)state;
     start_primary(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0, 0}, START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo));
     shard_refused(&shard, 1, 5, START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
@@ -182,7 +182,7 @@ static void a_primary_syncs_before_it_is_alone(void **state)
     int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.sync);
     assert_false(todo.propose);
@@ -222,7 +222,7 @@ static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **st
     shard_configured(&other, &shard.config, START_MS, &todo);
     assert_true(shard_heeds(&other, 1, 0, late_ms, &todo));
     assert_true(shard_promise(&other, 2, late_ms, &todo));
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0}, late_ms, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0, 0}, late_ms, &todo);
     assert_false(shard_may_read(&shard, late_ms));
     assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms); /* the member is back */
 }
@@ -251,13 +251,13 @@ static void who_hands_over_does_not_serve(void **state)
     struct shard_todo todo = {0};
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 0, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 0, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* that was another epoch's */
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
     assert_true(shard_may_read(&shard, START_MS));
     shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX, START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* it lacks a record */
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX + 1, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX + 1, START_MS, 0, 0}, START_MS, &todo);
     assert_true(shard_hand_over(&shard, OTHER, START_MS, &todo));
     assert_true(todo.step_down);
     assert_false(shard_may_read(&shard, START_MS));
@@ -288,12 +288,42 @@ static void who_lacks_the_epochs_first_record_stays_out(void **state)
     (void)state;
     begin_epoch(&shard);
     shard.config.members[1].in_sync = false;
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0, 0}, START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_true(todo.propose);
+}
+
+/* The other member is out of the set, and has all but `behind` records of a log that has just grown. Do writers wait for
+ * it? */
+static bool is_waited_for(struct shard *shard, uint64_t behind, int64_t now_ms)
+{
+    struct shard_todo todo = {0};
+    uint64_t end = shard->tail.index + 100000;
+    shard_written(shard, end - 1, end - 1, now_ms, &todo);
+    shard_acknowledged(shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = end - behind}, now_ms,
+                       &todo);
+    shard_written(shard, end, end, now_ms, &todo);
+    return shard->committed < end;
+}
+
+static void writers_wait_for_a_long_way_only_if_a_member_comes_no_nearer(void **state)
+{
+    struct shard shard;
+    int64_t now_ms = START_MS;
+    (void)state;
+    begin_epoch(&shard);
+    shard.config.members[1].in_sync = false;
+    for (; now_ms < START_MS + 1000; now_ms += SHARD_TICK_MS)
+        assert_false(is_waited_for(&shard, 5000, now_ms));
+    assert_false(is_waited_for(&shard, 4000, now_ms));
+    assert_true(is_waited_for(&shard, 100, now_ms));
+    for (; now_ms < START_MS + 1500; now_ms += SHARD_TICK_MS)
+        assert_false(is_waited_for(&shard, 5000, now_ms));
+    assert_true(is_waited_for(&shard, 4000, now_ms));
+    assert_false(is_waited_for(&shard, 4000, now_ms + SHARD_SILENT_MS)); /* it was away, and begins anew */
 }
 
 int main(void)
@@ -314,6 +344,7 @@ int main(void)
         cmocka_unit_test(who_hands_over_does_not_serve),
         cmocka_unit_test(a_primary_without_any_replica_so_far_syncs_when_it_likes),
         cmocka_unit_test(who_lacks_the_epochs_first_record_stays_out),
+        cmocka_unit_test(writers_wait_for_a_long_way_only_if_a_member_comes_no_nearer),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
