@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 enum {
-    PIECE_BYTES = 1 << 20, /* of a copy */
+    PIECE_BYTES = 128 << 10, /* of a copy; clients wait while the loop encodes and sends one */
     /* Of the log. A replica acknowledges a piece when all of it is applied, and writers wait for one that is about to
      * be in sync. */
     RECORDS_BYTES = 128 << 10,
