@@ -1,7 +1,7 @@
 # kvfs: build, test, install. `make help` lists the goals.
 #
 # Everything built lands below build/, in a folder of its own per sanitizer, so that objects never mix:
-#     make                           build/bin/{kvcored,kv,kvfs,mount.kvfs}, build/libexec/kvfs/kv-copy
+#     make                           build/bin/{kvcored,kvsentinel,kv,kvfs,mount.kvfs}, build/libexec/kvfs/kv-copy
 #     make SAN=address,undefined     build/san-address,undefined/bin/...
 # The sources are whatever lies in the folders below; a program whose main is not there yet is left out.
 # No goal needs anything beforehand: Debian packages that are missing are installed first (scripts/install).
@@ -68,6 +68,7 @@ LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a
 
 PROGRAMS := $(if $(wildcard kvcore/server/main.c),$(BIN)/kvcored) \
+	$(if $(wildcard sentinel/main.c),$(BIN)/kvsentinel) \
 	$(if $(wildcard kvcore/tools/kv.c),$(BIN)/kv $(LIBEXEC)/kv-copy) \
 	$(if $(wildcard fsd/main.c),$(BIN)/kvfs $(BIN)/mount.kvfs)
 # What several tests of a folder share (a model, say) lies beside them, under a name without test_ or fuzz_.
@@ -82,13 +83,14 @@ SOURCES := $(sort $(foreach folder,kvcore/* fsd replica sentinel tests/*,$(wildc
 
 # --- goals -------------------------------------------------------------------------------------------
 
-.PHONY: all run stop check crash simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
+.PHONY: all run cluster stop check crash simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
 
 all: $(PROGRAMS)
 
 help:
 	@echo 'make            build the programs into $(BIN)'
 	@echo 'make run        mount a store of your own at ./mnt, until make stop'
+	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover'
 	@echo 'make check      all tests; TESTS="tests/mount/x.bats build/tests/unit/test_y" for some of them'
 	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
 	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
@@ -107,6 +109,9 @@ help:
 
 run: all
 	@KV_BIN='$(BIN)' scripts/run
+
+cluster: all
+	@KV_BIN='$(BIN)' scripts/cluster
 
 stop:
 	@scripts/stop
@@ -175,7 +180,7 @@ fuzz-run: $(FUZZERS)
 DEB := build/deb
 deb: | packages
 	@rm -rf $(DEB) && mkdir -p $(DEB)/kvfs
-	@cp -R $(filter-out build data mnt tests,$(wildcard *)) $(DEB)/kvfs
+	@cp -R $(filter-out build cluster data mnt tests,$(wildcard *)) $(DEB)/kvfs
 	@sed -i "1s/)/+$$(date -u +%Y%m%d%H%M%S))/" $(DEB)/kvfs/debian/changelog
 	cd $(DEB)/kvfs && dpkg-buildpackage --build=binary --no-sign
 	@rm -r $(DEB)/kvfs && ls $(DEB)/*.deb
@@ -210,12 +215,13 @@ $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
 	$(Q)ar rcs $@ $(filter %.o,$^)
 
 $(BIN)/kvcored: $(BUILD)/obj/kvcore/server/main.o $(LIBKVCORE)
+$(BIN)/kvsentinel: $(BUILD)/obj/sentinel/main.o $(LIBKVCORE)
 $(BIN)/kv: $(BUILD)/obj/kvcore/tools/kv.o $(BUILD)/obj/kvcore/tools/elsewhere.o $(LIBKVCORE)
 $(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/tools/kv.o $(LIBKVCORE)
 $(BIN)/kvfs: $(BUILD)/obj/fsd/main.o $(LIBKVFS) $(LIBKVCORE)
 $(BIN)/kvcored: EXTRA_LIBS = $(MALLOC_LIBS)
 $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
-$(BIN)/kvcored $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
+$(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
 	@mkdir -p $(@D)
 	$(if $(V),,@echo 'link $@')
 	$(Q)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm

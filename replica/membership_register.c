@@ -11,7 +11,6 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/rpc/packed.h"
 #include "kvcore/rpc/register_value.h"
 #include "replica/membership_parts.h"
 
@@ -31,15 +30,6 @@ static const struct roster_home *home_of(const struct membership *membership) { 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
 static bool is_silence(int error) { return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET; }
-
-/* False: the register is empty, or holds another shard. */
-static bool roster_of(const struct membership *membership, const struct register_value *value,
-                      struct roster *ret_roster)
-{
-    struct decode decode = packed_begin(value->bytes);
-    roster_decode(&decode, ret_roster);
-    return !decode.bad && ret_roster->shard == membership->file.roster.shard;
-}
 
 static void on_failure(struct consulted *asked, const char *why)
 {
@@ -62,7 +52,8 @@ static void on_answer(struct consulted *asked, const struct kv_reply *reply)
         on_failure(asked, reply->error && !is_silence(reply->error) ? reply->text : NULL);
         return;
     }
-    if (!roster_of(membership, &value, &roster) || roster.config.version < home_of(membership)->since) {
+    if (roster_from_value(&value, &roster) < 0 || roster.shard != membership->file.roster.shard ||
+        roster.config.version < home_of(membership)->since) {
         on_failure(asked, "their register does not hold this shard; `kv sentinel status` says why");
         return;
     }
@@ -142,9 +133,8 @@ void member_swap_register(struct membership *membership, uint64_t expected, cons
     struct consulting *consulting = &membership->consulting;
     struct buf bytes = {0};
     int at = consulting->heard_ms ? next_to_swap(membership, roster->config.version) : -1;
-    if (at >= 0 && PACKED_PUT(&bytes, PACKED_VERSION) == 0 && roster_encode(&bytes, roster) == 0) {
-        struct register_request request = {.expected = expected,
-                                           .value = {roster->config.version, membership->file.node, buf_bytes(&bytes)}};
+    struct register_request request = {.expected = expected};
+    if (at >= 0 && roster_to_value(roster, membership->file.node, &bytes, &request.value) == 0) {
         consulting->sentinels[at].swaps = ask(membership, (uint32_t)at, &request, on_swapped);
         consulting->swap_at = (uint32_t)at;
         consulting->swap_version = roster->config.version;

@@ -46,7 +46,7 @@ start_node() {
         return 1
     fi
     NODE_PORT[$name]=$(sed -nE 's!.* kv://127\.0\.0\.1:([0-9]+).*!\1!p' "$T/$name.out")
-    address_of "$name" >"$T/$name.address"
+    echo "127.0.0.1:${NODE_PORT[$name]}" >"$T/$name.address"
 }
 
 # launch_node NAME [ARGUMENT...]: does not wait for it.
@@ -68,7 +68,7 @@ node_is_ready() {
     [[ ${said[*]} == *' ready: '* ]]
 }
 
-address_of() { echo "127.0.0.1:${NODE_PORT[$1]}"; }
+address_of() { cat "$T/$1.address"; }
 
 # stop_node NAME: as an operator would. kill_node NAME: as a crash would. Both return when it has ended.
 stop_node() { end_node TERM "$1"; }

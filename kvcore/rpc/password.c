@@ -49,3 +49,12 @@ int password_read(const char *path, char *ret_password, size_t password_bytes, c
     memcpy(ret_password, password, strlen(password) + 1);
     return 0;
 }
+
+bool password_matches(const char *password, struct bytes given)
+{
+    size_t len = strlen(password);
+    unsigned char difference = given.len != len;
+    for (size_t i = 0; i < given.len; i++)
+        difference |= (unsigned char)(given.data[i] ^ password[len ? i % len : 0]);
+    return difference == 0;
+}

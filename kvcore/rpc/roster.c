@@ -139,6 +139,27 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
     roster_home_decode(decode, &ret_roster->home);
 }
 
+int roster_to_value(const struct roster *roster, uint64_t request, struct buf *bytes, struct register_value *ret_value)
+{
+    int rc = PACKED_PUT(bytes, PACKED_VERSION);
+    if (rc == 0)
+        rc = roster_encode(bytes, roster);
+    if (rc == 0)
+        *ret_value = (struct register_value){roster->config.version, request, buf_bytes(bytes)};
+    return rc;
+}
+
+int roster_from_value(const struct register_value *value, struct roster *ret_roster)
+{
+    memset(ret_roster, 0, sizeof *ret_roster);
+    if (!value->version)
+        return 0;
+    struct decode decode = packed_begin(value->bytes);
+    roster_decode(&decode, ret_roster);
+    decode.bad |= ret_roster->config.version != value->version;
+    return packed_end(&decode);
+}
+
 struct shard_place shard_place_decode(struct decode *decode)
 {
     uint64_t epoch = decode_varint(decode);

@@ -5,7 +5,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/code.h"
-#include "kvcore/base/limits.h"
+#include "kvcore/rpc/register_value.h"
 
 enum { ROSTER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
 
@@ -104,6 +104,10 @@ void roster_decode(struct decode *decode, struct roster *ret_roster);
 /* Likewise for the home alone. */
 int roster_home_encode(struct buf *out, const struct roster_home *home);
 void roster_home_decode(struct decode *decode, struct roster_home *ret_home);
+/* A roster as the value of a register, which borrows from the empty buffer `bytes`. -ENOMEM. */
+int roster_to_value(const struct roster *roster, uint64_t request, struct buf *bytes, struct register_value *ret_value);
+/* An empty register gives a zeroed roster. -EPROTO: the value is no roster. */
+int roster_from_value(const struct register_value *value, struct roster *ret_roster);
 /* Reads the epoch, then the index. */
 struct shard_place shard_place_decode(struct decode *decode);
 

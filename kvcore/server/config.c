@@ -130,6 +130,11 @@ static int set_min_in_sync(struct config *config, const char *text, char *why, s
     return 0;
 }
 
+static int set_sentinel(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return config_words_path(config->sentinel, sizeof config->sentinel, "sentinel", text, why, why_bytes);
+}
+
 static int set_priority(struct config *config, const char *text, char *why, size_t why_bytes)
 {
     char *end;
@@ -203,6 +208,7 @@ const struct config_setting config_settings[] = {
      set_min_in_sync},
     {"priority", 0, "N", "of the replicas in sync the one with the lowest takes over; 0: never this one (default 100)",
      set_priority},
+    {"sentinel", 0, "FILE", "run a sentinel inside this node, with the settings in FILE", set_sentinel},
     {"max-connections", 0, "N", "how many clients at once (default 16384)", set_connections},
     {"lease", 0, "TIME", "how long a mount that does not answer may keep others waiting (2s, 500ms; default 10s)",
      set_lease},

@@ -34,6 +34,7 @@ struct config {
     char announce[MEMBER_ADDRESS_BYTES];   /* HOST:PORT by which others reach this node; "": as they see it */
     uint32_t min_in_sync;                  /* a primary takes no changes while fewer members are in sync */
     uint32_t priority;                     /* of this node as the next primary: the lowest first; 0: never */
+    char sentinel[4096];                   /* the settings of a sentinel to run inside the node; "": none */
     enum log_level log_level;
 };
 

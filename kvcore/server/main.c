@@ -4,26 +4,23 @@
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/base/ignored.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
+#include "kvcore/rpc/daemon.h"
 #include "kvcore/rpc/endpoint.h"
 #include "kvcore/server/command_line.h"
 #include "kvcore/server/server.h"
 #include "replica/membership.h"
+#include "sentinel/embedded.h"
 
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <unistd.h>
-
-static const int end_signals[] = {SIGTERM, SIGINT, SIGHUP};
-enum { END_SIGNALS = sizeof end_signals / sizeof end_signals[0] };
 
 struct daemon {
     uv_loop_t loop;
@@ -31,9 +28,9 @@ struct daemon {
     struct server *server;
     struct membership membership;
     int port; /* the first on which the server listens */
-    uv_signal_t signals[END_SIGNALS];
-    int signal_count; /* number of signal handles in the loop */
-    struct buf ready; /* the addresses that the server listens on, until they are logged */
+    struct end_signals signals;
+    struct embedded_sentinel *sentinel; /* NULL: there is none */
+    struct buf ready;                   /* the addresses that the server listens on, until they are logged */
     bool stopping;
     int exit_code;
 };
@@ -55,17 +52,15 @@ static void on_server_closed(void *user)
 /* Closes everything in order. The loop ends when that is done. */
 static void stop(struct daemon *daemon)
 {
-    for (int i = 0; i < daemon->signal_count; i++)
-        uv_close((uv_handle_t *)&daemon->signals[i], NULL);
+    end_signals_close(&daemon->signals);
     server_free(daemon->server, on_server_closed, daemon);
 }
 
 static void on_handed(void *user) { stop(user); }
 
-static void on_signal(uv_signal_t *signal, int number)
+static void on_signal(void *user)
 {
-    struct daemon *daemon = signal->data;
-    log_info("stopping: %s", strsignal(number));
+    struct daemon *daemon = user;
     if (engine_is_loading(&daemon->engine))
         exit(0); /* loading cannot be aborted, and changes nothing on the disk */
     if (daemon->stopping)
@@ -74,33 +69,13 @@ static void on_signal(uv_signal_t *signal, int number)
     membership_hand_over(&daemon->membership, on_handed, daemon);
 }
 
-static int watch_signals(struct daemon *daemon)
-{
-    int rc = 0;
-    for (int i = 0; rc == 0 && i < END_SIGNALS; i++) {
-        uv_signal_t *signal = &daemon->signals[i];
-        rc = uv_signal_init(&daemon->loop, signal);
-        if (rc < 0)
-            break;
-        daemon->signal_count++;
-        signal->data = daemon;
-        if (!signal_is_ignored(end_signals[i]))
-            rc = uv_signal_start(signal, on_signal, end_signals[i]);
-    }
-    return rc;
-}
-
 /* Raises the limit of open files, since every connection needs one. */
 static void raise_file_limit(uint32_t connections)
 {
-    struct rlimit limit;
-    if (getrlimit(RLIMIT_NOFILE, &limit) < 0)
-        return;
-    limit.rlim_cur = limit.rlim_max;
-    setrlimit(RLIMIT_NOFILE, &limit);
-    if (limit.rlim_cur < connections + 64ull)
+    uint64_t limit = daemon_raise_file_limit();
+    if (limit < connections + 64ull)
         log_warning("only %llu files may be open, fewer than max-connections (%u) needs; raise `ulimit -n`",
-                    (unsigned long long)limit.rlim_cur, connections);
+                    (unsigned long long)limit, connections);
 }
 
 /* Listens on all addresses, and writes them to `ready` as a client would name them. */
@@ -160,8 +135,10 @@ static int serve(struct daemon *daemon, const struct config *config, char *why, 
 {
     int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
     daemon->membership.options.port = daemon->port;
+    if (rc == 0 && config->sentinel[0])
+        rc = embedded_sentinel_new(config->sentinel, config->dir, config->password, &daemon->sentinel, why, why_bytes);
     if (rc == 0)
-        rc = watch_signals(daemon);
+        rc = end_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
         on_loaded(daemon, 0, "");
     return rc;
@@ -255,6 +232,7 @@ int main(int argc, char **argv)
     if (started < 0)
         fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    embedded_sentinel_free(daemon.sentinel); /* last: a hand-over may have needed it */
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)
         return 1;

@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/host.h"
 #include "kvcore/base/version.h"
+#include "kvcore/rpc/password.h"
 #include "kvcore/store/exec.h"
 
 #include <sys/random.h>
@@ -147,16 +148,6 @@ struct session *store_next_lost(struct store *store)
 }
 
 /* --- hello and bye --- */
-
-/* Takes as long for a wrong password as for the right one. */
-static bool password_matches(const char *password, struct bytes given)
-{
-    size_t len = strlen(password);
-    unsigned char difference = given.len != len;
-    for (size_t i = 0; i < given.len; i++)
-        difference |= (unsigned char)(given.data[i] ^ password[len ? i % len : 0]);
-    return difference == 0;
-}
 
 static int authenticate(struct exec *exec)
 {

@@ -1,0 +1,103 @@
+#include "sentinel/embedded.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/base/host.h"
+#include "sentinel/builtin.h"
+#include "sentinel/sentinel.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+struct embedded_sentinel {
+    struct settings settings;
+    uv_loop_t loop;
+    uv_async_t stop;
+    uv_thread_t thread;
+    struct sentinel *sentinel;
+};
+
+static int read_settings(struct settings *settings, const char *path, const char *dir, const char *password, char *why,
+                         size_t why_bytes)
+{
+    settings_init(settings);
+    int rc = settings_read(settings, path, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    if (settings->etcd_count) {
+        snprintf(why, why_bytes, "%s names etcd, which a sentinel inside a node cannot use: run kvsentinel with it",
+                 path);
+        return -ENOTSUP;
+    }
+    if (!settings->dir[0] && dir[0])
+        snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
+    if (!settings->password[0])
+        snprintf(settings->password, sizeof settings->password, "%s", password);
+    return settings_check(settings, why, why_bytes);
+}
+
+static void on_stop(uv_async_t *stop)
+{
+    struct embedded_sentinel *embedded = stop->data;
+    if (embedded->sentinel)
+        sentinel_free(embedded->sentinel);
+    uv_close((uv_handle_t *)stop, NULL);
+}
+
+static void run(void *user)
+{
+    struct embedded_sentinel *embedded = user;
+    uv_run(&embedded->loop, UV_RUN_DEFAULT);
+    uv_loop_close(&embedded->loop);
+}
+
+/* After a failure the loop is closed. */
+static int start(struct embedded_sentinel *embedded, char *why, size_t why_bytes)
+{
+    int rc = uv_async_init(&embedded->loop, &embedded->stop, on_stop);
+    if (rc < 0) {
+        uv_loop_close(&embedded->loop);
+        return rc;
+    }
+    embedded->stop.data = embedded;
+    (void)host_boot_id(); /* its first call is not for two threads at once */
+    rc = sentinel_new(&embedded->loop, &embedded->settings, builtin_registers_new, &embedded->sentinel, why, why_bytes);
+    if (rc == 0) {
+        struct bytes addresses = sentinel_addresses(embedded->sentinel);
+        log_info("the sentinel listens on%.*s", (int)addresses.len, addresses.data);
+        why[0] = '\0';
+        rc = uv_thread_create(&embedded->thread, run, embedded);
+    }
+    if (rc < 0) {
+        on_stop(&embedded->stop);
+        run(embedded);
+    }
+    return rc;
+}
+
+int embedded_sentinel_new(const char *path, const char *dir, const char *password,
+                          struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes)
+{
+    struct embedded_sentinel *embedded = calloc(1, sizeof *embedded);
+    why[0] = '\0';
+    int rc = embedded ? read_settings(&embedded->settings, path, dir, password, why, why_bytes) : -ENOMEM;
+    if (rc == 0)
+        rc = uv_loop_init(&embedded->loop);
+    if (rc == 0)
+        rc = start(embedded, why, why_bytes);
+    if (rc < 0 && !why[0])
+        snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(rc));
+    if (rc < 0)
+        free(embedded);
+    else
+        *ret_embedded = embedded;
+    return rc;
+}
+
+void embedded_sentinel_free(struct embedded_sentinel *embedded)
+{
+    if (!embedded)
+        return;
+    uv_async_send(&embedded->stop);
+    uv_thread_join(&embedded->thread);
+    free(embedded);
+}

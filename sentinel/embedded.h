@@ -1,0 +1,18 @@
+/* A sentinel inside another program, with the built-in registers. It has a thread and a loop of its own, so that neither
+ * waits for the other's disk or long requests. */
+#ifndef KV_SENTINEL_EMBEDDED_H
+#define KV_SENTINEL_EMBEDDED_H
+
+#include <stddef.h>
+
+struct embedded_sentinel;
+
+/* Reads the settings at `path`, and starts. Where they name none, the sentinel has the program's `password`, and the
+ * folder `sentinel` in the program's `dir`; either may be "". Negative with a sentence in `why`. */
+int embedded_sentinel_new(const char *path, const char *dir, const char *password,
+                          struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes);
+
+/* Stops it, and waits for its thread. Accepts NULL. */
+void embedded_sentinel_free(struct embedded_sentinel *embedded);
+
+#endif

@@ -1,0 +1,107 @@
+/* kvsentinel: reads its settings, starts a sentinel, says that it is ready, and runs until SIGTERM, SIGINT or SIGHUP.
+ *
+ * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/base/standard.h"
+#include "kvcore/base/version.h"
+#include "kvcore/rpc/daemon.h"
+#include "sentinel/builtin.h"
+#include "sentinel/etcd.h"
+#include "sentinel/sentinel.h"
+
+#include <argp.h>
+#include <stdio.h>
+#include <string.h>
+
+const char *argp_program_version = "kvsentinel " KVFS_VERSION;
+
+struct daemon {
+    uv_loop_t loop;
+    struct settings settings;
+    struct sentinel *sentinel;
+    struct end_signals signals;
+};
+
+static error_t parse_option(int key, char *arg, struct argp_state *state)
+{
+    const char **path = state->input;
+    if (key == 'h')
+        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
+    if (key == ARGP_KEY_END && !*path)
+        argp_error(state, "name the file with its settings: kvsentinel -c /etc/kvfs/kvsentinel.conf");
+    if (key != 'c' && key != ARGP_KEY_ARG)
+        return ARGP_ERR_UNKNOWN;
+    if (*path)
+        argp_error(state, "unexpected argument '%s'", arg);
+    *path = arg;
+    return 0;
+}
+
+/* Returns the path of the settings. A wrong command line ends the program. */
+static const char *read_command_line(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {.name = "config", .key = 'c', .arg = "FILE", .doc = "the settings; see kvsentinel.conf(5)"},
+        {.key = 'h', .flags = OPTION_HIDDEN},
+        {0}};
+    static const struct argp argp = {
+        .options = options,
+        .parser = parse_option,
+        .args_doc = "[FILE]",
+        .doc = "A kvfs sentinel: watches shards with the other sentinels, and names a new primary when one fails.\v"
+               "It stays in the foreground and stops on SIGTERM. See kvsentinel(8)."};
+    const char *path = NULL;
+    argp_err_exit_status = 2;
+    argp_parse(&argp, argc, argv, 0, NULL, &path);
+    return path;
+}
+
+static void stop(void *user)
+{
+    struct daemon *daemon = user;
+    end_signals_close(&daemon->signals);
+    sentinel_free(daemon->sentinel);
+}
+
+static int start(struct daemon *daemon, char *why, size_t why_bytes)
+{
+    const struct settings *settings = &daemon->settings;
+    int rc = sentinel_new(&daemon->loop, settings, settings->etcd_count ? etcd_registers_new : builtin_registers_new,
+                          &daemon->sentinel, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+    if (rc < 0) {
+        snprintf(why, why_bytes, "signals cannot be watched: %s", error_text(rc));
+        stop(daemon);
+        return rc;
+    }
+    struct bytes addresses = sentinel_addresses(daemon->sentinel);
+    printf("kvsentinel %s ready:%.*s\n", KVFS_VERSION, (int)addresses.len, addresses.data);
+    fflush(stdout);
+    return 0;
+}
+
+int main(int argc, char **argv)
+{
+    static struct daemon daemon;
+    char why[ERROR_TEXT_BYTES + 256] = "";
+    standard_open();
+    settings_init(&daemon.settings);
+    int rc = settings_read(&daemon.settings, read_command_line(argc, argv), why, sizeof why);
+    if (rc == 0)
+        rc = settings_check(&daemon.settings, why, sizeof why);
+    log_open("kvsentinel", daemon.settings.log_level);
+    daemon_raise_file_limit();
+    uv_loop_init(&daemon.loop);
+    if (rc == 0)
+        rc = start(&daemon, why, sizeof why);
+    if (rc < 0)
+        fprintf(stderr, "kvsentinel: %s\n", why[0] ? why : error_text(rc));
+    uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    bool is_tidy = uv_loop_close(&daemon.loop) == 0;
+    if (rc == 0)
+        log_info(is_tidy ? "stopped" : "stopped with work left over; please report this");
+    return rc < 0;
+}

@@ -1,0 +1,192 @@
+/* A sentinel's life, and its connections. */
+#include "sentinel/sentinel.h"
+
+#include "kvcore/base/error.h"
+#include "sentinel/sentinel_parts.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/random.h>
+
+enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
+
+static bool is_bad_news(const char *event)
+{
+    static const char *const bad[] = {"down",        "quorum", "failover", "loss",
+                                      "out-of-sync", "waits",  "silent",   "trouble"};
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++)
+        if (strcmp(event, bad[i]) == 0)
+            return true;
+    return false;
+}
+
+void sentinel_note(struct sentinel *sentinel, const char *name, const char *event, const char *text)
+{
+    chronicle_add(&sentinel->chronicle, clock_real_ns(clock_system()), name, event, text);
+    log_line(is_bad_news(event) ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s: %s: %s", name[0] ? name : "sentinels", event,
+             text);
+}
+
+struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name)
+{
+    for (uint32_t i = 0; i < sentinel->watching_count; i++)
+        if (bytes_equal(name, bytes_of(sentinel->settings->monitors[i].name)))
+            return &sentinel->watchings[i];
+    return NULL;
+}
+
+struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }
+
+/* --- the end ------------------------------------------------------------------------------------------------------ */
+
+static void finish_if_closed(struct sentinel *sentinel)
+{
+    if (!sentinel->closing || sentinel->open || sentinel->listeners.open)
+        return;
+    conn_hub_close(&sentinel->hub);
+    buf_close(&sentinel->addresses);
+    buf_close(&sentinel->rows);
+    buf_close(&sentinel->text);
+    free(sentinel);
+}
+
+static void on_part_closed(void *user)
+{
+    struct sentinel *sentinel = user;
+    sentinel->open--;
+    finish_if_closed(sentinel);
+}
+
+static void on_timer_closed(uv_handle_t *handle) { on_part_closed(handle->data); }
+
+static void close_timer(struct sentinel *sentinel, uv_timer_t *timer)
+{
+    timer->data = sentinel;
+    sentinel->open++;
+    uv_close((uv_handle_t *)timer, on_timer_closed);
+}
+
+static struct sentinel *sentinel_of(struct listeners *listeners)
+{
+    return (struct sentinel *)((char *)listeners - offsetof(struct sentinel, listeners));
+}
+
+static void on_listener_closed(struct listeners *listeners) { finish_if_closed(sentinel_of(listeners)); }
+
+void sentinel_free(struct sentinel *sentinel)
+{
+    struct caller *caller;
+    sentinel->closing = true;
+    close_timer(sentinel, &sentinel->roll_call); /* first, so that nothing is freed before the loop turns */
+    for (uint32_t i = 0; i < sentinel->watching_count; i++)
+        close_timer(sentinel, &sentinel->watchings[i].timer);
+    listeners_close(&sentinel->listeners);
+    LIST_FOREACH(caller, &sentinel->callers, list)
+        conn_close(&caller->conn, 0);
+    sentinel->open += 1 + (sentinel->registers != NULL);
+    peers_close(&sentinel->peers, on_part_closed, sentinel);
+    if (sentinel->registers)
+        sentinel->registers->ops->free(sentinel->registers, on_part_closed, sentinel);
+}
+
+/* --- connections -------------------------------------------------------------------------------------------------- */
+
+static void on_caller_closed(struct conn *conn, int error)
+{
+    struct caller *caller = conn->owner;
+    struct sentinel *sentinel = caller->sentinel;
+    struct pending *pending;
+    (void)error;
+    LIST_FOREACH(pending, &caller->pendings, list)
+        pending->caller = NULL;
+    LIST_REMOVE(caller, list);
+    sentinel->caller_count--;
+    free(caller);
+    on_part_closed(sentinel);
+}
+
+static const struct conn_handler caller_handler = {.on_message = requests_on_message, .on_close = on_caller_closed};
+
+static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+{
+    struct sentinel *sentinel = sentinel_of(listeners);
+    struct caller *caller = calloc(1, sizeof *caller);
+    if (!caller || conn_init(&caller->conn, &sentinel->hub, unix_socket, &caller_handler, caller) < 0) {
+        free(caller);
+        return -ENOMEM;
+    }
+    caller->sentinel = sentinel;
+    caller->authenticated = !sentinel->settings->password[0];
+    LIST_INSERT_HEAD(&sentinel->callers, caller, list);
+    sentinel->open++;
+    sentinel->caller_count++;
+    int rc = uv_accept(listener, &caller->conn.stream);
+    if (rc == 0)
+        rc = sentinel->caller_count > CONNECTIONS_DEFAULT ? KV_BUSY : conn_start(&caller->conn);
+    if (rc == 0) /* a caller that was cut off makes a new connection, and never closes this one */
+        rc = uv_tcp_keepalive(&caller->conn.tcp, 1, KEEPALIVE_S);
+    if (rc < 0)
+        conn_close(&caller->conn, rc);
+    return 0;
+}
+
+/* --- the start ---------------------------------------------------------------------------------------------------- */
+
+static int listen_everywhere(struct sentinel *sentinel, char *why, size_t why_bytes)
+{
+    int rc = 0, port;
+    for (unsigned i = 0; rc == 0 && i < sentinel->settings->listen_count; i++) {
+        const struct address *address = &sentinel->settings->listen[i];
+        rc = listeners_add_tcp(&sentinel->listeners, address, &port, why, why_bytes);
+        if (rc == 0)
+            rc = buf_printf(&sentinel->addresses, strchr(address->host, ':') ? " kv://[%s]:%d" : " kv://%s:%d",
+                            address->host, port);
+    }
+    return rc;
+}
+
+static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, char *why, size_t why_bytes)
+{
+    const struct settings *settings = sentinel->settings;
+    int rc = getrandom(&sentinel->id, sizeof sentinel->id, 0) == sizeof sentinel->id ? 0 : -EIO;
+    if (rc == 0)
+        rc = listen_everywhere(sentinel, why, why_bytes);
+    if (rc == 0)
+        rc = registers_new(sentinel->loop, settings, &sentinel->registers, why, why_bytes);
+    for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)
+        rc = watching_start(&sentinel->watchings[sentinel->watching_count++], sentinel, &settings->monitors[i]);
+    if (rc == 0)
+        fellows_start(sentinel);
+    return rc;
+}
+
+int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
+                 struct sentinel **ret_sentinel, char *why, size_t why_bytes)
+{
+    snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
+    struct sentinel *sentinel = calloc(1, sizeof *sentinel + settings->monitor_count * sizeof(struct watching));
+    int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
+    if (rc < 0)
+        goto err_memory;
+    rc = peers_open(&sentinel->peers, loop, "kvsentinel", settings->password);
+    if (rc < 0)
+        goto err_hub;
+    sentinel->loop = loop;
+    sentinel->settings = settings;
+    sentinel->hub.input_bytes_max = INPUT_BYTES_MAX;
+    sentinel->listeners =
+        (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
+    uv_timer_init(loop, &sentinel->roll_call);
+    rc = start(sentinel, registers_new, why, why_bytes);
+    if (rc < 0)
+        sentinel_free(sentinel);
+    else
+        *ret_sentinel = sentinel;
+    return rc;
+
+err_hub:
+    conn_hub_close(&sentinel->hub);
+err_memory:
+    free(sentinel);
+    return rc;
+}

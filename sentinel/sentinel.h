@@ -1,0 +1,33 @@
+/* A sentinel at work: it listens, shares registers with the others, and has a monitor for each shard.
+ *
+ *   clients, nodes, other sentinels ──> requests.c ──> registers.h <──┐
+ *                                           │ sight.c, advice.h       │ get, swap
+ *                                           v                         │
+ *   other sentinels <── fellows.c ──────> monitor.h decides <──> watching.c ──> nodes
+ */
+#ifndef KV_SENTINEL_SENTINEL_H
+#define KV_SENTINEL_SENTINEL_H
+
+#include "sentinel/registers.h"
+#include "sentinel/settings.h"
+
+#include <uv.h>
+
+struct sentinel;
+
+/* Makes registers of one implementation. Negative with a sentence in `why`. */
+typedef int sentinel_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
+                                   char *why, size_t why_bytes);
+
+/* Starts a sentinel; `settings` are borrowed until it is freed. Negative with a sentence in `why`: then the loop has to
+ * run until it ends, which frees what was begun. */
+int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
+                 struct sentinel **ret_sentinel, char *why, size_t why_bytes);
+
+/* Where it listens: " kv://HOST:PORT" for each address. Borrowed. */
+struct bytes sentinel_addresses(const struct sentinel *sentinel);
+
+/* Stops it. The memory goes while the loop runs on. */
+void sentinel_free(struct sentinel *sentinel);
+
+#endif

@@ -1,0 +1,136 @@
+/* Carries out what a shard's monitor says: with its nodes, the other sentinels and the register. */
+#include "kvcore/base/error.h"
+#include "sentinel/sentinel_parts.h"
+
+#include <stdlib.h>
+
+/* A question to a node that has no answer yet. */
+struct probe {
+    struct watching *watching;
+    uint64_t epoch;
+    char address[ROSTER_ADDRESS_BYTES];
+};
+
+static void on_timer(uv_timer_t *timer);
+
+/* By the timer, so that reports which come together make one step. */
+void watching_wake(struct watching *watching)
+{
+    if (!watching->sentinel->closing)
+        uv_timer_start(&watching->timer, on_timer, 0, 0);
+}
+
+/* --- nodes -------------------------------------------------------------------------------------------------------- */
+
+static void on_standing(void *user, const struct kv_reply *reply)
+{
+    struct probe *probe = user;
+    struct monitor *monitor = &probe->watching->monitor;
+    struct monitor_node *node;
+    struct standing standing;
+    if (reply->error)
+        monitor_missed(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
+    else if (standing_decode(kv_reply_bytes(reply), &standing) < 0)
+        monitor_missed(monitor, probe->address, "its answer is of another version of kvfs");
+    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, sentinel_now_ms())))
+        node->clock_ahead_ms = standing.time_ms ? standing.time_ms - sentinel_wall_ms() : 0;
+    watching_wake(probe->watching);
+    free(probe);
+}
+
+static void ask_node(struct watching *watching, uint32_t at)
+{
+    const char *address = watching->monitor.nodes[at].address;
+    struct probe *probe = malloc(sizeof *probe);
+    struct question question;
+    struct buf bytes = {0};
+    monitor_question(&watching->monitor, at, &question);
+    int rc = probe ? question_encode(&bytes, &question) : -ENOMEM;
+    if (rc == 0) {
+        const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
+        *probe = (struct probe){.watching = watching, .epoch = question.epoch};
+        memcpy(probe->address, address, sizeof probe->address);
+        rc = peers_call(&watching->sentinel->peers, address, &request, MONITOR_PATIENCE_MS, on_standing, probe);
+    }
+    buf_close(&bytes);
+    if (rc == 0)
+        return;
+    free(probe);
+    monitor_missed(&watching->monitor, address, error_text(rc));
+}
+
+/* --- the register ------------------------------------------------------------------------------------------------- */
+
+static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+{
+    struct watching *watching = user;
+    struct roster roster;
+    if (watching->sentinel->closing)
+        return;
+    if (rc < 0)
+        monitor_refused(&watching->monitor, why, sentinel_now_ms());
+    else if (roster_from_value(value, &roster) < 0)
+        monitor_refused(&watching->monitor, "the register of this name holds no roster that this kvfs can read",
+                        sentinel_now_ms());
+    else
+        monitor_answered(&watching->monitor, &roster, sentinel_now_ms());
+    watching_wake(watching);
+}
+
+static void call_register(struct watching *watching, const struct monitor_todo *todo)
+{
+    struct registers *registers = watching->sentinel->registers;
+    const char *name = watching->monitor.settings->name;
+    struct register_value value;
+    struct buf bytes = {0};
+    int rc = todo->swap ? roster_to_value(todo->swap, watching->sentinel->id, &bytes, &value)
+                        : registers->ops->get(registers, name, on_value, watching);
+    if (rc == 0 && todo->swap)
+        rc = registers->ops->swap(registers, name, todo->expected, &value, on_value, watching);
+    buf_close(&bytes);
+    if (rc < 0)
+        monitor_refused(&watching->monitor, error_text(rc), sentinel_now_ms());
+}
+
+static void on_change(void *user)
+{
+    struct watching *watching = user;
+    monitor_may_have_changed(&watching->monitor);
+    watching_wake(watching);
+}
+
+/* --- steps -------------------------------------------------------------------------------------------------------- */
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct watching *watching = timer->data;
+    const struct registers *registers = watching->sentinel->registers;
+    struct monitor_todo todo;
+    int64_t now_ms = sentinel_now_ms();
+    monitor_step(&watching->monitor, registers->id, &registers->sentinels, now_ms, &todo);
+    uv_update_time(timer->loop);
+    uv_timer_start(timer, on_timer, (uint64_t)(todo.wake_ms - now_ms), 0);
+    for (uint32_t i = 0; i < watching->monitor.node_count; i++)
+        if (todo.asks & 1u << i)
+            ask_node(watching, i);
+    if (todo.polls)
+        fellows_poll(watching);
+    if (todo.gets || todo.swap)
+        call_register(watching, &todo);
+}
+
+static void on_event(void *user, const char *event, const char *text)
+{
+    struct watching *watching = user;
+    sentinel_note(watching->sentinel, watching->monitor.settings->name, event, text);
+}
+
+int watching_start(struct watching *watching, struct sentinel *sentinel, const struct monitor_settings *settings)
+{
+    watching->sentinel = sentinel;
+    monitor_init(&watching->monitor, settings, on_event, watching, sentinel_now_ms());
+    uv_timer_init(sentinel->loop, &watching->timer);
+    watching->timer.data = watching;
+    watching_wake(watching);
+    return sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, watching);
+}

@@ -1,0 +1,27 @@
+"""Sends one request to a sentinel, as a stranger's client would, and prints the answer.
+
+    ask_sentinel.py HOST:PORT OPERATION [ARGUMENT [FIELD]]
+
+Of rows it prints that field of each, or all as JSON. An error is printed with its name, and the exit status is 1.
+"""
+import json
+import socket
+import sys
+
+import msgpack
+
+
+def main():
+    host, _, port = sys.argv[1].rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=20) as sentinel:
+        sentinel.sendall(msgpack.packb([0, 1, sys.argv[2], [word for word in sys.argv[3:4] if word]]))
+        _, _, error, result = next(msgpack.Unpacker(sentinel.makefile("rb", buffering=0)))
+    if error:
+        sys.exit(f"{error[0]}: {error[1]}")
+    if len(sys.argv) > 4:
+        print("\n".join(str(row.get(sys.argv[4], "")) for row in result))
+    else:
+        print(json.dumps(result))
+
+
+main()
