@@ -8,7 +8,7 @@ int part_find(struct client *client, const struct address *store, char *ret_why,
 {
     const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(store->path))};
     const struct kv_reply *reply = client_call(client, &stat);
-    int server_len = (int)(strlen("kv://") + strcspn(store->text + strlen("kv://"), "/"));
+    int server_len = (int)address_store_len(store);
     if (reply->error == -ENOENT)
         snprintf(ret_why, why_bytes, "%s: the store has no directory '%s'; to make it, say: kv -s %.*s mkdir -p '%s'",
                  store->text, store->path, server_len, store->text, store->path);

@@ -11,6 +11,10 @@
 
 enum {
     HURRY_MS = 10,       /* a node of a shard rests for so long while the uplink hurries */
+    EAGER_MS = 40,       /* with sentinels, who has answered MOVED then rests at most so long ... */
+    EAGER_FOR_MS = 2000, /* ... for this time, which covers the usual failover ... */
+    PATIENT_MS = 250,    /* ... and later so long */
+    STALE_MS = 100,      /* an attempt to connect that is older is begun anew, if the node has become the primary */
     HOST_LINES_MAX = 16, /* addresses of one name that are tried */
 };
 
@@ -37,7 +41,13 @@ bool attempts_hurry(const struct uplink *uplink)
 
 static int64_t rest_ms(const struct uplink *uplink, struct client_node *node)
 {
-    return attempts_hurry(uplink) ? HURRY_MS : backoff_take(node);
+    if (attempts_hurry(uplink))
+        return HURRY_MS;
+    bool will_know = uplink->address.by_sentinels && node->code == KV_MOVED;
+    unsigned longest_ms = uplink_now_ms(uplink) < uplink->hurry_until_ms + EAGER_FOR_MS ? EAGER_MS : PATIENT_MS;
+    if (will_know && node->backoff_ms > longest_ms)
+        node->backoff_ms = longest_ms;
+    return backoff_take(node);
 }
 
 /* An attempt at the node has failed. */
@@ -75,8 +85,7 @@ void attempts_restart(struct uplink *uplink)
     }
 }
 
-/* The chosen node has failed after all: the others are tried again. */
-static void attempts_resume(struct uplink *uplink)
+void attempts_resume(struct uplink *uplink)
 {
     struct client_node *node;
     TAILQ_FOREACH(node, &uplink->nodes.list, list)
@@ -141,6 +150,18 @@ void attempt_fail(struct line *line, int code, bool refused, const char *why)
     line_ended(line->uplink, node);
 }
 
+void attempt_renew(struct uplink *uplink, struct client_node *node)
+{
+    const struct line *line;
+    if (!node->trying || uplink_now_ms(uplink) < node->due_ms - CLIENT_CONNECT_MS + STALE_MS)
+        return;
+    TAILQ_FOREACH(line, &uplink->lines, list)
+        if (line->node == node && line->state != LINE_CONNECTING)
+            return;
+    attempt_cancel(uplink, node, -ECANCELED);
+    node->trying = false;
+}
+
 void attempt_too_slow(struct uplink *uplink, struct client_node *node)
 {
     static const char *const waited_for[] = {"no answer to the connection request",
@@ -185,6 +206,9 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
         .wants_lease = with_session && uplink->wants_lease,
         .session = uplink->session,
     };
+    if (line->node->is_sentinel)
+        line->hello = (struct hello){
+            .name = uplink->name, .password = uplink->address.password, .monitor = uplink->address.monitor};
     int rc = hello_encode(&line->conn.out, &line->hello);
     if (rc == 0)
         conn_flush_soon(&line->conn);

@@ -87,6 +87,8 @@ static void timeout_explain(struct client *client, const struct pending *ended, 
     else if (!uplink_is_up(uplink) && uplink->failures)
         text_add(text, "; connected %u time%s in vain, last: %s", uplink->failures, uplink->failures == 1 ? "" : "s",
                  uplink->why);
+    else if (!uplink_is_up(uplink) && uplink->address.by_sentinels && uplink->why[0] && !uplink->was_up)
+        text_add(text, "; a sentinel says: %s", uplink->why);
     else if (!ended->was_sent && uplink_is_up(uplink))
         text_add(text, "; %zu requests before it are without one", client->table.sent_count);
 }
@@ -575,9 +577,8 @@ int client_new(uv_loop_t *loop, const struct address *address, const struct clie
     client->uplink.wants_lease = wants_lease;
     client->uplink.wants_session = client->table.lasting = options->lasting || client->uplink.wants_lease;
     client->uplink.wants_shard_session = options->lasting_in_shard;
-    client->uplink.serves = options->from_replica ? UPLINK_READER
-                            : options->this_node  ? UPLINK_ANYBODY
-                                                  : UPLINK_PRIMARY;
+    bool this_node = options->this_node && !address->by_sentinels;
+    client->uplink.serves = options->from_replica ? UPLINK_READER : this_node ? UPLINK_ANYBODY : UPLINK_PRIMARY;
     client->open = 3 + wants_lease;
     *ret_client = client;
     return 0;

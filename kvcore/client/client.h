@@ -15,7 +15,8 @@
  * A request ends at its deadline (timeout_ms; 0: none) with -ETIMEDOUT and a text that says what was tried:
  * "kv://127.0.0.1:7400: no answer within 5 s; connected 4 times in vain, last: connection refused". Two refusals end
  * all requests at once: a wrong password (KV_NOAUTH), and a peer that does not speak our protocol. submit then also
- * answers new requests with the refusal, until a later attempt to connect succeeds.
+ * answers new requests with the refusal, until a later attempt to connect succeeds. A third is -ENXIO: none of the
+ * sentinels of a kv+sentinel:// address watches a shard of that name.
  *
  * Bounds: at most CLIENT_INFLIGHT_MAX requests are in flight, with CLIENT_OUTPUT_BYTES not yet sent; further requests
  * wait. Beyond CLIENT_REQUESTS_MAX requests, or CLIENT_HELD_BYTES_MAX encoded bytes, submit answers KV_BUSY.
@@ -52,7 +53,8 @@ struct client_options {
     bool lasting_in_shard;
     /* Read from a replica if there is one. All changes and locks are refused with KV_READONLY. Not with leases. */
     bool from_replica;
-    /* Use the node at the address, whatever its part in a shard: for questions about the node itself. */
+    /* Use the node at the address, whatever its part in a shard: for questions about the node itself. Through
+     * sentinels that is the primary. */
     bool this_node;
     /* Called when the client gets connected or disconnected, and when the first attempt fails. `why` is a sentence for
      * a log. May be NULL. */

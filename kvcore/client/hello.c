@@ -17,6 +17,10 @@ int hello_encode(struct buf *out, const struct hello *hello)
         request.options |= KV_OPT_PASSWORD;
         request.value = bytes_of(hello->password);
     }
+    if (hello->monitor) {
+        request.options |= KV_OPT_MONITOR;
+        request.after = bytes_of(hello->monitor);
+    }
     if (hello->from_replica)
         request.options |= KV_OPT_REPLICA;
     if (hello->wants_lease)
@@ -100,6 +104,23 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         welcome.resumed = number_of(&reply, "resumed", 1);
         welcome.restarted = welcome.resumed && number_of(&reply, "restarted", 1);
         welcome.takes_rounds = number_of(&reply, "rounds", 1);
+    }
+    *ret_welcome = welcome;
+}
+
+void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
+                           struct welcome *ret_welcome)
+{
+    struct welcome welcome;
+    hello_decode(decoder, message, true, &welcome);
+    if (!welcome.error) {
+        welcome = (struct welcome){.error = -ENXIO, .why = "a node, not a sentinel; nodes are written kv://HOST:PORT"};
+    } else if (welcome.error == -ENOENT) { /* a caller would take that for a missing key */
+        welcome = (struct welcome){.error = -ENXIO};
+        snprintf(welcome.why, sizeof welcome.why, "no shard is watched under the name '%s'", monitor);
+    } else if (welcome.error == KV_MOVED && welcome.primary.len) {
+        snprintf(welcome.why, sizeof welcome.why, "the primary is %.*s", (int)welcome.primary.len,
+                 welcome.primary.data);
     }
     *ret_welcome = welcome;
 }

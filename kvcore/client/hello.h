@@ -13,6 +13,7 @@ enum { HELLO_ID, PING_ID };
 struct hello {
     const char *name;     /* NULL: none */
     const char *password; /* "": none */
+    const char *monitor;  /* to a sentinel: the name of the shard; else NULL */
     bool from_replica;    /* the client only reads, and does so from a replica, too */
     bool wants_session;   /* one that outlives the connection */
     bool wants_lease;
@@ -41,5 +42,9 @@ struct welcome {
 /* Reads the answer to hello. `while_loading`: a node that loads its data serves us as well. */
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
                   struct welcome *ret_welcome);
+
+/* Reads a sentinel's answer to a hello with `monitor`. It is always an error; -ENXIO: it watches no such shard. */
+void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
+                           struct welcome *ret_welcome);
 
 #endif

@@ -35,6 +35,9 @@ int nodes_init(struct nodes *nodes, const struct address *address)
     bool added = add(nodes, address->host, address->port, NODE_GIVEN);
     for (int i = 0; i < address->other_count && added; i++)
         added = add(nodes, address->others[i].host, address->others[i].port, NODE_GIVEN);
+    struct client_node *node;
+    TAILQ_FOREACH(node, &nodes->list, list)
+        node->is_sentinel = address->by_sentinels;
     return added ? 0 : -ENOMEM;
 }
 
@@ -137,6 +140,8 @@ static int weight(const struct client_node *node, bool was_up)
 {
     if (node->code == KV_MOVED || node->code == KV_LOADING || node->code == KV_BUSY)
         return 4; /* it is there, and will serve us soon */
+    if (node->code == -ENXIO)
+        return -1; /* another sentinel may know the shard */
     if (node->refused)
         return was_up ? 1 : 3;
     return node->code == -ETIMEDOUT ? 2 : 0;
@@ -203,5 +208,5 @@ void nodes_judge(const struct nodes *nodes, bool was_up, struct verdict *ret_ver
     if (nodes->count == 1)
         text_add(&text, "%s", first->why);
     ret_verdict->code = heaviest->code;
-    ret_verdict->refused = heaviest->refused;
+    ret_verdict->refused = heaviest->refused || heaviest->code == -ENXIO;
 }

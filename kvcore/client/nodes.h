@@ -3,7 +3,7 @@
  *
  * Who knows of a node decides how long it stays in the list:
  *
- *   GIVEN    by the user: for ever
+ *   GIVEN    by the user: for ever; sentinels, if the address names those
  *   MEMBER   a node has named it as a member of the shard: until a primary no longer does
  *   NAMED    a node has called it the primary, which may be long past: for one round of attempts
  */
@@ -38,6 +38,8 @@ struct client_node {
     TAILQ_ENTRY(client_node) list;
     enum node_origin origin;
     struct address_node at; /* TCP; an empty host: the Unix socket */
+    bool is_sentinel;       /* it never serves, but tells who does */
+    uint64_t named_hash;    /* of a sentinel: the primary's address in its last answer, hashed */
     /* The attempts: */
     bool trying;
     unsigned lines; /* connections that are under way or stand */

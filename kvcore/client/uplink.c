@@ -7,12 +7,19 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <xxhash.h>
 
 enum {
     SETTLE_MS = 100,   /* a client that prefers another kind of node waits so long for one */
     FALLBACK_MS = 250, /* and so long for a member of a shard before it takes a node outside */
     SILENT_MS = 250,   /* after this silence a node of a shard gets a ping, and after as much again others are asked */
+    SILENT_WATCHED_MS = 100, /* the same where sentinels may replace it soon */
 };
+
+static int64_t silent_ms(const struct uplink *uplink)
+{
+    return uplink->address.by_sentinels ? SILENT_WATCHED_MS : SILENT_MS;
+}
 
 static void on_timer(uv_timer_t *timer);
 static void timer_set(struct uplink *uplink);
@@ -65,7 +72,25 @@ static void learn(struct uplink *uplink, const struct line *line, const struct w
 static void follow(struct uplink *uplink, struct bytes primary)
 {
     struct client_node *node = nodes_meet(&uplink->nodes, primary, NODE_NAMED);
+    if (uplink->address.by_sentinels && uplink->up && node == uplink->up->node)
+        return; /* it may only be slow, and the sentinels will replace it if it is gone */
     if (node && !node->trying && !node->failed)
+        node->due_ms = uplink_now_ms(uplink);
+}
+
+/* A sentinel has answered. Its primary is tried at once, also if that has failed in this round: nobody names sentinels,
+ * so this makes no circle. */
+static void follow_sentinel(struct uplink *uplink, struct client_node *sentinel, struct bytes primary)
+{
+    struct client_node *node = nodes_meet(&uplink->nodes, primary, NODE_NAMED);
+    uint64_t hash = XXH3_64bits(primary.data, primary.len);
+    bool is_news = hash != sentinel->named_hash;
+    sentinel->named_hash = hash;
+    if (!node || node->is_sentinel || (uplink->up && node == uplink->up->node))
+        return;
+    if (is_news)
+        attempt_renew(uplink, node);
+    if (!node->trying)
         node->due_ms = uplink_now_ms(uplink);
 }
 
@@ -141,6 +166,7 @@ static void choose(struct uplink *uplink, struct line *chosen)
         return;
     }
     chosen->node->due_ms = uplink_now_ms(uplink) + CLIENT_CONNECT_MS;
+    uplink->chosen_ms = uplink->in_shard ? uplink_now_ms(uplink) + silent_ms(uplink) : 0;
     int rc = line_greet(chosen, true, false);
     if (rc < 0)
         attempt_fail(chosen, -ECONNREFUSED, false, uv_strerror(rc));
@@ -204,6 +230,18 @@ static void pick(struct uplink *uplink)
         uplink->settle_ms = uplink_now_ms(uplink) + patience_ms(best);
 }
 
+/* Gives the chosen node up if another one has become the primary while it is silent. */
+static void reconsider(struct uplink *uplink)
+{
+    const struct line *line;
+    TAILQ_FOREACH(line, &uplink->lines, list)
+        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER && !line->welcome.identity.is_replica &&
+            line->welcome.identity.node != uplink->chosen->welcome.identity.node) {
+            attempt_fail(uplink->chosen, -ETIMEDOUT, false, "it is silent, and another node is the primary now");
+            return;
+        }
+}
+
 /* Every node has failed since the last report. */
 static void report(struct uplink *uplink)
 {
@@ -249,7 +287,7 @@ void uplink_expect(struct uplink *uplink)
     uplink->expects = true;
     if (begins_watch) {
         uplink->heard = uplink->pinged = uplink->doubted = false;
-        uplink->watch_ms = uplink_now_ms(uplink) + SILENT_MS;
+        uplink->watch_ms = uplink_now_ms(uplink) + silent_ms(uplink);
     }
     timer_set(uplink);
 }
@@ -284,7 +322,8 @@ static void watch(struct uplink *uplink)
 {
     bool heard = uplink->heard;
     uplink->heard = false;
-    uplink->watch_ms = uplink->events->awaits(uplink) ? uplink_now_ms(uplink) + SILENT_MS : 0;
+    int64_t wait_ms = heard && uplink->pinged ? SILENT_MS : silent_ms(uplink); /* a long wait costs few pings */
+    uplink->watch_ms = uplink->events->awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
     if (!heard && uplink->watch_ms && !uplink->pinged)
         ping(uplink);
     else if (!heard && uplink->watch_ms && !uplink->doubted)
@@ -307,6 +346,8 @@ static void timer_set(struct uplink *uplink)
         due_ms = uplink->settle_ms;
     if (uplink->watch_ms && uplink->watch_ms < due_ms)
         due_ms = uplink->watch_ms;
+    if (uplink->chosen && uplink->chosen_ms && uplink->chosen_ms < due_ms)
+        due_ms = uplink->chosen_ms;
     if (uplink->expects && uplink->members_ms < due_ms)
         due_ms = uplink->members_ms;
     int64_t left_ms = due_ms - uplink_now_ms(uplink);
@@ -319,6 +360,8 @@ static void timer_set(struct uplink *uplink)
 /* Something has changed: draws the conclusions. */
 void uplink_settle(struct uplink *uplink)
 {
+    if (!uplink->closing && uplink->chosen)
+        reconsider(uplink);
     if (!uplink->closing && !uplink->chosen)
         pick(uplink);
     if (!uplink->closing && !uplink->chosen && !uplink->up && nodes_all_failed(&uplink->nodes))
@@ -338,6 +381,10 @@ static void on_timer(uv_timer_t *timer)
             attempt_too_slow(uplink, node);
         else
             attempt_begin(uplink, node);
+    }
+    if (uplink->chosen && uplink->chosen_ms && uplink->chosen_ms <= uplink_now_ms(uplink)) {
+        uplink->chosen_ms = 0;
+        attempts_resume(uplink);
     }
     if (uplink->watch_ms && uplink->watch_ms <= uplink_now_ms(uplink))
         watch(uplink);
@@ -369,6 +416,20 @@ static enum node_standing standing_of(const struct welcome *welcome)
     if (welcome->error == KV_LOADING)
         return NODE_LOADS;
     return welcome->identity.in_shard ? NODE_IN_SHARD : NODE_UNKNOWN;
+}
+
+static void on_sentinel(struct line *line, const struct message *message)
+{
+    struct uplink *uplink = line->uplink;
+    struct welcome welcome;
+    hello_decode_sentinel(uplink->hub.decoder, message, uplink->address.monitor, &welcome);
+    line->node->standing = standing_of(&welcome);
+    if (welcome.error == KV_MOVED)
+        follow_sentinel(uplink, line->node, welcome.primary);
+    if (!uplink->was_up && !uplink->failures) /* for a request that ends before the first round does */
+        memcpy(uplink->why, welcome.why, sizeof uplink->why);
+    attempt_fail(line, welcome.error, welcome.refused, welcome.why);
+    uplink_settle(uplink);
 }
 
 static void on_welcome(struct line *line, const struct message *message)
@@ -420,6 +481,10 @@ static void on_line_message(struct conn *conn, const struct message *message)
     struct line *line = conn->owner;
     struct uplink *uplink = line->uplink;
     CHECK(line->node); /* a closed connection delivers no more messages */
+    if (line->node->is_sentinel) {
+        on_sentinel(line, message);
+        return;
+    }
     if (line != uplink->up) {
         on_welcome(line, message);
         return;
@@ -472,7 +537,7 @@ int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *a
         free(uplink->name);
         return rc;
     }
-    uplink->in_shard = uplink->nodes.count > 1;
+    uplink->in_shard = uplink->nodes.count > 1 || address->by_sentinels;
     uplink->hurry_until_ms = uplink_now_ms(uplink) + HURRY_FOR_MS;
     uv_timer_init(loop, &uplink->timer);
     uplink->timer.data = uplink;

@@ -11,6 +11,10 @@
  * tried, the first `hello` asks for no session: two addresses may lead to one node, and a session that lasts is to be
  * resumed once. Nor does it once a shard has served the client or is nearby, since the node may be refused then.
  *
+ * SENTINELS. The given nodes of a kv+sentinel:// address are sentinels. Their `hello` names the shard, and they answer as
+ * a replica does, with MOVED. Each is asked again and again until a node serves, and the node that one of them names is
+ * tried at once. So no round of attempts has to end first, which a silent address would hold up.
+ *
  * MEMBERS. From the primary the uplink learns the members of the shard, and so finds the next primary although the user
  * named one node only. While messages go either way, or a request waits, it asks for them again each
  * CLIENT_MEMBERS_MS: replicas come and go, and a store may get its first one long after the client has connected. An
@@ -24,11 +28,12 @@
  * back in step. The wait becomes short again when the peer has answered a request, not when it has answered `hello`: so
  * a request that kills its server is tried ever more slowly. In a shard another node takes over soon, and the pause
  * should be short: all nodes are tried at once when the connection breaks, and again each HURRY_MS during the first
- * second.
+ * second. With sentinels, whoever answers with MOVED is then still asked several times a second.
  *
  * SILENCE. A primary whose machine is gone, or that is stopped, breaks no connection. So if a node of a shard leaves
  * requests without an answer it gets a ping, and if it does not answer that either, the others are asked. The
- * connection stays until one of them is the primary.
+ * connection stays until one of them is the primary. The same holds for a chosen node that leaves its second `hello`
+ * without an answer. With sentinels these waits are shorter, so that they are over before a failover is.
  *
  * Nothing is sent before the answer to `hello`, which brings the name and the password. Names of hosts are resolved
  * anew in every attempt, since a failover may move them.
@@ -100,6 +105,7 @@ struct uplink {
     int64_t hurry_until_ms;   /* until then nodes of a shard rest for HURRY_MS only */
     int64_t up_ms;            /* when the uplink was last up */
     int64_t watch_ms;         /* when to see whether the peer is silent; 0: no answer is expected */
+    int64_t chosen_ms;        /* when to ask others, if the chosen node has not answered; 0: they are asked already */
     bool heard;               /* a message has come since it was last seen to */
     bool pinged, doubted;     /* the peer was silent then, and has got a ping; it was silent after that, too */
     unsigned pings;           /* without an answer */

@@ -49,6 +49,9 @@ void attempt_begin(struct uplink *uplink, struct client_node *node);
 /* The attempt has taken CLIENT_CONNECT_MS. */
 void attempt_too_slow(struct uplink *uplink, struct client_node *node);
 
+/* Gives up an attempt that has waited a while for its connection: the node may be back since, or at another address. */
+void attempt_renew(struct uplink *uplink, struct client_node *node);
+
 /* Closes the connections to a node, without a word about why. */
 void attempt_cancel(struct uplink *uplink, const struct client_node *node, int code);
 
@@ -66,6 +69,9 @@ bool attempts_hurry(const struct uplink *uplink);
 
 /* No node is tried any more, except by `but`, which may be NULL. */
 void attempts_stop(struct uplink *uplink, const struct line *but);
+
+/* The chosen node has failed after all, or is silent: the others are tried again. */
+void attempts_resume(struct uplink *uplink);
 
 /* The connection that served us is lost: every node is tried, in a hurry at once. */
 void attempts_restart(struct uplink *uplink);

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/hex.h"
 #include "kvcore/base/home.h"
+#include "kvcore/rpc/register_value.h"
 
 #include <arpa/inet.h>
 #include <ctype.h>
@@ -163,6 +164,11 @@ static int add_node(struct address *address, const char *host, int port, struct 
     return 0;
 }
 
+static const char *scheme_of(const struct address *address)
+{
+    return address->by_sentinels ? "kv+sentinel://" : "kv://";
+}
+
 /* Parses one HOST[:PORT] of a list and appends it to the address's text. */
 static int parse_node(const char *text, size_t len, bool listed, struct address *address, struct why why)
 {
@@ -171,17 +177,18 @@ static int parse_node(const char *text, size_t len, bool listed, struct address 
     if (!copy(server, sizeof server, text, len))
         return wrong(why, "the host name is longer than %zu bytes", sizeof address->host - 1);
     if (listed && !len)
-        return wrong(why, "a comma stands between two nodes, as in kv://HOST:PORT,HOST:PORT");
+        return wrong(why, "a comma stands between two nodes, as in %sHOST:PORT,HOST:PORT", scheme_of(address));
     char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* its '%' as RFC 6874 has it: fe80::1%25eth0 */
     if (zone && isalpha((unsigned char)zone[3]))
         memmove(zone + 1, zone + 3, strlen(zone + 3) + 1);
-    int rc = parse_host_port(server, KV_PORT_DEFAULT, &node, why);
+    int rc = parse_host_port(server, address->by_sentinels ? KV_SENTINEL_PORT_DEFAULT : KV_PORT_DEFAULT, &node, why);
     if (rc < 0)
         return rc;
     if (node.port == 0) /* port 0 means "any" to a listener, and nothing to a client */
         return wrong(why, "'0' is not a port: 1 to 65535");
     size_t used = strlen(address->text), room = sizeof address->text - used;
-    if ((size_t)snprintf(address->text + used, room, "%s%s", address->host[0] ? "," : "kv://", server) >= room)
+    if ((size_t)snprintf(address->text + used, room, "%s%s", address->host[0] ? "," : scheme_of(address), server) >=
+        room)
         return wrong(why, "the address is longer than %zu bytes", sizeof address->text - 1);
     return add_node(address, node.host, node.port, why);
 }
@@ -199,19 +206,37 @@ static int parse_nodes(const char *text, size_t len, struct address *address, st
     return parse_node(text, (size_t)(end - text), listed, address, why);
 }
 
-/* [:PASSWORD@]NODES[/DIRECTORY] */
+/* Parses "/NAME", if it is there, and appends it to the address's text. Returns what follows in `text`. */
+static int parse_monitor(const char **text, struct address *address, struct why why)
+{
+    const char *name = *text + strspn(*text, "/");
+    size_t len = strcspn(name, "/"), used = strlen(address->text);
+    *text = name + len;
+    if (!len)
+        return 0;
+    if (!register_name_is_valid(bytes_make(name, len)))
+        return wrong(why, "'%.*s' is no name of a shard: write the one behind `monitor` in kvsentinel.conf",
+                     len < 80 ? (int)len : 80, name);
+    copy(address->monitor, sizeof address->monitor, name, len);
+    snprintf(address->text + used, sizeof address->text - used, "/%s", address->monitor);
+    return 0;
+}
+
+/* [:PASSWORD@]NODES[/NAME][/DIRECTORY], with NAME for sentinels only */
 static int parse_tcp(const char *rest, struct address *address, struct why why)
 {
     const char *at = rest[0] == ':' ? strrchr(rest, '@') : NULL; /* a password may contain '@', a host cannot */
     if (!at && memchr(rest, '@', strcspn(rest, "/")))
-        return wrong(why, "there are no user names here: a password is written kv://:PASSWORD@HOST");
+        return wrong(why, "there are no user names here: a password is written %s:PASSWORD@HOST", scheme_of(address));
     if (at && !copy_decoded(address->password, sizeof address->password, rest + 1, (size_t)(at - rest - 1)))
         return wrong(why, "the password has a byte 0, or more than %zu bytes", sizeof address->password - 1);
     rest = at ? at + 1 : rest;
     const char *directory = strchrnul(rest, '/');
-    int rc = parse_directory(directory, address, why);
+    int rc = parse_nodes(rest, (size_t)(directory - rest), address, why);
+    if (rc == 0 && address->by_sentinels)
+        rc = parse_monitor(&directory, address, why);
     if (rc == 0)
-        rc = parse_nodes(rest, (size_t)(directory - rest), address, why);
+        rc = parse_directory(directory, address, why);
     size_t used = strlen(address->text);
     snprintf(address->text + used, sizeof address->text - used, "%s", address->path[0] ? directory : "");
     return rc;
@@ -240,13 +265,15 @@ static bool looks_like_server(const char *text)
     return colon > text && digits && (!colon[1 + digits] || colon + 1 + digits == comma) && !strchr(text, '/');
 }
 
-/* Refuses kv: and kv+unix: without the two slashes, which would be taken for a directory. The message leaves out the
+/* Refuses kv: and the like without the two slashes, which would be taken for a directory. The message leaves out the
  * password. */
 static int check_slashes(const char *text, struct why why)
 {
     const char *rest = text + strcspn(text, ":") + 1;
     if (strncmp(text, "kv+unix:", 8) == 0 && strncmp(rest, "//", 2) != 0)
         return wrong(why, "a Unix socket is written kv+unix://%.256s", *rest ? rest : "PATH");
+    if (strncmp(text, "kv+sentinel:", 12) == 0 && strncmp(rest, "//", 2) != 0)
+        return wrong(why, "sentinels are written kv+sentinel://HOST,HOST,HOST/NAME");
     if (strncmp(text, "kv:", 3) != 0 || strncmp(rest, "//", 2) == 0)
         return 0;
     const char *at = strrchr(rest, '@');
@@ -266,21 +293,43 @@ static int parse(const char *text, struct address *address, struct why why)
         return parse_path(ADDRESS_DIRECTORY, text, text, address, why);
     int scheme_len = (int)(mark - text);
     const char *rest = mark + 3;
-    if (scheme_len == 2 && strncasecmp(text, "kv", 2) == 0)
+    address->by_sentinels = scheme_len == 11 && strncasecmp(text, "kv+sentinel", 11) == 0;
+    if (address->by_sentinels || (scheme_len == 2 && strncasecmp(text, "kv", 2) == 0))
         return parse_tcp(rest, address, why);
     if (scheme_len == 7 && strncasecmp(text, "kv+unix", 7) == 0)
         return parse_path(ADDRESS_UNIX, rest, text, address, why);
-    return wrong(why, "stores of the kind '%.*s://' are not known here; kv://, kv+unix:// or a directory are",
-                 scheme_len < 32 ? scheme_len : 32, text);
+    return wrong(
+        why, "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are",
+        scheme_len < 32 ? scheme_len : 32, text);
 }
 
 int address_parse(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
+{
+    struct address address;
+    int rc = address_parse_nameless(text, &address, ret_why, why_bytes);
+    if (rc == 0 && address.by_sentinels && !address.monitor[0])
+        return wrong(
+            (struct why){ret_why, why_bytes},
+            "the shard's name is missing: write /NAME behind the sentinels; `kv sentinel status` shows the names");
+    if (rc == 0)
+        *ret_address = address;
+    return rc;
+}
+
+int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
 {
     struct address address = {0};
     int rc = parse(text, &address, (struct why){ret_why, why_bytes});
     if (rc == 0)
         *ret_address = address;
     return rc;
+}
+
+size_t address_store_len(const struct address *address)
+{
+    size_t len = strlen(scheme_of(address));
+    len += strcspn(address->text + len, "/");
+    return address->monitor[0] && address->text[len] ? len + 1 + strcspn(address->text + len + 1, "/") : len;
 }
 
 int address_set_password(struct address *address, const char *password)
@@ -300,7 +349,7 @@ static bool is_nested(const char *a, const char *b)
 
 bool address_overlap(const struct address *a, const struct address *b)
 {
-    if (a->kind != b->kind)
+    if (a->kind != b->kind || strcmp(a->monitor, b->monitor) != 0)
         return false;
     if (a->kind != ADDRESS_TCP)
         return strcmp(a->path, b->path) == 0;

@@ -4,10 +4,13 @@
  *                                   TCP; an IPv6 address in brackets; the port defaults to 7400; several hosts are
  *                                   nodes of one shard, of which any may be the primary; DIRECTORY: use only that
  *                                   directory of the store
+ *   kv+sentinel://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
+ *                                   TCP, too; the hosts are sentinels, which watch the shard under NAME; the port
+ *                                   defaults to 27400
  *   kv+unix://PATH                  a Unix socket
- *   anything without "://"          a directory: the embedded store's data; but not "kv:..." and "kv+unix:...",
+ *   anything without "://"          a directory: the embedded store's data; but not "kv:..." and the like,
  *                                   which lack their slashes
- *   other schemes                   refused by name ("kv+sentinel" and others are to come)
+ *   other schemes                   refused by name
  *
  * As in other URLs (RFC 3986) the scheme may be in upper case, and %XX stands for a byte of the password or the
  * directory. A '%' without two hexadecimal digits behind it stands for itself. A password may contain '/' and '@': the
@@ -37,6 +40,8 @@ struct address {
     int port;
     struct address_node others[ADDRESS_NODES_MAX - 1];
     int other_count;
+    bool by_sentinels;                 /* TCP: the hosts are sentinels */
+    char monitor[REGISTER_NAME_BYTES]; /* with by_sentinels: the shard's name */
     /* The path of the Unix socket or data directory. For TCP: the key of DIRECTORY, "" for the whole store. */
     char path[4096];
     char password[256];
@@ -46,11 +51,17 @@ struct address {
 /* Parses a store's address. 0, or -EINVAL with a sentence in ret_why (size why_bytes). */
 int address_parse(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
 
+/* The same, but kv+sentinel:// may lack its /NAME: for questions to the sentinels themselves. */
+int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
+
+/* The length of the address's text without /DIRECTORY. For TCP. */
+size_t address_store_len(const struct address *address);
+
 /* Sets the password unless the address contains one. -EINVAL: the password is too long. */
 int address_set_password(struct address *address, const char *password);
 
-/* May the two addresses name one store, or one of them a directory in the other? They do if they share a node: other
- * members of a shard are not known here. */
+/* May the two addresses name one store, or one of them a directory in the other? They do if they share a node, or
+ * a sentinel and the name: other members of a shard are not known here. */
 bool address_overlap(const struct address *a, const struct address *b);
 
 /* Parses HOST:PORT, [IPv6]:PORT, HOST or :PORT, as --listen takes them; the host defaults to 127.0.0.1. 0 or

@@ -29,6 +29,8 @@ static const char *fault_of(const char *text, const struct address *address)
 {
     if (address->kind != ADDRESS_TCP)
         return "nodes reach each other by TCP: HOST:PORT";
+    if (address->by_sentinels)
+        return "name a node, not its sentinels: HOST:PORT";
     if (address->password[0])
         return "the address takes no password: all members of a shard have the same one";
     if (address->other_count)

@@ -115,6 +115,9 @@ static int order(struct tool *tool, const struct kv_request *request)
 /* Ends the program if it is left open which node is to do this. */
 static void expect_one_node(const struct args *args)
 {
+    if (args->tool->address.by_sentinels)
+        args_fail(args, "%s names sentinels: name the node that is meant, with -s kv://HOST:PORT",
+                  args->tool->address.text);
     if (args->tool->address.other_count)
         args_fail(args, "%s names several nodes: name the one that is meant, with -s", args->tool->address.text);
 }

@@ -212,23 +212,24 @@ static void print_help(FILE *out)
     fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n\nCommands:\n");
     for (int i = 0; i < COMMANDS; i++)
         fprintf(out, "  %-9s %s\n", commands[i].name, commands[i].summary);
-    fprintf(out,
-            "\nOptions:\n"
-            "  -s, --store STORE        kv://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...], kv+unix://PATH, or the data "
-            "directory\n"
-            "                           of a running kvfs or kvcored; else $KV_STORE, else " DEFAULT_STORE "\n"
-            "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
-            "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
-            "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
-            "                           whatever the server's level\n"
-            "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
-            "      --json               print JSON\n"
-            "  -h, --help               show this\n"
-            "  -V, --version            show the version\n"
-            "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
-            "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
-            "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n",
-            DEFAULT_TIMEOUT_MS / 1000);
+    fprintf(
+        out,
+        "\nOptions:\n"
+        "  -s, --store STORE        kv://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
+        "                           kv+unix://PATH, or the data directory of a running kvfs or kvcored;\n"
+        "                           else $KV_STORE, else " DEFAULT_STORE "\n"
+        "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
+        "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
+        "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
+        "                           whatever the server's level\n"
+        "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
+        "      --json               print JSON\n"
+        "  -h, --help               show this\n"
+        "  -V, --version            show the version\n"
+        "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
+        "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
+        "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n",
+        DEFAULT_TIMEOUT_MS / 1000);
 }
 
 static int run_help(struct tool *tool, int argc, char **argv)

@@ -227,6 +227,8 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
     if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
         next = "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
                "kv replicas shows the members";
+    if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && tool->address.by_sentinels)
+        next = "`kv sentinel status` shows what the sentinels watch, and what they wait for";
     if (next)
         fprintf(stderr, "kv: %s\n", next);
     return exit_for(tool->last_op, failed.error);

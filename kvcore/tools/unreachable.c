@@ -143,6 +143,8 @@ void unreachable_complain(const struct tool *tool, const char *why)
         say_directory(tool->directory, address->path);
     else if (address->kind == ADDRESS_UNIX)
         say_socket(address->path);
+    else if (address->by_sentinels)
+        fprintf(stderr, "kv: start the sentinels (kvsentinel), or name the nodes themselves: -s kv://HOST,HOST\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
     if (tool->store_source[0] == '$')

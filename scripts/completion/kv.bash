@@ -63,7 +63,7 @@ _kv() {
     done
     case $prev in
     -s | --store)
-        mapfile -t COMPREPLY < <(compgen -W 'kv:// kv+unix://' -- "$cur" && compgen -d -- "$cur")
+        mapfile -t COMPREPLY < <(compgen -W 'kv:// kv+sentinel:// kv+unix://' -- "$cur" && compgen -d -- "$cur")
         compopt -o nospace
         ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'written replicated synced' -- "$cur") ;;

@@ -14,7 +14,7 @@ _kvfs() {
     elif [[ $cur == -* ]]; then
         mapfile -t COMPREPLY < <(compgen -W '-o -f -d -h --help -V --version' -- "$cur")
     else
-        mapfile -t COMPREPLY < <(compgen -d -- "$cur" && compgen -W 'kv:// kv+unix://' -- "$cur")
+        mapfile -t COMPREPLY < <(compgen -d -- "$cur" && compgen -W 'kv:// kv+sentinel:// kv+unix://' -- "$cur")
         compopt -o filenames
     fi
 }

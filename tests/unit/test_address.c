@@ -136,9 +136,10 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
         {"kv://[host]", "'host' is not a host name or address"},
         {"kv://[]:1", "'' is not a host name or address"},
         {"kv://user:pw@host", "there are no user names here: a password is written kv://:PASSWORD@HOST"},
-        {"redis://host", "stores of the kind 'redis://' are not known here; kv://, kv+unix:// or a directory are"},
-        {"kv+sentinel://h",
-         "stores of the kind 'kv+sentinel://' are not known here; kv://, kv+unix:// or a directory are"},
+        {"redis://host",
+         "stores of the kind 'redis://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are"},
+        {"kv+other://h",
+         "stores of the kind 'kv+other://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
@@ -280,10 +281,33 @@ static void loopback_is_this_machine_only(void **state)
         assert_false(address_is_loopback(elsewhere[i]));
 }
 
+static void sentinels_are_named_with_a_shard(void **state)
+{
+    (void)state;
+    struct address other;
+    assert_int_equal(address_parse("kv+sentinel://:p@a,b:1/cache/x/y", &address, why, sizeof why), 0);
+    assert_true(address.by_sentinels);
+    assert_int_equal(address.port, 27400);
+    assert_string_equal(address.monitor, "cache");
+    assert_string_equal(address.path, "x/y");
+    assert_string_equal(address.text, "kv+sentinel://a,b:1/cache/x/y");
+    assert_int_equal(address_store_len(&address), strlen("kv+sentinel://a,b:1/cache"));
+    assert_int_equal(address_parse("kv+sentinel://b:1/cache/", &other, why, sizeof why), 0);
+    assert_true(address_overlap(&address, &other));
+    assert_int_equal(address_parse("kv+sentinel://b:1/other", &other, why, sizeof why), 0);
+    assert_false(address_overlap(&address, &other));
+    assert_int_equal(address_parse("kv+sentinel://a/", &other, why, sizeof why), -EINVAL);
+    assert_non_null(strstr(why, "/NAME"));
+    assert_int_equal(address_parse_nameless("kv+sentinel://a/", &other, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv+sentinel://a/b,c", &other, why, sizeof why), -EINVAL);
+    assert_int_equal(address_parse("kv+sentinel:a/b", &other, why, sizeof why), -EINVAL);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(stores_are_told_apart_by_their_scheme),
+        cmocka_unit_test(sentinels_are_named_with_a_shard),
         cmocka_unit_test(the_password_is_kept_out_of_the_text),
         cmocka_unit_test(an_address_is_taken_as_other_urls_are),
         cmocka_unit_test(a_wrong_store_is_refused_with_the_reason),

@@ -83,7 +83,7 @@ static void begin(const char *nodes, const struct client_options *given)
     struct address address;
     char text[256], why[ERROR_TEXT_BYTES];
     struct client_options options = *given;
-    snprintf(text, sizeof text, "kv://%s", nodes);
+    snprintf(text, sizeof text, "%s%s", strstr(nodes, "://") ? "" : "kv://", nodes);
     assert_int_equal(address_parse(text, &address, why, sizeof why), 0);
     options.name = "test";
     options.on_state = on_state;
