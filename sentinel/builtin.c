@@ -1,7 +1,8 @@
 /* The host of the core (paxos.h): a directory, a timer, and calls to the other sentinels.
  *
- * Ticks run from an idle handle, so there is at most one in each turn of the loop. What a tick has sent leaves before
- * the loop polls, and so before the next tick waits for the disk.
+ * Ticks run from an idle handle, so there is at most one in each turn of the loop. Connections are flushed from an idle
+ * handle too, and libuv runs the one that was started last first. So what a tick has sent leaves before the next tick
+ * waits for the disk.
  */
 #include "sentinel/builtin.h"
 

@@ -21,7 +21,7 @@ enum {
     CHANGE_MS = REGISTER_CHANGE_MS - 2 * REGISTER_PATIENCE_MS, /* its last call has to end too */
 };
 
-enum stage { NEW, SURVEYING, COLLECTING, REWRITING, SWAPPING };
+enum stage { NEW, SURVEYING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
 
 struct paxos_change {
     bool adds;
@@ -93,10 +93,14 @@ static void give_up(struct paxos *paxos)
 {
     const struct paxos_change *change = paxos->change;
     char why[ERROR_TEXT_BYTES];
-    if (change->has_planned_step && change->stage != SURVEYING && change->next.version == paxos->members->version)
+    if (change->has_planned_step && change->stage != SURVEYING && change->next.version == paxos->members->version) {
         succeed(paxos);
-    else
-        end(paxos, paxos_words_failure(paxos, change->serial, why), why);
+        return;
+    }
+    int rc = paxos_words_failure(paxos, change->serial, why);
+    if (change->has_planned_step)
+        paxos_words_append(why, "; the change may still take effect, so repeat it until it succeeds");
+    end(paxos, rc, why);
 }
 
 void paxos_change_close(struct paxos *paxos)
@@ -229,16 +233,19 @@ static void collect(struct paxos *paxos)
         paxos_poll_send(paxos, &paxos->change->poll, &request);
 }
 
-/* A call that has failed is made again. A swap that has not failed has brought a newer list. */
+/* A call that has failed is made again. */
 static void on_value(void *user, int rc, const struct register_value *value, const char *why)
 {
     struct paxos *paxos = user;
     (void)value, (void)why;
     paxos->change->is_calling = false;
     paxos_wake(paxos);
-    if (rc < 0 || paxos->change->stage != REWRITING)
+    if (rc < 0)
         return;
-    paxos->change->names.len -= REGISTER_NAME_BYTES;
+    if (paxos->change->stage == SWAPPING)
+        paxos->change->stage = SWAPPED;
+    else
+        paxos->change->names.len -= REGISTER_NAME_BYTES;
     note_progress(paxos);
 }
 
@@ -297,8 +304,12 @@ void paxos_change_tick(struct paxos *paxos)
         collect(paxos);
     else if (change->stage == REWRITING)
         rewrite(paxos);
-    else
+    else if (change->stage == SWAPPING)
         swap(paxos);
+    else /* won or lost, a swap brings a newer list, unless votes have vanished */
+        end(paxos, -EBADMSG,
+            "the stored list of sentinels is older than the one in use, so files of theirs were removed or restored: "
+            "stop all sentinels, empty their directories, and start them");
 }
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
