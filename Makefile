@@ -241,6 +241,9 @@ $(BUILD)/tests/unit/test_tree_memory: EXTRA_LIBS += $(MALLOC_LIBS)
 $(BUILD)/tests/unit/test_server: EXTRA_LIBS += -Wl,--wrap=calloc
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
 $(BIN)/kvsentinel $(BUILD)/tests/unit/test_etcd: EXTRA_LIBS += $(CURL_LIBS)
+# tests/sim/paxos_flaws.c breaks the rules of the built-in registers in these.
+$(BUILD)/tests/sim/test_paxos_search $(BUILD)/tests/sim/test_paxos_storm: EXTRA_LIBS += \
+	$(foreach name,acceptor_answer proposer_take members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # As the programs have it.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
