@@ -1,5 +1,5 @@
-/* Commands about a node as a member of a shard: replicas, replicaof, promote; and failover and forget, about the
- * whole shard. */
+/* Commands about a node as a member of a shard: replicas, replicaof, promote, sentinel release; and failover and
+ * forget, about the whole shard. */
 #include "kvcore/rpc/member_address.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
@@ -95,8 +95,7 @@ static uint64_t read_options(struct args *args, struct tool *tool, int argc, cha
     return options;
 }
 
-/* Sends the request and prints what the node says. */
-static int order(struct tool *tool, const struct kv_request *request)
+int shard_order(struct tool *tool, const struct kv_request *request)
 {
     const struct kv_reply *reply = tool_call(tool, request);
     int exit_code = tool_check(tool, NULL, reply);
@@ -146,7 +145,7 @@ int run_replicaof(struct tool *tool, int argc, char **argv)
     if (strcmp(args.words[0], "none") != 0)
         read_address(&args, args.words[0], address);
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of(address), .options = options};
-    return order(tool, &request);
+    return shard_order(tool, &request);
 }
 
 /* Is this the number of a node, as `kv replicas` shows it? */
@@ -171,19 +170,24 @@ static int order_about(struct tool *tool, int argc, char **argv, enum kv_op op, 
         read_address(&args, args.words[0], address);
         request.name = bytes_of(address);
     }
-    return order(tool, &request);
+    return shard_order(tool, &request);
 }
 
 int run_failover(struct tool *tool, int argc, char **argv) { return order_about(tool, argc, argv, KV_OP_FAILOVER, 0); }
 
 int run_forget(struct tool *tool, int argc, char **argv) { return order_about(tool, argc, argv, KV_OP_FORGET, 1); }
 
-int run_promote(struct tool *tool, int argc, char **argv)
+/* Asks one node to become the primary. */
+static int order_to_lead(struct tool *tool, int argc, char **argv, enum kv_op op)
 {
     static const struct option longs[] = {{"force", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
-    const struct kv_request request = {.op = KV_OP_PROMOTE, .options = read_options(&args, tool, argc, argv, longs)};
+    const struct kv_request request = {.op = op, .options = read_options(&args, tool, argc, argv, longs)};
     args_expect(&args, 0, 0);
     expect_one_node(&args);
-    return order(tool, &request);
+    return shard_order(tool, &request);
 }
+
+int run_promote(struct tool *tool, int argc, char **argv) { return order_to_lead(tool, argc, argv, KV_OP_PROMOTE); }
+
+int run_release(struct tool *tool, int argc, char **argv) { return order_to_lead(tool, argc, argv, KV_OP_UNMONITOR); }

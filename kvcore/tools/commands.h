@@ -30,7 +30,11 @@ command_run run_info, run_ping;
 command_run run_clients;
 command_run run_locks;
 /* cmd_shard.c */
-command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote;
+command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, run_release;
+/* Sends a request that is answered by a text, and prints that. */
+int shard_order(struct tool *tool, const struct kv_request *request);
+/* cmd_sentinel.c, cmd_sentinel_events.c */
+command_run run_sentinel, run_events;
 /* cmd_disk.c */
 command_run run_snapshot, run_sync;
 /* bench_main.c */

@@ -19,8 +19,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#define DEFAULT_STORE      "kv://127.0.0.1:7400"
-#define DEFAULT_TIMEOUT_MS 15000 /* longer than a lease: a change waits so long for a mount that stands still */
+#define DEFAULT_STORE "kv://127.0.0.1:7400"
 
 #define VALUE_HELP                                                                                                     \
     "Without VALUE, or when it is '-', the value is read from standard input. A script writes -- before KEY: behind\n" \
@@ -171,6 +170,19 @@ static const struct command commands[] = {
      "It is refused while the primary answers, and where changes could be lost that were acknowledged.\n\n"
      "  --force    accept that they are lost\n\n" ASKS_HELP,
      run_promote},
+    {"sentinel", "[status|events|check|failover|add|remove|release] [ARGUMENTS]",
+     "Show what the sentinels watch, and give them orders",
+     "  status [NAME]              the shards, their nodes and the sentinels; the default\n"
+     "  events [--follow] [NAME]   what happened, when and why; with -f, --follow also what happens from now on\n"
+     "  check [NAME]               whether the next failure would be survived; exit code 1 if not\n"
+     "  failover NAME [NODE]       have the primary hand over to a replica, as kv failover does\n"
+     "  add ADDRESS                take in a sentinel that has been started\n"
+     "  remove ADDRESS             drop a sentinel\n"
+     "  release [--force]          free a shard whose sentinels are gone for good, and make the node that -s names\n"
+     "                             its primary; --force: also where acknowledged changes could be lost\n\n"
+     "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, perhaps with /NAME), or by kv:// one of them, or nodes\n"
+     "that they watch. Without -s and $KV_STORE the default node is asked, and then 127.0.0.1:27400.\n",
+     run_sentinel},
     {"sync", "", "Wait until all that was changed is on the server's disk", NULL, run_sync},
     {"snapshot", "[-w]", "Have the server write a snapshot of all it holds",
      "It prints the index of the last change that the snapshot holds, and returns while it is being written.\n\n"
@@ -356,7 +368,7 @@ static int password_find(struct tool *tool, const char *file)
 static int store_find(struct tool *tool, const struct given *given)
 {
     const char *store = given->store ? given->store : getenv("KV_STORE");
-    const char *source = given->store ? "-s" : store ? "$KV_STORE" : "the default";
+    const char *source = given->store ? "-s" : store ? "$KV_STORE" : TOOL_SOURCE_DEFAULT;
     int exit_code = tool_locate(tool, store ? store : DEFAULT_STORE, source);
     return exit_code ? exit_code : password_find(tool, given->password_file);
 }

@@ -105,6 +105,13 @@ static void add_json(json_t *rows, const struct kv_reply *reply)
     }
 }
 
+json_t *rows_json(const struct kv_reply *reply)
+{
+    json_t *rows = json_array();
+    add_json(rows, reply);
+    return rows;
+}
+
 void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply *reply)
 {
     if (tool->json) {

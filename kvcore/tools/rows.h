@@ -19,4 +19,7 @@ void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply 
 void rows_print(const struct rows *rows);
 void rows_close(struct rows *rows);
 
+/* The rows of one reply as an array of objects, which the caller frees. */
+json_t *rows_json(const struct kv_reply *reply);
+
 #endif

@@ -22,7 +22,8 @@ int tool_locate(struct tool *tool, const char *store, const char *source)
         return EXIT_USAGE;
     }
     const char *at = strrchr(store, '@'); /* the address may contain a password, which messages leave out */
-    if (address_parse(store, &tool->address, why, sizeof why) < 0) {
+    bool needs_name = strcmp(tool->command->name, "sentinel") != 0;
+    if ((needs_name ? address_parse : address_parse_nameless)(store, &tool->address, why, sizeof why) < 0) {
         tool_complain(tool, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, why);
         return EXIT_USAGE;
     }
@@ -66,6 +67,8 @@ static const struct kv_reply *no_client(int code)
     return &reply;
 }
 
+static bool is_for_sentinels(enum kv_op op) { return kv_op_info(op)->flags & KV_OP_S; }
+
 /* Is the question about the node at the address, whatever its part in a shard, and not about the store? */
 static bool concerns_node(enum kv_op op)
 {
@@ -78,9 +81,10 @@ static bool concerns_node(enum kv_op op)
     case KV_OP_REPLICAS:
     case KV_OP_REPLICAOF:
     case KV_OP_PROMOTE:
+    case KV_OP_UNMONITOR:
         return true;
     default:
-        return false;
+        return is_for_sentinels(op);
     }
 }
 
@@ -88,9 +92,9 @@ static bool concerns_node(enum kv_op op)
  * every member of a shard would have to write down. */
 static bool only_reads(const struct command *command)
 {
-    static const char *const readers[] = {"get",   "exists", "getrange", "mget",     "ttl",   "ls",
-                                          "tree",  "stat",   "readlink", "export",   "dump",  "locks",
-                                          "watch", "sync",   "bench",    "failover", "forget"};
+    static const char *const readers[] = {"get",   "exists", "getrange", "mget",     "ttl",    "ls",
+                                          "tree",  "stat",   "readlink", "export",   "dump",   "locks",
+                                          "watch", "sync",   "bench",    "failover", "forget", "sentinel"};
     for (size_t i = 0; i < sizeof readers / sizeof readers[0]; i++)
         if (strcmp(command->name, readers[i]) == 0)
             return true;
@@ -124,7 +128,9 @@ const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *req
 {
     if (!tool->client) {
         struct client_options options = tool_client_options(tool, request->op);
-        int rc = client_new(tool->loop, &tool->address, &options, &tool->client);
+        struct address address = tool->address;
+        address.by_sentinels &= !is_for_sentinels(request->op); /* then they are the ones to answer */
+        int rc = client_new(tool->loop, &address, &options, &tool->client);
         if (rc < 0)
             return no_client(rc);
     }
@@ -228,7 +234,9 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
         next = "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
                "kv replicas shows the members";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && tool->address.by_sentinels)
-        next = "`kv sentinel status` shows what the sentinels watch, and what they wait for";
+        next = is_for_sentinels(tool->last_op)
+                   ? NULL
+                   : "`kv sentinel status` shows what the sentinels watch, and what they wait for";
     if (next)
         fprintf(stderr, "kv: %s\n", next);
     return exit_for(tool->last_op, failed.error);
@@ -271,11 +279,16 @@ struct kv_ref *tool_refs_new(char **words, int count, int step)
     return refs;
 }
 
-void tool_close(struct tool *tool)
+void tool_disconnect(struct tool *tool)
 {
     if (tool->client)
         client_free(tool->client, NULL, NULL);
     tool->client = NULL;
+}
+
+void tool_close(struct tool *tool)
+{
+    tool_disconnect(tool);
     uv_run(tool->loop, UV_RUN_DEFAULT);
     CHECK(uv_loop_close(tool->loop) == 0);
 }

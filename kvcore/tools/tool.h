@@ -14,6 +14,9 @@ enum tool_exit {
     EXIT_GONE = 5, /* watch: the history no longer reaches back to the index */
 };
 
+#define DEFAULT_TIMEOUT_MS  15000 /* longer than a lease: a change waits so long for a mount that stands still */
+#define TOOL_SOURCE_DEFAULT "the default"
+
 struct tool;
 
 /* A row of the table in kv.c. */
@@ -30,7 +33,7 @@ struct tool {
     const struct command *command;
     struct address address;   /* where to connect */
     char directory[4096];     /* set if the store was given as a directory; else empty */
-    const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE", "the default" */
+    const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE", TOOL_SOURCE_DEFAULT */
     uint32_t timeout_ms;      /* 0: none */
     bool replica;             /* read from a replica, and change nothing */
     bool json;
@@ -68,6 +71,9 @@ void tool_print_done(const struct tool *tool);
 
 /* Prints "kv: get: ..." to stderr. */
 void tool_complain(const struct tool *tool, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* Ends the connection, and with it the last reply. The next tool_call connects anew. */
+void tool_disconnect(struct tool *tool);
 
 void tool_close(struct tool *tool);
 

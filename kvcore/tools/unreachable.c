@@ -144,7 +144,8 @@ void unreachable_complain(const struct tool *tool, const char *why)
     else if (address->kind == ADDRESS_UNIX)
         say_socket(address->path);
     else if (address->by_sentinels)
-        fprintf(stderr, "kv: start the sentinels (kvsentinel), or name the nodes themselves: -s kv://HOST,HOST\n");
+        fprintf(stderr, "kv: start the sentinels (kvsentinel); without them the store is reached at its nodes: -s "
+                        "kv://HOST,HOST\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
     if (tool->store_source[0] == '$')

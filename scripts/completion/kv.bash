@@ -47,6 +47,21 @@ _kv_replicas() {
     command kv "${store[@]}" --timeout 1s replicas 2>/dev/null </dev/null | awk '$3 == "replica" { print $2 }'
 }
 
+# What may stand in the last of these words, which follow `kv sentinel`. The tables of its status have a line of names each.
+_kv_sentinel() {
+    local word given=() table column=1
+    for word in "${@:1:$#-1}"; do [[ $word == -* ]] || given+=("$word"); done
+    case ${#given[@]}:${given[0]:-} in
+    0:) echo status events check failover add remove release && return ;;
+    1:status | 1:events | 1:check | 1:failover) table='^SHARD +STATE' ;;
+    2:failover) table='^SHARD +NODE' column=2 ;;
+    1:remove) table='^SENTINEL' ;;
+    *) return ;;
+    esac
+    command kv "${store[@]}" --timeout 1s sentinel status "${given[@]:1}" 2>/dev/null </dev/null |
+        awk -v table="$table" -v column=$column '!NF { inside = 0 } inside && $3 != "primary" { print $column } $0 ~ table { inside = 1 }'
+}
+
 _kv() {
     local words cur prev word command="" store=() i
     _kv_words
@@ -81,6 +96,7 @@ _kv() {
             replicaof) mapfile -t COMPREPLY < <(compgen -W none -- "$cur") ;;
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
             replicas | promote) ;;
+            sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
             *) _kv_keys ;;
             esac
         fi

@@ -657,6 +657,50 @@ static void a_shard_without_a_primary_is_waited_for(void **state)
 
 #define TEST_SHARD(test) cmocka_unit_test_setup_teardown(test, setup_shard, teardown_shard)
 
+/* The last node plays a sentinel, beside one that is down. */
+static void begin_at_sentinels(void)
+{
+    char text[128];
+    snprintf(shard->members, sizeof shard->members, "%s %s", name_of(0), name_of(1));
+    snprintf(text, sizeof text, "kv+sentinel://%s,%s/cache", port_text(shard->dead), name_of(2));
+    begin(text, &(struct client_options){.lasting = true});
+}
+
+/* The attempt at the first primary lasts CLIENT_CONNECT_MS, and no round ends meanwhile. */
+static void a_silent_primary_does_not_hold_up_the_one_that_sentinels_name_next(void **state)
+{
+    (void)state;
+    node(0)->hello_silent = true;
+    begin_at_sentinels();
+    run_until(&shard->f, node(0)->hellos == 1);
+    lead(1);
+    assert_in_range(connect_ms(), 0, CLIENT_CONNECT_MS / 3);
+    assert_int_equal(node(2)->sessions, 0);
+}
+
+static void a_primary_that_falls_silent_before_the_session_begins_is_left(void **state)
+{
+    (void)state;
+    begin_at_sentinels();
+    while (!node(0)->hellos)
+        uv_run(&shard->f.loop, UV_RUN_ONCE);
+    node(0)->hello_silent = true;
+    run_until(&shard->f, node(0)->sessions == 1);
+    lead(1);
+    assert_in_range(connect_ms(), 0, CLIENT_CONNECT_MS / 3);
+    assert_int_equal(node(1)->sessions, 1);
+}
+
+static void a_name_that_one_sentinel_does_not_know_is_no_refusal(void **state)
+{
+    (void)state;
+    char why[ERROR_TEXT_BYTES];
+    node(2)->hello_error = -ENOENT;
+    begin_at_sentinels();
+    assert_int_equal(client_await(shard->f.client, 5000, why, sizeof why), -ECONNREFUSED);
+    assert_non_null(strstr(why, "no shard is watched under the name 'cache'"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -689,6 +733,9 @@ int main(void)
         TEST_SHARD(a_question_about_a_node_is_answered_by_that_node),
         TEST_SHARD(an_error_names_all_that_was_tried_and_why),
         TEST_SHARD(a_shard_without_a_primary_is_waited_for),
+        TEST_SHARD(a_silent_primary_does_not_hold_up_the_one_that_sentinels_name_next),
+        TEST_SHARD(a_primary_that_falls_silent_before_the_session_begins_is_left),
+        TEST_SHARD(a_name_that_one_sentinel_does_not_know_is_no_refusal),
     };
     return cmocka_run_group_tests_name("client_shard", tests, NULL, NULL);
 }

@@ -1,0 +1,132 @@
+#!/usr/bin/env bats
+# kv+sentinel:// and `kv sentinel`, with real nodes and sentinels.
+
+load ../lib
+load ../expect
+load ../shard
+load ../sentinel
+
+setup() { setup_sentinels; }
+
+teardown() {
+    [ -z "${FOLLOWER:-}" ] || kill "$FOLLOWER"
+    teardown_sentinels
+}
+
+# answers CODE PATTERN ARGUMENT...: kv ends so, and says that.
+answers() {
+    local code=0 said
+    said=$(kv "${@:3}" 2>&1) || code=$?
+    echo "kv ${*:3}: $code: $said"
+    [ "$code" = "$1" ] && grep -qE -- "$2" <<<"$said"
+}
+
+@test "clients find the primary, also past a sentinel that is stopped and one that is gone" {
+    start_watched
+    kill -STOP "${NODE_PID[s1]}"
+    kill_node s2
+    kv --timeout 2s -s "$WATCHED" set key value
+    is value kv --timeout 2s -s "$WATCHED" get key
+    answers 0 role:primary -s "$WATCHED" info replication
+    answers 0 role:replica -s "$WATCHED" --replica info replication
+    answers 0 "$(address_of c)" -s "$WATCHED" replicas
+    answers 0 . -s "$WATCHED" bench -q -n 100 -c 2 -t set
+}
+
+@test "a new client outlasts a primary that is stopped" {
+    start_watched
+    kv -s "$WATCHED" set key 1
+    kill -STOP "${NODE_PID[a]}"
+    is 2 kv -s "$WATCHED" incr key
+}
+
+@test "a client that is connected outlasts all sentinels" {
+    start_watched
+    kv -s "$WATCHED" watch >"$T/seen" 3>&- &
+    FOLLOWER=$!
+    is_seen() { on "$1" set "$2" 1 && grep -q "$2" "$T/seen"; }
+    wait_until is_seen a first
+    on a failover "$(address_of b)"
+    for name in s1 s2 s3; do kill_node $name; done
+    on b clients | awk '/ kv( |$)/ { print $1 }' | while read -r session; do on b clients --kill "$session" || true; done
+    wait_until is_seen b second
+}
+
+@test "a wrong address is explained" {
+    start_watched
+    answers 4 "no shard is watched under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
+    answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
+    answers 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
+    answers 2 "name the node that is meant" -s "$WATCHED" promote
+    answers 1 "only cache" -s "$WATCHED" sentinel status other
+    answers 2 "there is no 'cache'" -s "$WATCHED" sentinel cache
+    for name in s1 s2 s3; do kill_node $name; done
+    answers 3 "start the sentinels" -s "$WATCHED" get key
+}
+
+@test "without a primary the sentinels' reason is shown, and no word of promote" {
+    start_watched
+    for name in c b a; do kill_node $name; done
+    wait_until answers 3 "no primary of cache serves" --timeout 300ms -s "$WATCHED" get key
+    answers 3 "kv sentinel status" --timeout 300ms -s "$WATCHED" get key
+    wait_until answers 0 "^cache: " -s "$WATCHED" sentinel
+}
+
+@test "status finds the sentinels by every kind of address" {
+    start_watched
+    for store in "$WATCHED" "kv+sentinel://$SENTINELS" "kv://$(address_of b)" "kv://$(address_of s2)" "$T/c"; do
+        answers 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
+    done
+    answers 0 "^cache +$(address_of b) +replica +following +yes" -s "$WATCHED" sentinel status cache
+    kv -s "$WATCHED" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
+    start_node d
+    answers 1 "no sentinels watch" -s "kv://$(address_of d)" sentinel
+}
+
+@test "check says no while all run on one machine" {
+    start_watched
+    answers 1 "^danger .*one machine" -s "$WATCHED" sentinel check
+}
+
+@test "failover hands over to the node that is named" {
+    start_watched
+    is "$(address_of c)" kv -s "kv://$(address_of s1)" sentinel failover cache "$(address_of c)"
+    wait_until primary_is c
+    answers 2 "name the shard" -s "kv+sentinel://$SENTINELS" sentinel failover
+}
+
+@test "events are followed from one sentinel to the next, and none is shown twice" {
+    start_watched
+    kill -STOP "${NODE_PID[s2]}" "${NODE_PID[s3]}"
+    kv -s "$WATCHED" sentinel events --follow >"$T/events" 3>&- &
+    FOLLOWER=$!
+    wait_until grep -qE '^[0-9-]{10} [0-9:.]{12}  cache' "$T/events"
+    kill -CONT "${NODE_PID[s2]}" "${NODE_PID[s3]}"
+    kill -STOP "${NODE_PID[s1]}"
+    kill_node c
+    wait_until grep -qE "cache +out-of-sync +$(address_of c)" "$T/events"
+    cat "$T/events"
+    cut -c-23 "$T/events" | sort -c
+    [ -z "$(grep ' cache ' "$T/events" | cut -c24- | sort | uniq -d)" ]
+    kv -s "$WATCHED" --json sentinel events | jq -e '.[0].time_ns > 0'
+}
+
+@test "a sentinel is added and removed" {
+    start_watched
+    SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4
+    start_sentinel s4
+    kv -s "$WATCHED" sentinel add "$(address_of s4)"
+    wait_until answers 0 "^$(address_of s4) +up" -s "$WATCHED" sentinel
+    kv -s "$WATCHED" sentinel remove "$(address_of s1)"
+    counts() { [ "$(kv -s "kv://$(address_of s2)" --json sentinel | jq '.sentinels | length')" = "$1" ]; }
+    wait_until counts 3
+}
+
+@test "release frees a shard only when its sentinels are gone" {
+    start_watched
+    answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
+    for name in s1 s2 s3; do kill_node $name; done
+    wait_until on a sentinel release
+    answers 1 "no sentinels watch" -s "kv://$(address_of a)" sentinel
+    on a set key value
+}
