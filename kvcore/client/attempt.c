@@ -15,6 +15,7 @@ enum {
     EAGER_FOR_MS = 2000, /* ... for this time, which covers the usual failover ... */
     PATIENT_MS = 250,    /* ... and later so long */
     STALE_MS = 100,      /* an attempt to connect that is older is begun anew, if the node has become the primary */
+    STAND_BY_MS = 150,   /* the longest rest if a new primary would wait for this client */
     HOST_LINES_MAX = 16, /* addresses of one name that are tried */
 };
 
@@ -47,6 +48,8 @@ static int64_t rest_ms(const struct uplink *uplink, struct client_node *node)
     unsigned longest_ms = uplink_now_ms(uplink) < uplink->hurry_until_ms + EAGER_FOR_MS ? EAGER_MS : PATIENT_MS;
     if (will_know && node->backoff_ms > longest_ms)
         node->backoff_ms = longest_ms;
+    if (uplink_stands_by(uplink) && node->backoff_ms > STAND_BY_MS)
+        node->backoff_ms = STAND_BY_MS;
     return backoff_take(node);
 }
 

@@ -143,6 +143,8 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->resumed = line->hello.wants_session && welcome->resumed;
     uplink->restarted = uplink->resumed && welcome->restarted;
     uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
+    if (uplink_stands_by(uplink))
+        uplink_expect(uplink);
     uplink->events->on_up(uplink);
 }
 
@@ -323,7 +325,7 @@ static void watch(struct uplink *uplink)
     bool heard = uplink->heard;
     uplink->heard = false;
     int64_t wait_ms = heard && uplink->pinged ? SILENT_MS : silent_ms(uplink); /* a long wait costs few pings */
-    uplink->watch_ms = uplink->events->awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
+    uplink->watch_ms = uplink_stands_by(uplink) || uplink->events->awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
     if (!heard && uplink->watch_ms && !uplink->pinged)
         ping(uplink);
     else if (!heard && uplink->watch_ms && !uplink->doubted)
@@ -332,6 +334,8 @@ static void watch(struct uplink *uplink)
         trust(uplink);
     else if (heard)
         uplink->pinged = false;
+    if (uplink_stands_by(uplink) && !uplink->pinged)
+        ping(uplink);
 }
 
 /* --- what is next --------------------------------------------------------------------------------------------- */

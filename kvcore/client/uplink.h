@@ -34,6 +34,9 @@
  * requests without an answer it gets a ping, and if it does not answer that either, the others are asked. The
  * connection stays until one of them is the primary. The same holds for a chosen node that leaves its second `hello`
  * without an answer. With sentinels these waits are shorter, so that they are over before a failover is.
+ * Writers at a new primary wait for a client with leases. So in a shard such a client pings each SILENT_MS, also while
+ * it is idle, and lets no node rest for more than STAND_BY_MS. Rejected: a waiting request at each replica, which saves
+ * the pings but takes a connection to every member.
  *
  * Nothing is sent before the answer to `hello`, which brings the name and the password. Names of hosts are resolved
  * anew in every attempt, since a failover may move them.

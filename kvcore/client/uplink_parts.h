@@ -31,6 +31,9 @@ struct line {
 
 static inline int64_t uplink_now_ms(const struct uplink *uplink) { return (int64_t)uv_now(uplink->loop); }
 
+/* Would writers at a new primary wait for this client? Then it has to get there soon, also while it is idle. */
+static inline bool uplink_stands_by(const struct uplink *uplink) { return uplink->lease_ms && uplink->served.in_shard; }
+
 /* --- uplink.c --- */
 
 extern const struct conn_handler uplink_line_handler;
