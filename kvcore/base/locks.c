@@ -455,6 +455,16 @@ void locks_end(struct locks *locks, struct locker *locker)
     }
 }
 
+void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user)
+{
+    const struct lock_owner *owner;
+    const struct lock_wait *wait;
+    LIST_FOREACH(owner, &locker->owners, of_locker)
+        on_node(user, owner->file->node);
+    LIST_FOREACH(wait, &locker->waits, of_locker)
+        on_node(user, wait->file->node);
+}
+
 bool locks_has_own(const struct locks *locks, uint64_t node, const struct lock_claim *claim)
 {
     const struct lock_file *file = file_find(locks, node);

@@ -62,6 +62,7 @@ void coherence_close(struct coherence *coherence)
     waits_close(&coherence->waits);
     farewells_close(&coherence->farewells);
     leases_close(&coherence->leases);
+    buf_close(&coherence->grants.uncovered);
 }
 
 int coherence_join(struct coherence *coherence, struct member *member)
@@ -79,14 +80,15 @@ int coherence_join(struct coherence *coherence, struct member *member)
     return 0;
 }
 
-int coherence_expect(struct coherence *coherence, struct member *member, int64_t within_ms)
+int coherence_expect(struct coherence *coherence, struct member *member, const struct cover *cover, int64_t within_ms)
 {
     int rc = coherence_join(coherence, member);
     if (rc < 0)
         return rc;
     farewells_join(&coherence->farewells, &member->farewell);
     member->heard_ms = now_of(coherence) + within_ms - coherence->term_ms;
-    member->unknown = true;
+    member->unknown = member->party.apart = true;
+    member->cover = cover;
     coherence->unknown++;
     return 0;
 }
@@ -172,15 +174,17 @@ int coherence_begin(struct coherence *coherence, struct member *member)
         return rc;
     coherence->current = member && member->joined ? member : NULL;
     coherence->gathering = true;
+    coherence->grants.any = false;
     return 0;
 }
 
-/* Waits for the members whose leases are unknown. They never acknowledge anything: the wait ends when they leave. */
-static void wait_for_unknown(struct coherence *coherence)
+/* Waits for the members whose leases are unknown, and who may have cached what was changed. They never acknowledge
+ * anything: the wait ends when they leave. */
+static void wait_for_unknown(struct coherence *coherence, const struct footprint *changed)
 {
     struct member *member;
     TAILQ_FOREACH(member, &coherence->members, list)
-        if (member->unknown && member != coherence->current)
+        if (member->unknown && member != coherence->current && cover_meets(member->cover, changed))
             waits_for(&coherence->waits, &member->party, 0, now_of(coherence));
 }
 
@@ -197,8 +201,11 @@ static void recall_below(struct coherence *coherence, uint64_t dir)
 void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect)
 {
     struct kv_change changes[CHANGES_MAX];
-    if (coherence->unknown && coherence->gathering)
-        wait_for_unknown(coherence);
+    if (coherence->unknown && coherence->gathering) {
+        struct footprint changed = FOOTPRINT_NOTHING;
+        footprint_add_effect(&changed, effect);
+        wait_for_unknown(coherence, &changed);
+    }
     if (!coherence->leases.holder_count)
         return;
     if (effect->kind == EFFECT_DETACH)
@@ -209,13 +216,34 @@ void coherence_effect(struct coherence *coherence, const struct member *by, cons
         leases_recall(&coherence->leases, &changes[i], lessee, now_of(coherence));
 }
 
+/* Call it for each node whose attributes or entries the answer may grant. */
+static void note_grant(struct coherence *coherence, uint64_t id)
+{
+    const struct cover *cover = coherence->current->cover;
+    struct grants *grants = &coherence->grants;
+    if (!cover)
+        return;
+    if (!grants->any) {
+        grants->uncovered.len = 0;
+        grants->incomplete = false;
+    }
+    grants->any = true;
+    if (!cover_has(cover, id) && buf_append(&grants->uncovered, &id, sizeof id) < 0)
+        grants->incomplete = true;
+}
+
+static bool grant_entry(struct coherence *coherence, const struct kv_ref *ref, bool always)
+{
+    note_grant(coherence, ref->id);
+    return leases_grant_entry(&coherence->leases, &coherence->current->lessee, ref->id, ref->name, always,
+                              now_of(coherence));
+}
+
 static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, uint64_t id, bool always)
 {
-    struct lessee *lessee = &coherence->current->lessee;
-    int64_t now_ms = now_of(coherence);
-    return leases_grant(&coherence->leases, lessee, id, always, now_ms) &&
-           (ref->kind != KV_REF_NAME ||
-            leases_grant_entry(&coherence->leases, lessee, ref->id, ref->name, false, now_ms));
+    note_grant(coherence, id);
+    return leases_grant(&coherence->leases, &coherence->current->lessee, id, always, now_of(coherence)) &&
+           (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, false));
 }
 
 /* Grants the entry of a renamed node, which the client's kernel keeps whatever the answer says. If there is no memory
@@ -224,8 +252,7 @@ static void grant_moved(struct coherence *coherence, const struct kv_ref *ref)
 {
     struct lessee *lessee = &coherence->current->lessee;
     struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
-    if (ref->kind == KV_REF_NAME &&
-        !leases_grant_entry(&coherence->leases, lessee, ref->id, ref->name, true, now_of(coherence)))
+    if (ref->kind == KV_REF_NAME && !grant_entry(coherence, ref, true))
         on_tell(coherence, lessee, &entry, lessee->ticket);
 }
 
@@ -266,8 +293,7 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
     switch (request->op) {
     case KV_OP_STAT:
         if (reply->error == -ENOENT && request->node.kind == KV_REF_NAME)
-            reply->leased = leases_grant_entry(&coherence->leases, &coherence->current->lessee, request->node.id,
-                                               request->node.name, false, now_of(coherence));
+            reply->leased = grant_entry(coherence, &request->node, false);
         /* fall through */
     case KV_OP_CREATE:
     case KV_OP_MKNOD:
@@ -299,7 +325,10 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
 void coherence_hide_leases(struct kv_reply *reply)
 {
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
+    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
     reply->leased = false;
+    for (size_t i = 0; !reply->error && reply->tells_touched && touched && i < reply->touched_count; i++)
+        touched[i].leased = false;
     if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
         return;
     if (reply->kind == KV_REPLY_ATTR)
@@ -319,11 +348,11 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
     return waits_take(&coherence->waits);
 }
 
-struct wait *coherence_fence(struct coherence *coherence)
+struct wait *coherence_fence(struct coherence *coherence, const struct footprint *changed)
 {
     CHECK(coherence->gathering);
     waits_for_all(&coherence->waits, coherence->current ? &coherence->current->party : NULL, now_of(coherence));
-    wait_for_unknown(coherence);
+    wait_for_unknown(coherence, changed);
     coherence->gathering = false;
     coherence->current = NULL;
     return waits_take(&coherence->waits);

@@ -40,6 +40,7 @@
 #ifndef KV_COHERENCE_COHERENCE_H
 #define KV_COHERENCE_COHERENCE_H
 
+#include "kvcore/coherence/cover.h"
 #include "kvcore/coherence/farewells.h"
 #include "kvcore/coherence/leases.h"
 #include "kvcore/coherence/waits.h"
@@ -53,7 +54,8 @@ struct effect;
 struct member {
     bool joined;
     bool broken;  /* there was no memory for a message to the session, which must be ended at once */
-    bool unknown; /* it is unknown which leases the session has, so every change waits for it */
+    bool unknown; /* it is unknown which leases the session has, so every change within its cover waits for it */
+    const struct cover *cover; /* contains all nodes that it has leased; NULL: there is none; borrowed */
     struct lessee lessee;
     struct wait_party party;
     struct farewell_party farewell; /* joined if the session lasts; stays until the session ends */
@@ -69,6 +71,13 @@ struct member {
 
 TAILQ_HEAD(member_list, member);
 
+/* What the last request has granted to a member with a cover. */
+struct grants {
+    bool any;
+    bool incomplete;      /* there was no memory to note all of `uncovered` */
+    struct buf uncovered; /* the nodes that the cover lacks, one uint64_t each */
+};
+
 struct coherence {
     struct leases leases;
     struct waits waits;
@@ -77,6 +86,7 @@ struct coherence {
     int64_t term_ms;
     struct member *current; /* the member whose request is running */
     bool gathering;         /* a request is running */
+    struct grants grants;
     struct member_list members, to_tell;
     /* Fires when there are recalls to send outside of a request, since a node has expired. May be NULL. */
     void (*on_news)(struct coherence *coherence);
@@ -92,9 +102,9 @@ void coherence_close(struct coherence *coherence);
 
 /* Lets the session have leases from now on. -ENOMEM. */
 int coherence_join(struct coherence *coherence, struct member *member);
-/* The session had leases before the store restarted, but it is unknown which. Its member leaves when the client comes
- * back; otherwise the session is lost after `within_ms`. -ENOMEM. */
-int coherence_expect(struct coherence *coherence, struct member *member, int64_t within_ms);
+/* The session had leases before the store restarted, and all that is known of them is `cover`, which is borrowed. Its
+ * member leaves when the client comes back; otherwise the session is lost after `within_ms`. -ENOMEM. */
+int coherence_expect(struct coherence *coherence, struct member *member, const struct cover *cover, int64_t within_ms);
 /* Ends the session's leases, and all waits for it. Accepts a member that has not joined. */
 void coherence_leave(struct coherence *coherence, struct member *member);
 /* The same, and the session no longer uses any nodes. */
@@ -118,9 +128,9 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
  * The leases stay, and cost at most a recall in vain. */
 void coherence_hide_leases(struct kv_reply *reply);
 
-/* For a repeated answer: returns a wait for all recalls that any answer waits for now. Call it after coherence_begin,
- * instead of coherence_end. */
-struct wait *coherence_fence(struct coherence *coherence);
+/* For a repeated answer: returns a wait for all recalls that any answer waits for now, and for the expected members
+ * that the request's change concerns. Call it after coherence_begin, instead of coherence_end. */
+struct wait *coherence_fence(struct coherence *coherence, const struct footprint *changed);
 /* While a request runs: makes its answer wait until all recalls so far are acknowledged. */
 void coherence_await_all(struct coherence *coherence);
 /* The same for a deferred answer. NULL: there is nothing to wait for. */

@@ -233,6 +233,13 @@ void leases_leave(struct leases *leases, struct lessee *lessee)
     leases->lessees[lessee->index] = NULL;
 }
 
+void leases_each_node(const struct leases *leases, const struct lessee *lessee,
+                      void (*on_node)(void *user, uint64_t id), void *user)
+{
+    for (uint32_t index = lessee->first; index; index = at(leases, index)->lessee_next)
+        on_node(user, at(leases, index)->node);
+}
+
 /* --- damping --- */
 
 static struct lease_damp *damp_of(struct leases *leases, uint64_t key) { return &leases->damp[key % DAMP_SLOTS]; }

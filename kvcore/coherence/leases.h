@@ -85,6 +85,11 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
 /* Does any lessee have a lease of this node's attributes? */
 bool leases_has(const struct leases *leases, uint64_t id);
 
+/* Calls on_node for each node of which the lessee may still show attributes or entries: it has a lease, or has not
+ * acknowledged the recall. */
+void leases_each_node(const struct leases *leases, const struct lessee *lessee,
+                      void (*on_node)(void *user, uint64_t id), void *user);
+
 /* Recalls the leases that a change touches. `by`: the lessee that made the change; NULL: none. */
 void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms);
 

@@ -78,7 +78,7 @@ void waits_for_all(struct waits *waits, const struct wait_party *but, int64_t no
 {
     struct wait_party *party;
     TAILQ_FOREACH(party, &waits->parties, list)
-        if (party != but)
+        if (party != but && !party->apart)
             waits_for(waits, party, TAILQ_LAST(&party->edges, wait_edges)->ticket, now_ms);
 }
 

@@ -25,6 +25,7 @@ struct wait_party {
     struct wait_edge *last;  /* that of the running request */
     TAILQ_ENTRY(wait_party) list;
     bool listed; /* an answer waits for this party */
+    bool apart;  /* waits_for_all leaves it out */
 };
 
 /* A waiting answer. */

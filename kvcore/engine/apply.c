@@ -19,6 +19,10 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
         return -EBADMSG;
     tree_skip_ids(state->tree, sequence);
     history_skip(&state->history, before, record->head.index);
+    if (epoch_flags(record) & EPOCH_TAKEN_OVER)
+        sessions_forget_hosts(&state->sessions);
+    if (!(epoch_flags(record) & EPOCH_COVERS))
+        sessions_forget_covers(&state->sessions);
     return 0;
 }
 
@@ -26,6 +30,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
 {
     struct effect effect;
     uint64_t held = 0; /* the node that has lost its last name by this request, for the session that it answers */
+    struct footprint changed = {.bounded = record->head.message != 0};
     size_t at = 0;
     int rc;
     while ((rc = record_next(record, &at, &effect)) > 0) {
@@ -34,6 +39,8 @@ int apply_record(struct store_state *state, const struct record *record, struct 
             return rc;
         held = effect.ret_held ? effect.ret_held : held;
         effect.found = NULL; /* the effect may have moved or freed the node */
+        if (changed.bounded)
+            footprint_add_effect(&changed, &effect);
         tell(sinks, &effect);
     }
     uint64_t before;
@@ -42,7 +49,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
     if (rc < 0)
         return rc;
     /* Without memory for this, the client has to begin a new session. */
-    (void)sessions_replay(&state->sessions, record, held);
+    (void)sessions_replay(&state->sessions, record, held, &changed);
     state_end(state, record->head.index, record->head.time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)

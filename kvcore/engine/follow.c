@@ -264,14 +264,14 @@ void engine_follow(struct engine *engine, const char *primary)
 }
 
 /* Writes the first record of an epoch, and applies it. From then on the store's changes are recorded. */
-static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch_start *start)
+static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch_start *start, unsigned flags)
 {
     struct store_state *state = &engine->store.state;
     struct recorder *recorder = &engine->journal.recorder;
     struct buf bytes = {0};
     struct record record;
     const struct log_end end = {epoch, start->index};
-    int rc = epoch_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence);
+    int rc = epoch_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
     if (rc == 0)
         rc = journal_take(&engine->journal, &end, buf_bytes(&bytes));
     if (rc == 0) {
@@ -293,9 +293,11 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
+    bool has_covers = !lost && (store->follows || store->shared);
+    unsigned flags = (store->follows ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_COVERS : 0);
     rc = marks_lead(&engine->marks, epoch, lost, &start);
     if (rc == 0)
-        rc = begin_epoch(engine, epoch, &start);
+        rc = begin_epoch(engine, epoch, &start, flags);
     if (rc < 0)
         return rc;
     *ret_index = start.index;

@@ -296,7 +296,7 @@ enum journal_failure journal_after_failure(const struct journal *journal, const 
 
 void journal_committed(struct journal *journal, uint64_t index, uint64_t synced)
 {
-    journal->committed = index;
+    journal->committed = journal->recorder.store->committed = index;
     journal->committed_synced = synced;
     sync_gate_open(&journal->replicated, index);
     sync_gate_open(&journal->synced, synced);
@@ -315,7 +315,7 @@ static void stand_alone(struct journal *journal)
 void journal_share(struct journal *journal, bool shared)
 {
     journal->shared = journal->recorder.store->shared = shared;
-    journal->committed = journal->committed_synced = 0;
+    journal->committed = journal->committed_synced = journal->recorder.store->committed = 0;
     if (!shared)
         stand_alone(journal);
 }

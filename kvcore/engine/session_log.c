@@ -3,18 +3,20 @@
  *   begins, or is now as said here   1, flags, varint: term of its leases in ms, 8 bytes: key, client's name
  *   lapses                           2
  *   ends                             3
+ *   its covers change                4, what it has cached, what it has locked (cover_encode)
  *
- * Flags: 1 the client runs on the store's own host; 2 (in a snapshot) it has lapsed.
+ * Flags: 1 the client runs on the store's own host; 2 (in a snapshot) it has lapsed; 4 its covers stay as they
+ * are, and are empty if it is new or had lapsed. Without that flag they have everything.
  *
  * A SESSION in a snapshot: varint: id; bytes: its event `begins`; varint: how many answers; of each varints: message
- * id, index, and bytes: the answer.
+ * id, index, and bytes: the answer. An answer with the message id 0 is the event 4, which an older kvfs skips.
  */
 #include "kvcore/engine/session_log.h"
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 
-enum { FLAG_SAME_HOST = 1, FLAG_LAPSED = 2, KEY_BYTES = 8 };
+enum { FLAG_SAME_HOST = 1, FLAG_LAPSED = 2, FLAG_COVERS = 4, KEY_BYTES = 8 };
 
 /* --- writing --- */
 
@@ -30,22 +32,34 @@ static int append_bytes(struct buf *out, struct bytes bytes)
     return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
 }
 
+static bool has_covers(const struct lasting *lasting) { return lasting->cached.bounded || lasting->locked.bounded; }
+
 int session_event_encode(struct buf *out, enum session_event event, const struct lasting *lasting)
 {
     char head[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
     if (event != SESSION_BEGINS)
         return buf_append(out, head, 1);
-    head[1] = (char)((lasting->same_host ? FLAG_SAME_HOST : 0) | (lasting->lapsed ? FLAG_LAPSED : 0));
+    head[1] = (char)((lasting->same_host ? FLAG_SAME_HOST : 0) | (lasting->lapsed ? FLAG_LAPSED : 0) |
+                     (has_covers(lasting) ? FLAG_COVERS : 0));
     char *at = put_varint(head + 2, lasting->lease_ms);
     put_u64(at, lasting->key);
     int rc = buf_append(out, head, (size_t)(at + KEY_BYTES - head));
     return rc < 0 ? rc : buf_append(out, lasting->session.client, strlen(lasting->session.client));
 }
 
+static int append_answer(struct buf *out, uint64_t message, uint64_t index, struct bytes answer)
+{
+    int rc = append_varint(out, message);
+    if (rc == 0)
+        rc = append_varint(out, index);
+    return rc < 0 ? rc : append_bytes(out, answer);
+}
+
 int session_encode(struct buf *out, const struct lasting *lasting)
 {
     struct buf event = {0};
-    uint64_t count = 0;
+    char covers[SESSION_COVERS_BYTES_MAX];
+    uint64_t count = has_covers(lasting);
     for (uint32_t i = 0; i < lasting->slot_count; i++)
         count += lasting->slots[i] && lasting->slots[i]->message;
     int rc = session_event_encode(&event, SESSION_BEGINS, lasting);
@@ -55,15 +69,12 @@ int session_encode(struct buf *out, const struct lasting *lasting)
         rc = append_bytes(out, buf_bytes(&event));
     if (rc == 0)
         rc = append_varint(out, count);
+    if (rc == 0 && has_covers(lasting))
+        rc = append_answer(out, 0, 0, session_covers_encode(covers, &lasting->cached, &lasting->locked, true));
     for (uint32_t i = 0; rc == 0 && i < lasting->slot_count; i++) {
         const struct answered *answered = lasting->slots[i];
-        if (!answered || !answered->message)
-            continue;
-        rc = append_varint(out, answered->message);
-        if (rc == 0)
-            rc = append_varint(out, answered->index);
-        if (rc == 0)
-            rc = append_bytes(out, buf_bytes(&answered->answer));
+        if (answered && answered->message)
+            rc = append_answer(out, answered->message, answered->index, buf_bytes(&answered->answer));
     }
     buf_close(&event);
     return rc;
@@ -82,12 +93,15 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
     uint64_t key = get_u64(decode.at);
     if (key == 0 || (lasting ? lasting->key != key : sessions_find(sessions, key) != NULL))
         return 0;
+    bool had_nothing = !lasting || lasting->lapsed;
     int rc = lasting ? 0 : sessions_begin(sessions, key, id, 0, &lasting);
     if (rc < 0)
         return rc == -ENOMEM ? rc : 0;
     sessions_before_change(sessions, lasting);
     if (!lasting->away)
         sessions_leave(sessions, lasting, 0);
+    if (had_nothing || !(event.data[1] & FLAG_COVERS))
+        lasting_reset_covers(lasting, event.data[1] & FLAG_COVERS);
     lasting->same_host = event.data[1] & FLAG_SAME_HOST;
     lasting->lapsed = event.data[1] & FLAG_LAPSED;
     lasting->lease_ms = (uint32_t)lease_ms;
@@ -98,7 +112,7 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
 }
 
 static int put_answer(struct sessions *sessions, struct lasting *lasting, uint64_t message, uint64_t index,
-                      struct bytes answer, uint64_t held)
+                      struct bytes answer, uint64_t held, const struct footprint *changed)
 {
     (void)lasting_repeats(sessions, lasting, message); /* clears the slot */
     int rc = lasting_prepare(sessions, lasting, message);
@@ -109,7 +123,17 @@ static int put_answer(struct sessions *sessions, struct lasting *lasting, uint64
     answered->message = rc == 0 ? message : 0;
     answered->index = index;
     answered->held = held;
+    if (changed)
+        answered->changed = *changed;
     return rc;
+}
+
+static void change_covers(struct sessions *sessions, struct lasting *lasting, struct bytes event)
+{
+    struct decode decode = {event.data + 1, event.data + event.len, false};
+    sessions_before_change(sessions, lasting);
+    cover_decode(&lasting->cached, &decode);
+    cover_decode(&lasting->locked, &decode);
 }
 
 static int happens(struct sessions *sessions, uint64_t id, struct bytes event)
@@ -120,13 +144,17 @@ static int happens(struct sessions *sessions, uint64_t id, struct bytes event)
     if (lasting && event.data[0] == SESSION_LAPSES) {
         sessions_before_change(sessions, lasting);
         lasting->lapsed = true;
+        lasting_reset_covers(lasting, false);
     }
+    if (lasting && event.data[0] == SESSION_COVERS)
+        change_covers(sessions, lasting, event);
     if (lasting && event.data[0] == SESSION_ENDS)
         sessions_forget(sessions, lasting);
     return 0;
 }
 
-int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held)
+int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
+                    const struct footprint *changed)
 {
     const struct record_head *head = &record->head;
     if (head->session == 0 || record->result.len == 0)
@@ -134,7 +162,7 @@ int sessions_replay(struct sessions *sessions, const struct record *record, uint
     if (head->message == 0)
         return happens(sessions, head->session, record->result);
     struct lasting *lasting = sessions_by_id(sessions, head->session);
-    return lasting ? put_answer(sessions, lasting, head->message, head->index, record->result, held) : 0;
+    return lasting ? put_answer(sessions, lasting, head->message, head->index, record->result, held, changed) : 0;
 }
 
 int sessions_decode(struct sessions *sessions, struct bytes bytes)
@@ -152,7 +180,9 @@ int sessions_decode(struct sessions *sessions, struct bytes bytes)
             uint64_t index = decode_varint(&decode);
             struct bytes answer = decode_bytes(&decode);
             if (lasting && message && !decode.bad)
-                rc = put_answer(sessions, lasting, message, index, answer, 0);
+                rc = put_answer(sessions, lasting, message, index, answer, 0, NULL);
+            else if (lasting && !decode.bad && answer.len && answer.data[0] == SESSION_COVERS)
+                change_covers(sessions, lasting, answer);
         }
     }
     return rc;

@@ -4,6 +4,7 @@
  *   a change           its record names session and message, and has the answer as its result
  *   begins, returns,   a record of its own, or of what the session had to let go: its result is an event
  *   lapses, ends
+ *   its covers change  a record of its own, with an event (kvcore/store/exec_cover.c)
  *   a snapshot         all sessions as they are (session_walk.h)
  */
 #ifndef KV_ENGINE_SESSION_LOG_H
@@ -21,7 +22,9 @@ int session_encode(struct buf *out, const struct lasting *lasting);
 /* These restore the table: first the sessions of a snapshot, then each record behind it. Invalid sessions are skipped,
  * since the data do not depend on them: their clients have to begin anew. -ENOMEM. */
 int sessions_decode(struct sessions *sessions, struct bytes bytes);
-/* `held`: the node that has lost its last name by the record's effects; 0: none. */
-int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held);
+/* `held`: the node that has lost its last name by the record's effects; 0: none. `changed`: what they have changed;
+ * NULL: unknown. */
+int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
+                    const struct footprint *changed);
 
 #endif

@@ -86,6 +86,6 @@ int start_plan(struct engine_loading *loading, struct disk *disk, bool tells_wha
     tree_skip_ids(tree, loading->conf.first_sequence);
     loading->conf.run = tells_what_is_written ? found.run : 0;
     return index ? epoch_record(&loading->epoch, loading->conf.promised_epoch, index, loading->recovery.time_ns,
-                                loading->recovery.index, loading->conf.first_sequence)
+                                loading->recovery.index, loading->conf.first_sequence, 0)
                  : 0;
 }

@@ -1,5 +1,6 @@
 /* The first record of an epoch has no effects, no session and no message id. Its result: 1, varint: the last index of
- * the epoch before, varint: the least sequence of new ids. Older records end before that. */
+ * the epoch before, varint: the least sequence of new ids, varint: flags. Older records end before the second
+ * or the third. */
 #include "kvcore/log/epoch.h"
 
 #include "kvcore/base/code.h"
@@ -96,11 +97,13 @@ uint64_t epoch_plan(struct nodeconf *conf, const struct epoch_found *found, uint
     return goes_on ? 0 : index + 1;
 }
 
-int epoch_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before, uint64_t sequence)
+int epoch_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before, uint64_t sequence,
+                 unsigned flags)
 {
     const struct record_head head = {.epoch = epoch, .index = index, .time_ns = time_ns};
-    char result[1 + 2 * VARINT_BYTES_MAX] = {RESULT_EPOCH};
-    size_t start, len = (size_t)(put_varint(put_varint(result + 1, before), sequence) - result);
+    char result[1 + 3 * VARINT_BYTES_MAX] = {RESULT_EPOCH};
+    const char *end = put_varint(put_varint(put_varint(result + 1, before), sequence), flags);
+    size_t start, len = (size_t)(end - result);
     int rc = record_begin(out, &head, &start);
     return rc < 0 ? rc : record_end(out, start, bytes_make(result, len));
 }
@@ -115,12 +118,18 @@ bool epoch_begins(const struct record *record, uint64_t *ret_before)
     return !decode.bad && *ret_before < record->head.index;
 }
 
-uint64_t epoch_first_sequence(const struct record *record)
+/* The number behind `skipped` others in the result; 0: the record ends before it. */
+static uint64_t number_of(const struct record *record, unsigned skipped)
 {
     struct decode decode = {record->result.data + 1, record->result.data + record->result.len, false};
-    (void)decode_varint(&decode);
+    for (; skipped > 0; skipped--)
+        (void)decode_varint(&decode);
     return decode.at < decode.end ? decode_varint(&decode) : 0;
 }
+
+uint64_t epoch_first_sequence(const struct record *record) { return number_of(record, 1); }
+
+uint64_t epoch_flags(const struct record *record) { return number_of(record, 2); }
 
 bool epoch_follows(const struct record *record, uint64_t last)
 {

@@ -48,13 +48,22 @@ bool epoch_wait(struct nodeconf *conf, const struct epoch_found *found, uint64_t
  * written. */
 uint64_t epoch_lead(struct nodeconf *conf, const struct epoch_found *found, uint64_t epoch, bool lost, uint64_t chance);
 
+/* What an epoch's first record says about the lasting sessions. */
+enum epoch_flag {
+    EPOCH_TAKEN_OVER = 1, /* a node begins it that did not lead until then */
+    EPOCH_COVERS = 2,     /* the sessions' covers still hold, and this epoch's primary keeps them up */
+};
+
 /* Appends the first record of an epoch to `out`. `before`: the last index of the previous epoch; `sequence`: the least
  * one of new ids. -ENOMEM. */
-int epoch_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before, uint64_t sequence);
+int epoch_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before, uint64_t sequence,
+                 unsigned flags);
 /* Is this the first record of an epoch? */
 bool epoch_begins(const struct record *record, uint64_t *ret_before);
 /* The least sequence of new ids, by the first record of an epoch; 0: an older kvfs wrote it. */
 uint64_t epoch_first_sequence(const struct record *record);
+/* Its flags (enum epoch_flag); 0 if an older kvfs wrote it. */
+uint64_t epoch_flags(const struct record *record);
 /* May this record stand behind the one of index `last`? It has the next index, or begins an epoch there. */
 bool epoch_follows(const struct record *record, uint64_t last);
 

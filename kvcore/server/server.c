@@ -449,6 +449,7 @@ static void on_session_timer(uv_timer_t *timer)
     while ((session = store_next_lost(server->store)))
         if (session->connection)
             conn_close(&((struct peer *)session->connection)->conn, -ETIMEDOUT);
+    store_review_covers(server->store);
     send_coherence(server);
     if (!server->store->coherence && !sessions_any_away(&server->store->state.sessions))
         uv_timer_stop(timer);

@@ -53,6 +53,8 @@ int exec_apply(struct exec *exec, struct effect *effect)
     effect->found = NULL; /* the effect may have moved or freed the node */
     if (exec->tells_touched && exec->session)
         touched_effect(&exec->store->touched, effect);
+    if (exec->footprint.bounded)
+        footprint_add_effect(&exec->footprint, effect);
     if (exec->store->coherence)
         coherence_effect(exec->store->coherence, exec->session ? &exec->session->member : NULL, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)

@@ -19,6 +19,7 @@ struct exec {
     uint64_t index;                /* version that this request gives to the nodes it changes */
     uint64_t seen;                 /* version of the newest change that the request has read, or a later one */
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
+    struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
     bool changed;
     bool tells_touched; /* changed nodes are noted in store->touched */
 };
@@ -100,6 +101,14 @@ bool store_may_shrink(struct store *store, uint64_t record_bytes);
 
 /* The most that a record takes, about, for a removed name or a changed node. */
 enum { RECORD_NAME_BYTES = 512 };
+
+/* --- where sessions have leases and locks (exec_cover.c) --- */
+
+/* Call it after a request that has granted leases. Puts them into the session's cover, and raises *wait so that the
+ * answer leaves when that is committed. If that is not possible, takes the leases out of the reply. */
+void store_cover_leases(struct store *store, struct lasting *lasting, struct kv_reply *reply, struct store_wait *wait);
+/* The same before the request's session gets a lock on this node. -ENOLCK with a text. */
+int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait);
 
 /* --- a store that follows (elsewhere.c) --- */
 

@@ -136,7 +136,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
     return refuse(exec, rc);
 }
 
-/* After a restart no lock is granted before the sessions that had locks have claimed them. */
+/* After a restart no lock is granted before the sessions that may have had one there have claimed theirs. */
 static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *claim)
 {
     struct lock_request *request = calloc(1, sizeof *request);
@@ -157,8 +157,10 @@ static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *cl
 
 static void serve_early(struct store *store)
 {
-    struct lock_request *request;
-    while ((request = TAILQ_FIRST(&store->early_locks))) {
+    for (struct lock_request *request = TAILQ_FIRST(&store->early_locks), *next; request; request = next) {
+        next = TAILQ_NEXT(request, list);
+        if (sessions_may_claim_lock(&store->state.sessions, request->node))
+            continue;
         TAILQ_REMOVE(&store->early_locks, request, list);
         request->early = false;
         int rc = locks_take(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
@@ -174,26 +176,40 @@ bool store_end_claims_if_due(struct store *store)
     if (sessions->expected && clock_mono_ms(store->options.clock) - sessions->expected_since_ms >= store_term_ms(store))
         TAILQ_FOREACH(lasting, &sessions->connected, list)
             sessions_give_up(sessions, lasting);
-    if (!sessions->expected) /* sessions that are away lapse by themselves */
-        serve_early(store);
+    serve_early(store); /* sessions that are away lapse by themselves */
     return !sessions->expected;
+}
+
+static int lock(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct store *store = exec->store;
+    const struct lasting *lasting = exec->session->lasting;
+    bool claims = lasting && lasting->expected;
+    if (!claims && !store_end_claims_if_due(store) && sessions_may_claim_lock(&store->state.sessions, id))
+        return ask_later(exec, id, claim);
+    if (exec->request->options & KV_OPT_WAIT)
+        return lock_or_wait(exec, id, claim);
+    return refuse(exec, locks_take(&store->locks, id, claim, NULL));
 }
 
 int exec_LOCK(struct exec *exec)
 {
+    struct store_wait covered = {.reads = true};
     struct node *node;
     struct lock_claim claim;
     int rc = read_claim(exec, &claim);
     if (rc == 0)
         rc = exec_node(exec, &exec->request->node, &node);
+    if (rc == 0)
+        rc = exec_cover_lock(exec, node->id, &covered);
     if (rc < 0)
         return rc;
-    const struct lasting *lasting = exec->session->lasting;
-    if (!(lasting && lasting->expected) && !store_end_claims_if_due(exec->store))
-        return ask_later(exec, node->id, &claim);
-    if (exec->request->options & KV_OPT_WAIT)
-        return lock_or_wait(exec, node->id, &claim);
-    return refuse(exec, locks_take(&exec->store->locks, node->id, &claim, NULL));
+    if (exec->seen) /* otherwise the answer waits for all records */
+        exec_saw(exec, covered.index);
+    rc = lock(exec, node->id, &claim);
+    if (exec->outcome->deferred && covered.index)
+        exec->outcome->deferred->safe = covered;
+    return rc;
 }
 
 int exec_UNLOCK(struct exec *exec)

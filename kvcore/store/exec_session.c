@@ -110,6 +110,7 @@ static struct session *lapse(struct store *store, struct session *session)
     if (session->lasting) {
         sessions_before_change(&store->state.sessions, session->lasting);
         session->lasting->lapsed = true;
+        lasting_reset_covers(session->lasting, false);
         store->state.sessions.lapsed++;
         sessions_give_up(&store->state.sessions, session->lasting);
     }
@@ -291,6 +292,12 @@ int exec_HELLO(struct exec *exec)
     /* An older client does not know the question `gone`, and would break the connection. */
     if (leases && session->lasting)
         farewells_join(&coherence->farewells, &session->member.farewell);
+    if (lasting && (!resumed || lapsed)) {
+        lasting_reset_covers(lasting, store->shared);
+        lasting->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
+    }
+    if (lasting && leases)
+        session->member.cover = &lasting->cached;
     if (lasting)
         describe(exec, lasting, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->term_ms : 0);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});

@@ -85,7 +85,7 @@ static void repeat(struct store *store, const struct answered *answered, enum du
     if (store->backing)
         outcome->safe = store_wait_least(store, (struct store_wait){answered->index, level, false});
     if (store->coherence)
-        outcome->recalls = coherence_fence(store->coherence);
+        outcome->recalls = coherence_fence(store->coherence, &answered->changed);
 }
 
 /* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a
@@ -99,6 +99,7 @@ static void remember(struct exec *exec)
     answered->message = session->message;
     answered->index = exec->index;
     answered->held = exec->held;
+    answered->changed = exec->footprint;
     exec->store->note.result = buf_bytes(&answered->answer);
 }
 
@@ -155,6 +156,7 @@ static void run(struct exec *exec, enum durability level)
     bool remembers = info->flags & KV_OP_W && exec_can_repeat(exec->session);
     if (remembers)
         store->note = (struct store_note){.session = exec->session->id, .message = exec->session->message};
+    exec->footprint.bounded = remembers && store->shared;
     exec->tells_touched = reply->tells_touched = kv_tells_touched(request->op, request->options);
     store->touched.count = 0;
     int rc = handlers[request->op](exec);
@@ -198,6 +200,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     }
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, request, reply);
+    if (store->coherence && store->coherence->grants.any)
+        store_cover_leases(store, session->lasting, reply, &outcome.safe);
     return outcome;
 }
 

@@ -31,10 +31,13 @@ static void expect(struct store *store, struct lasting *lasting)
     session->begun_ms = session->heard_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
+    /* What this node has inherited is committed with the first record of its epoch. */
+    lasting->covered_index = lasting->cached.bounded || lasting->locked.bounded ? store->state.index : 0;
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
     /* Without memory for this, changes do not wait for the client's kernel. */
     if (store->coherence && lasting->expected && lasting->lease_ms)
-        (void)coherence_expect(store->coherence, &session->member, lasting->same_host ? SESSION_NEARBY_MS : lease_ms);
+        (void)coherence_expect(store->coherence, &session->member, &lasting->cached,
+                               lasting->same_host ? SESSION_NEARBY_MS : lease_ms);
 }
 
 static void expect_all(struct store *store)
@@ -54,6 +57,7 @@ static void expect_all(struct store *store)
 void store_expect_sessions(struct store *store, struct sessions *sessions)
 {
     sessions_move(&store->state.sessions, sessions);
+    sessions_forget_covers(&store->state.sessions); /* a node without replicas does not keep them up */
     expect_all(store);
 }
 

@@ -132,6 +132,7 @@ void sessions_forget(struct sessions *sessions, struct lasting *lasting)
         }
     sessions->answers -= lasting->slot_count;
     free(lasting->slots);
+    lasting_reset_covers(lasting, false);
     radix_remove(&sessions->by_key, &sessions->mem, lasting->key);
     radix_remove(&sessions->by_id, &sessions->mem, lasting->session.id);
     TAILQ_REMOVE(list_of(sessions, lasting), lasting, list);
@@ -149,6 +150,55 @@ struct lasting *sessions_next_over(struct sessions *sessions, int64_t now_ms, in
             return lasting;
     }
     return NULL;
+}
+
+/* --- what a new primary knows --- */
+
+void lasting_reset_covers(struct lasting *lasting, bool bounded)
+{
+    cover_close(&lasting->cached);
+    cover_close(&lasting->locked);
+    lasting->cached.bounded = lasting->locked.bounded = bounded;
+}
+
+void sessions_forget_covers(struct sessions *sessions)
+{
+    struct lasting *lasting;
+    for (uint64_t id = 0; (lasting = radix_next(&sessions->by_id, id, &id)); id++) {
+        sessions_before_change(sessions, lasting);
+        lasting_reset_covers(lasting, false);
+    }
+}
+
+void sessions_forget_hosts(struct sessions *sessions)
+{
+    struct lasting *lasting;
+    for (uint64_t id = 0; (lasting = radix_next(&sessions->by_id, id, &id)); id++) {
+        sessions_before_change(sessions, lasting);
+        lasting->same_host = false;
+    }
+}
+
+static bool any_may_claim_lock(const struct lasting_list *list, uint64_t id)
+{
+    const struct lasting *lasting;
+    TAILQ_FOREACH(lasting, list, list)
+        if (lasting->expected && cover_has(&lasting->locked, id))
+            return true;
+    return false;
+}
+
+bool sessions_may_claim_lock(const struct sessions *sessions, uint64_t id)
+{
+    return sessions->expected &&
+           (any_may_claim_lock(&sessions->away, id) || any_may_claim_lock(&sessions->connected, id));
+}
+
+struct bytes session_covers_encode(char *out, const struct cover *cached, const struct cover *locked, bool replaces)
+{
+    out[0] = SESSION_COVERS;
+    const char *end = cover_encode(cover_encode(out + 1, cached, replaces), locked, replaces);
+    return bytes_make(out, (size_t)(end - out));
 }
 
 /* --- answers --- */
@@ -211,6 +261,7 @@ int lasting_prepare(struct sessions *sessions, struct lasting *lasting, uint64_t
         return -ENOMEM;
     answered->answer.len = 0;
     answered->held = 0;
+    answered->changed = (struct footprint){0};
     return buf_reserve(&answered->answer, ANSWERED_BYTES);
 }
 

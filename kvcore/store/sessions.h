@@ -24,8 +24,9 @@
  *
  * RESTART. The log and the snapshots know the sessions and their answers (session_log.h). After a restart the store
  * treats each session as away and expects its client back. The log does not know which leases, locks and nameless nodes
- * a session had. While `expected` is not 0, these may still belong to sessions of the last run. So every change waits
- * for the sessions that had leases, and no lock is granted before the sessions have claimed theirs. A client learns
+ * a session had. While `expected` is not 0, these may still belong to sessions of the last run. So a change waits
+ * for the sessions that had leases, and a lock until the sessions have claimed theirs: in a shard only for those whose
+ * covers have the node (exec_cover.c), else for all. A client learns
  * from the answer to hello (`restarted`) that it must claim: it names what it had, and ends with the operation `claim`.
  * It need not claim a node that it holds by an answer which it may not have received yet (`held`).
  *
@@ -62,7 +63,9 @@ struct session {
 };
 
 /* Events of a lasting session that the log records; the numbers are those of the log's format (docs/formats.md). */
-enum session_event { SESSION_BEGINS = 1, SESSION_LAPSES = 2, SESSION_ENDS = 3 };
+enum session_event { SESSION_BEGINS = 1, SESSION_LAPSES = 2, SESSION_ENDS = 3, SESSION_COVERS = 4 };
+
+enum { SESSION_COVERS_BYTES_MAX = 1 + 2 * COVER_CODE_BYTES_MAX };
 
 /* The answer to the last change in a slot. */
 struct answered {
@@ -70,6 +73,7 @@ struct answered {
     uint64_t index;    /* the change's index */
     struct buf answer; /* the whole encoded message */
     uint64_t held;     /* the node that lost its last name by this change; 0: none, or a snapshot had the answer */
+    struct footprint changed; /* what the change has changed */
 };
 
 TAILQ_HEAD(session_list, session);
@@ -85,6 +89,9 @@ struct lasting {
     bool expected;     /* the store has restarted, and the client has not claimed yet */
     uint32_t lease_ms; /* term of the session's leases; 0: it asked for none */
     int64_t since_ms;  /* when the session was connected, or went away */
+    struct cover cached, locked; /* where the session may have leases, and locks (exec_cover.c) */
+    uint64_t covered_index;      /* the covers are committed with this record; 0: no record has changed them */
+    int64_t review_ms;           /* when to see whether the covers can shrink */
     struct answered **slots;
     uint32_t slot_count;
     TAILQ_ENTRY(lasting) list;
@@ -139,6 +146,17 @@ void sessions_give_up(struct sessions *sessions, struct lasting *lasting);
 /* The session has lost its connection; the session has a new one. */
 void sessions_leave(struct sessions *sessions, struct lasting *lasting, int64_t now_ms);
 void sessions_return(struct sessions *sessions, struct lasting *lasting, int64_t now_ms);
+
+/* From now on the session's covers have nothing, or everything. */
+void lasting_reset_covers(struct lasting *lasting, bool bounded);
+/* No session's covers can be trusted any more. */
+void sessions_forget_covers(struct sessions *sessions);
+/* The store has moved to a node that may be on another host than the clients that were near the last one. */
+void sessions_forget_hosts(struct sessions *sessions);
+/* May a session that is expected back claim a lock on this node? */
+bool sessions_may_claim_lock(const struct sessions *sessions, uint64_t id);
+/* Writes the event SESSION_COVERS to `out`, which has SESSION_COVERS_BYTES_MAX. */
+struct bytes session_covers_encode(char *out, const struct cover *cached, const struct cover *locked, bool replaces);
 
 /* Frees the session, which must hold nothing but answers. */
 void sessions_forget(struct sessions *sessions, struct lasting *lasting);

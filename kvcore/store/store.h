@@ -84,7 +84,7 @@ struct store_info_source {
 struct store_note {
     uint64_t session;    /* 0: none */
     uint64_t message;    /* the request's number; 0: the note is about `event` */
-    struct bytes result; /* the answer to the request */
+    struct bytes result; /* the answer to the request, or an encoded event */
     enum session_event event;
     const struct lasting *lasting; /* the session that the event is about */
 };
@@ -114,8 +114,9 @@ struct store {
     unsigned searched_slot;      /* where store_release_orphans continues */
     uint64_t searched_sequence;
     struct store_backing *backing; /* NULL: the store is only in memory; borrowed */
-    bool shared;  /* replicas repeat the log, so answers wait until they have what the answers tell of (journal.h) */
-    bool loading; /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
+    bool shared; /* replicas repeat the log, so answers wait until they have what the answers tell of (journal.h) */
+    uint64_t committed; /* while `shared`: the index up to which the replicas have the log */
+    bool loading;       /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
     unsigned loaded_percent;
     /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
      * happens here changes the data (kvcore/engine/follow.h). */
@@ -196,8 +197,8 @@ void store_follow(struct store *store, const char *primary);
 /* Ends that: the clients of the lasting sessions are expected back, as after a restart. */
 void store_lead(struct store *store);
 
-/* Ends the wait for claims when each expected session has claimed what it had, or has had a term to do so. Then serves
- * those who have asked for locks meanwhile. True: the wait is over. */
+/* Ends the wait for claims when each expected session has claimed what it had, or has had a term to do so. Serves those
+ * who have asked for locks that nobody can claim any more. True: the wait is over. */
 bool store_end_claims_if_due(struct store *store);
 /* Once no session is expected any more: releases the nameless nodes that sessions of an earlier run held and nobody has
  * claimed. Looks at up to `max` nodes, and counts the released ones in *released. False: it has looked at all. */
@@ -220,6 +221,10 @@ void store_session_leave(struct store *store, struct session *session);
  * The caller closes its connection if it has one. NULL: none. Also forgets sessions that have been away for very
  * long. */
 struct session *store_next_lost(struct store *store);
+
+/* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_cover.c). The owner calls it
+ * several times a term. */
+void store_review_covers(struct store *store);
 
 /* Runs one request and fills the reply, which need not be cleared before. The reply is borrowed until the next call. */
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,

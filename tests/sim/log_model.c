@@ -52,7 +52,7 @@ void log_model_write(struct disk *disk, const struct log_model *model, struct ch
         struct buf record = {0};
         size_t start;
         if (place.epoch > last.epoch) {
-            assert_int_equal(epoch_record(&record, place.epoch, place.index, 1, last.index, 1), 0);
+            assert_int_equal(epoch_record(&record, place.epoch, place.index, 1, last.index, 1, 0), 0);
             assert_int_equal(aof_begin_epoch(aof, place.epoch, place.index, buf_bytes(&record)), 0);
         } else {
             assert_int_equal(record_begin(&record, &head, &start), 0);

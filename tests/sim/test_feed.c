@@ -371,7 +371,7 @@ static void a_replica_that_has_all_of_a_snapshot_goes_on_behind_it(void **state)
     assert_int_equal(aof_remove_until(aof, 20), 0);
     assert_int_equal(ask(disk, at(20), at(20), &feed), FEED_GOES_ON);
     feed_close(feed);
-    assert_int_equal(epoch_record(&record, 2, 30, 1, 20, 1), 0);
+    assert_int_equal(epoch_record(&record, 2, 30, 1, 20, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 30, buf_bytes(&record)), 0);
     assert_int_equal(ask(disk, at(20), (struct log_end){2, 30}, &feed), FEED_GOES_ON);
     struct buf out = {0};
@@ -399,7 +399,7 @@ static struct aof *log_behind_snapshot(struct disk *disk, uint64_t last)
     assert_int_equal(story_snapshot(disk, 20), 1);
     assert_int_equal(aof_remove_until(aof, 20), 0);
     append(aof, 21, last);
-    assert_int_equal(epoch_record(&record, 2, 30, 1, last, 1), 0);
+    assert_int_equal(epoch_record(&record, 2, 30, 1, last, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 30, buf_bytes(&record)), 0);
     buf_close(&record);
     return aof;
@@ -600,7 +600,7 @@ static void a_replica_is_not_cut_without_a_later_epoch(void **state)
     append(aof, 1, 5);
     assert_int_equal(feed_open(disk, at(6), at(5), &feed, &start, &common), -ESTALE);
     assert_int_equal(feed_open(disk, (struct log_end){2, 3}, at(5), &feed, &start, &common), -ESTALE);
-    assert_int_equal(epoch_record(&record, 2, 6, 1, 5, 1), 0);
+    assert_int_equal(epoch_record(&record, 2, 6, 1, 5, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 6, buf_bytes(&record)), 0);
     assert_int_equal(ask(disk, (struct log_end){2, 3}, (struct log_end){2, 6}, &feed), FEED_COPIES);
     buf_close(&record);

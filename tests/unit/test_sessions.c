@@ -165,13 +165,13 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     lasting->same_host = true;
     lasting->lease_ms = 10000;
     assert_int_equal(session_event_encode(&event, SESSION_BEGINS, lasting), 0);
-    assert_int_equal(sessions_replay(&sessions, &record, 0), 0);
+    assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
     encode_all(&sessions, &bytes);
 
     record = (struct record){.head = {.session = 9, .index = 76}, .result = buf_bytes(&event)};
-    assert_int_equal(sessions_replay(&again, &record, 0), 0);
+    assert_int_equal(sessions_replay(&again, &record, 0, NULL), 0);
     record = (struct record){.head = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
-    assert_int_equal(sessions_replay(&again, &record, 0), 0);
+    assert_int_equal(sessions_replay(&again, &record, 0, NULL), 0);
     encode_all(&again, &same);
     assert_true(bytes_equal(buf_bytes(&bytes), buf_bytes(&same)));
     sessions_forget(&again, sessions_any(&again));
@@ -184,7 +184,7 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
             sessions_forget(&again, found);
     }
     record = (struct record){.head = {.session = 9, .index = 78}, .result = bytes_of("\x03")};
-    assert_int_equal(sessions_replay(&sessions, &record, 0), 0);
+    assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
     assert_null(sessions_any(&sessions));
     buf_close(&bytes);
     buf_close(&same);

@@ -363,7 +363,7 @@ static void what_an_answer_that_was_lost_tells_of_stays(void **state)
     assert_int_equal(sessions_begin(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
     sessions_leave(&sessions, lasting, 0);
-    assert_int_equal(sessions_replay(&sessions, &record, unheard), 0);
+    assert_int_equal(sessions_replay(&sessions, &record, unheard, NULL), 0);
     store_expect_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
     assert_int_equal(run(f, mount, &claim), 0);
