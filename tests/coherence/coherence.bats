@@ -26,5 +26,5 @@ act() {
 }
 
 @test "... also when the primary of a shard hands over, is killed, or stands still and another is promoted" {
-    act --seconds 8 --lease 0.5 --replicas 2 --faults handover primary pause replica
+    act --seconds 8 --lease 0.5 --replicas 2 --faults handover primary pause replica host
 }

@@ -9,15 +9,16 @@
     handover, primary, pause, replica      of a store with replicas:
              the primary hands over; it is killed, or stopped for a while (SIGSTOP), and another promoted; a replica is
              killed; whoever was killed is started again, and all are in sync at the end
+    host     the primary and a mount are killed together, and another node is promoted
+    frozen   the primary is killed while a mount's daemon is stopped, and another node is promoted
 """
 import random
 import signal
-import subprocess
 import time
 
 from rig import await_for
 
-KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica")
+KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen")
 NEED_ROOT = ("cut", "link")
 
 
@@ -82,7 +83,9 @@ class Faults:
         await_for(lambda: any(map(succeeds, others)), lambda: "nobody can be promoted:\n" + "".join(said[-4:]))
 
     def primary(self, _):
-        primary = self.rig.primary()
+        self.replace(self.rig.primary())
+
+    def replace(self, primary):
         primary.kill()
         self.promote(primary)
         time.sleep(self.chance.choice((0, self.chance.random())))
@@ -107,8 +110,25 @@ class Faults:
 
     def mount(self, mount):
         with mount.at_rest():
-            mount.process.kill()
-            mount.process.wait()
-            subprocess.run(["fusermount3", "-u", "-z", mount.path], check=True)
+            mount.kill()
             mount.start()
+        return mount.name
+
+    def host(self, mount):
+        primary = self.rig.primary()
+        with mount.at_rest():
+            primary.process.send_signal(signal.SIGSTOP)  # it is not to notice the mount's end
+            mount.kill()
+            self.replace(primary)
+            mount.start()
+        return mount.name
+
+    def frozen(self, mount):
+        """The programs of that host go on before its daemon does, and read what their kernel has cached."""
+        primary = self.rig.primary()
+        with mount.at_rest():
+            mount.process.send_signal(signal.SIGSTOP)
+            self.replace(primary)
+        time.sleep(self.a_while())
+        mount.process.send_signal(signal.SIGCONT)
         return mount.name

@@ -43,6 +43,11 @@ class Mount:
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.rig.log)
         await_for(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
 
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+        subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
+
     @contextlib.contextmanager
     def at_rest(self):
         self.resting.value = 1

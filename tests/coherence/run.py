@@ -3,10 +3,10 @@ some order of all changes must explain every result.
 
     make coherence SECONDS=60 SEED=1 FAULTS="stop cut"        or: /usr/bin/python3 tests/coherence/run.py --help
 
-A server and the mounts are started for it, and ended. The processes act in rounds, each in a directory of its own; while
-one runs, the history of the last is checked (search.py, by the rules of model.py). What cannot be is shown as the few calls
-that it follows from, and the exit status is 1. A seed gives the same calls again, though not their moments: a race may
-take a few runs to come back. What can go wrong meanwhile is in faults.py.
+A server and the mounts are started for it, and ended. The processes act in rounds, each in a directory of its own below
+changing top-level names; while one runs, the history of the last is checked (search.py, by the rules of model.py). What
+cannot be is shown as the few calls that it follows from, and the exit status is 1. A seed gives the same calls again,
+though not their moments: a race may take a few runs to come back. What can go wrong meanwhile is in faults.py.
 """
 import argparse
 import multiprocessing
@@ -23,6 +23,7 @@ from rig import PASSWORD, Rig
 from worker import ByKey, ByMount, Worker
 
 ROUND_S = 0.3
+TOPS = 4  # top-level names that the rounds take turns below
 FOREVER_S = 1 << 40
 ANSWER_S = 60  # a call that takes longer is a failure
 
@@ -112,16 +113,20 @@ def options_of_command_line():
 def rounds(rig, options):
     """(name, fault, calls) of each."""
     actors, striking = Actors(rig, options), faults.Faults(rig, options.faults, options.seed)
+    for top in range(TOPS):
+        rig.make_folder(f"top{top}")
     give_up, number, last = time.monotonic() + options.seconds, 0, None
     while time.monotonic() < give_up:
         number += 1
-        rig.make_folder(f"r{number}")
-        actors.begin(f"r{number}")
+        # Every other round has a new top-level name, which no mount has looked below yet.
+        name = f"r{number}" if number % 2 else f"top{number // 2 % TOPS}/r{number}"
+        rig.make_folder(name)
+        actors.begin(name)
         fault = striking.strike() if options.faults else ""
         actors.end_soon()
         if last:
             yield last
-        last = f"r{number}", fault, actors.calls()
+        last = name, fault, actors.calls()
     yield last
 
 
@@ -135,9 +140,11 @@ def main():
             undecided += not check(name, fault, calls, options)
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
-            longest[kind] = max(longest.get(kind, 0), *(call.end - call.start for call in calls))
+            for call in calls:  # the key clients here are simple: they stay with a stopped primary until it wakes
+                where = (kind + " " if kind else "") + ("by key" if call.who.startswith("kv.") else "on a mount")
+                longest[where] = max(longest.get(where, 0), call.end - call.start)
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
-          ", ".join(f"{took / 1e6:.0f} ms" + (f" ({kind})" if kind else "") for kind, took in longest.items()))
+          ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
     if undecided:
         print(f"but for {undecided} rounds that had too many orders to try")
 
