@@ -255,13 +255,14 @@ $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 BASH_COMPLETIONS := $(PREFIX)/share/bash-completion/completions
 # Only of a system prefix: systemd looks nowhere else, and gives the service /var/lib/kvfs, which kvcored.conf names.
 UNITS := $(PREFIX)/lib/systemd/system
-CONFIG := $(DESTDIR)$(SYSCONFDIR)/kvfs/kvcored.conf
-CONFIG_TEXT = sed 's|/var/lib/kvfs|$(LOCALSTATEDIR)/lib/kvfs|; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|' scripts/kvcored.conf
+CONFIG_DIR := $(DESTDIR)$(SYSCONFDIR)/kvfs
+CONFIGS := kvcored.conf kvsentinel.conf
+CONFIG_TEXT = sed 's|/var/lib/kvfs|$(LOCALSTATEDIR)/lib/kvfs|; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|' scripts/$$name
 MAN := $(PREFIX)/share/man
 
 install: all
 	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(SBINDIR)
-	for program in kvcored kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
+	for program in kvcored kvsentinel kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
 	install -m 755 $(LIBEXEC)/kv-copy $(DESTDIR)$(PREFIX)/libexec/kvfs/
 	ln -sf $(PREFIX)/bin/kvfs $(DESTDIR)$(SBINDIR)/mount.kvfs
 	for page in $(wildcard docs/man/*.[158]); do \
@@ -273,15 +274,16 @@ install: all
 	for unit in $(if $(SYSTEM_PREFIX),$(wildcard scripts/systemd/*)); do name=$${unit##*/}; install -d $(DESTDIR)$(UNITS) && \
 		sed 's|/usr/local|$(PREFIX)|g; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|g' $$unit > $(DESTDIR)$(UNITS)/$$name && \
 		chmod 644 $(DESTDIR)$(UNITS)/$$name || exit; done
-	[ -e $(CONFIG) ] || { install -d $(dir $(CONFIG)) && $(CONFIG_TEXT) >$(CONFIG); }
+	[ -d $(CONFIG_DIR) ] || install -d $(CONFIG_DIR)
+	for name in $(CONFIGS); do [ -e $(CONFIG_DIR)/$$name ] || $(CONFIG_TEXT) >$(CONFIG_DIR)/$$name || exit; done
 
 # What is stored stays, and so does a configuration that somebody has changed.
 uninstall:
-	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
+	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
 	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs
 	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))
 	rm -f $(DESTDIR)$(BASH_COMPLETIONS)/mount.kvfs $(DESTDIR)$(MAN)/man8/mount.kvfs.8
 	rm -f $(patsubst scripts/systemd/%,$(DESTDIR)$(UNITS)/%,$(wildcard scripts/systemd/*))
-	if $(CONFIG_TEXT) | cmp -s - $(CONFIG); then rm $(CONFIG); fi
-	if [ -d $(dir $(CONFIG)) ]; then rmdir --ignore-fail-on-non-empty $(dir $(CONFIG)); fi
+	for name in $(CONFIGS); do if $(CONFIG_TEXT) | cmp -s - $(CONFIG_DIR)/$$name; then rm $(CONFIG_DIR)/$$name; fi; done
+	if [ -d $(CONFIG_DIR) ]; then rmdir --ignore-fail-on-non-empty $(CONFIG_DIR); fi

@@ -2,7 +2,7 @@
 _kvcored() {
     local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]}
     case $prev in
-    --config | -c | --password-file | --unix) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
+    --config | -c | --password-file | --unix | --sentinel) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
     --dir | -d) mapfile -t COMPREPLY < <(compgen -d -- "$cur") ;;
     --log-level) mapfile -t COMPREPLY < <(compgen -W 'error warning info debug' -- "$cur") ;;
     --maxmemory-policy) mapfile -t COMPREPLY < <(compgen -W 'noeviction allkeys-lru allkeys-lfu volatile-ttl' -- "$cur") ;;

@@ -83,6 +83,16 @@ answers() {
     answers 1 "no sentinels watch" -s "kv://$(address_of d)" sentinel
 }
 
+@test "the shell completes verbs, shards and replicas" {
+    start_watched
+    # shellcheck source=/dev/null
+    . "$KV_TOP/scripts/completion/kv.bash"
+    offered() { COMP_LINE="kv -s $WATCHED sentinel $1" && COMP_POINT=${#COMP_LINE} && { _kv || true; } && echo "${COMPREPLY[*]}"; }
+    [ "$(offered re)" = "remove release" ]
+    [ "$(offered 'check ')" = cache ]
+    [ "$(offered 'failover cache ' | wc -w)" = 2 ]
+}
+
 @test "check says no while all run on one machine" {
     start_watched
     answers 1 "^danger .*one machine" -s "$WATCHED" sentinel check

@@ -240,6 +240,15 @@ installed() {
     grep -qx 'StateDirectory=kvfs' "$T/root/usr/lib/systemd/system/kvcored.service"
 }
 
+@test "an installed sentinel says what to configure, and uninstall leaves nothing" {
+    installed /usr
+    grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
+    grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
+    says 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
+    make -s -C "$KV_TOP" uninstall PREFIX=/usr DESTDIR="$T/root" SAN="${SAN:-}" 3>&-
+    is '' find "$T/root" ! -type d
+}
+
 @test "below a private prefix the installed configuration keeps what is stored there too" {
     installed "$T/own"
     start_server --listen 127.0.0.1:0 --config "$T/root$T/own/etc/kvfs/kvcored.conf"
