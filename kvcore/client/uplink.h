@@ -11,9 +11,9 @@
  * tried, the first `hello` asks for no session: two addresses may lead to one node, and a session that lasts is to be
  * resumed once. Nor does it once a shard has served the client or is nearby, since the node may be refused then.
  *
- * SENTINELS. The given nodes of a kv+sentinel:// address are sentinels. Their `hello` names the shard, and they answer as
- * a replica does, with MOVED. Each is asked again and again until a node serves, and the node that one of them names is
- * tried at once. So no round of attempts has to end first, which a silent address would hold up.
+ * SENTINELS. The given nodes of a kv+sentinel:// address are sentinels. Their `hello` names the shard, and they answer
+ * as a replica does, with MOVED. Each is asked again and again until a node serves, and the node that one of them names
+ * is tried at once. So no round of attempts has to end first, which a silent address would hold up.
  *
  * MEMBERS. From the primary the uplink learns the members of the shard, and so finds the next primary although the user
  * named one node only. While messages go either way, or a request waits, it asks for them again each

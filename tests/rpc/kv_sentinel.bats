@@ -140,3 +140,14 @@ answers() {
     answers 1 "no sentinels watch" -s "kv://$(address_of a)" sentinel
     on a set key value
 }
+
+# The default ports are free in a network of the test's own; its processes end with its first one.
+@test "without a store the sentinel on this machine is asked" {
+    unshare -rnpf ip link set lo up || skip "no network namespace can be made here"
+    printf 'dir = "%s"\nsentinels = 127.0.0.1\n' "$T/own" >"$T/own.conf"
+    mkfifo "$T/ready"
+    env -u KV_STORE T="$T" unshare -rnpf --kill-child sh -c 'ip link set lo up; kv sentinel 2>"$T/before"
+        kvsentinel "$T/own.conf" >"$T/ready" & read -r _ <"$T/ready"; kv sentinel >"$T/after"' 3>&-
+    grep -q 'no sentinel answers at 127.0.0.1:27400' "$T/before"
+    grep -qE '^127.0.0.1:27400 +this' "$T/after"
+}
