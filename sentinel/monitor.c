@@ -315,7 +315,7 @@ static bool is_read_due(const struct monitor *monitor, int64_t now_ms, struct mo
     if (monitor->refusal[0] || monitor->is_behind)
         return is_due(todo, monitor->called_ms + READ_AGAIN_MS, now_ms);
     return !monitor->has_read || monitor->may_have_changed || monitor->phase == MONITOR_READS ||
-           now_ms - monitor->called_ms >= READ_MS;
+           now_ms - monitor->called_ms >= (monitor->phase == MONITOR_SUSPECTS ? SLOW_MS : READ_MS);
 }
 
 static void call_register(struct monitor *monitor, int64_t now_ms, struct monitor_todo *todo)

@@ -81,7 +81,8 @@ static const char *fault_of(const struct monitor *monitor, const struct monitor_
         return "other sentinels watch it, or these under another name; if those are gone, `kv sentinel release` frees "
                "it";
     if (!node->last.shard)
-        return "it has no replica and is none, or is loading its data";
+        return monitor_has_roster(monitor) ? "it is loading its data, has lost them, or has left the shard"
+                                           : "it has no replica and is none, or is loading its data";
     if (monitor_has_roster(monitor) && node->last.shard != monitor->roster.shard)
         return "it belongs to another shard now; watch that under another name";
     if (node->last.misses_register)

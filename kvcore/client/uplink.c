@@ -442,7 +442,7 @@ static void on_welcome(struct line *line, const struct message *message)
     struct welcome welcome;
     hello_decode(uplink->hub.decoder, message, uplink->while_loading, &welcome);
     if (welcome.waits && uplink->serves == UPLINK_PRIMARY && !uplink->while_waiting && !line->hello.wants_session)
-        welcome.error = KV_BUSY; /* so a request that times out tells the reason */
+        welcome.error = KV_MOVED; /* so a request that times out tells the reason */
     uplink->in_shard |= welcome.error == KV_MOVED || welcome.waits;
     line->node->standing = standing_of(&welcome);
     bool asks_again = welcome.error == KV_MOVED && uplink->serves == UPLINK_ANYBODY && !line->hello.from_replica;
