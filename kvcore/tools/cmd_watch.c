@@ -118,6 +118,8 @@ static int follow(struct watch *watch)
 {
     while (!output_failed()) {
         const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
+        if (reply->error == -ETIMEDOUT && watch->lost)
+            continue; /* the server may stay away for longer than a request waits */
         int exit_code = tool_check(watch->tool, NULL, reply);
         if (exit_code)
             return exit_code;

@@ -107,6 +107,20 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     [ "$(cut -d ' ' -f 1 "$T/steady" | uniq | wc -l)" -eq "$index" ]
 }
 
+@test "a watcher waits for a server that is away for longer than a request's timeout" {
+    start_server --dir "$T/data"
+    kv --timeout 1s watch --count 1 >"$T/line" 2>"$T/log" 3>&- &
+    local watcher=$!
+    wait_until watchers_are 1
+    kill_server
+    wait_until grep -q 'goes on when the server is back' "$T/log"
+    sleep 1.3
+    start_server --dir "$T/data"
+    kv set key v
+    wait $watcher
+    grep -q ' create key$' "$T/line"
+}
+
 @test "who is too slow is told that the history is gone, and costs the server nothing" {
     start_server --watch-history 64kb
     kv watch >"$T/lines" 2>"$T/complaint" &
