@@ -301,9 +301,35 @@ static void line_connect(struct uplink *uplink, struct client_node *node, const 
     }
 }
 
+/* Is the connection's peer at none of these addresses? */
+static bool has_moved(const struct line *line, const struct addrinfo *found)
+{
+    struct sockaddr_storage peer;
+    int bytes = sizeof peer;
+    if (uv_tcp_getpeername(&line->conn.tcp, (struct sockaddr *)&peer, &bytes) < 0)
+        return false;
+    for (; found; found = found->ai_next)
+        if (found->ai_addrlen == (socklen_t)bytes && memcmp(found->ai_addr, &peer, (size_t)bytes) == 0)
+            return false;
+    return true;
+}
+
+/* The node that serves us is silent. If it has come back at another address and is still the primary, the sentinels have
+ * no news to tell: only its name shows it. */
+static void node_recheck(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
+{
+    node_rest(uplink, node);
+    if (has_moved(uplink->up, found))
+        uplink_break(uplink, -ETIMEDOUT, "it is silent, and its name has another address now");
+}
+
 /* A name may have many addresses, for example those of all nodes. */
 static void node_connect(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
 {
+    if (uplink->address.by_sentinels && uplink->up && uplink->up->node == node) {
+        node_recheck(uplink, node, found);
+        return;
+    }
     for (unsigned count = 0; found && count < HOST_LINES_MAX; found = found->ai_next, count++)
         line_connect(uplink, node, found->ai_addr);
     line_ended(uplink, node);

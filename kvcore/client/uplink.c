@@ -316,7 +316,7 @@ static void doubt(struct uplink *uplink)
     uplink->doubted = true;
     uplink->hurry_until_ms = uplink_now_ms(uplink) + HURRY_FOR_MS;
     TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        if (node != uplink->up->node)
+        if (node != uplink->up->node || uplink->address.by_sentinels) /* its own name may have moved: node_recheck */
             node->due_ms = uplink_now_ms(uplink);
 }
 
