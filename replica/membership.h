@@ -69,6 +69,7 @@ struct pending_order {
 struct consulted {
     struct membership *membership;
     bool reads, swaps;
+    int64_t heard_ms; /* its last answer that showed this shard */
 };
 
 /* How this node gets on with its sentinels. Times of 0: never. */
@@ -78,6 +79,8 @@ struct consulting {
     uint32_t swap_at;                          /* has got the last one */
     uint64_t swap_version;
     int64_t swap_ms, read_ms;
+    uint64_t alone_version;         /* would leave this node alone in sync ... */
+    int64_t alone_ms;               /* ... and was first wanted then */
     int64_t asked_ms;               /* the first question since the last answer */
     int64_t heard_ms;               /* the last answer that showed this shard */
     int64_t offered_ms;             /* a sentinel has last asked this node */

@@ -5,6 +5,10 @@
  * one that has answered first, and only after HEDGE_MS to the next as well, since two that propose at once hold each
  * other up. Every answer is a roster that the register has held; member_adopt takes it from there.
  *
+ * GOING ALONE. A primary that hears no replica may itself be the one that is cut off, and still reach the sentinel on its
+ * own host. Alone in sync it would serve nobody, and nobody could replace it. So before that swap it wants to hear from a
+ * majority of the sentinels, for at most ALONE_MS: time for them to fail it over. To delay a swap is always safe.
+ *
  * MOVING IN. A sentinel invites a primary that serves. That makes one more version by itself, which names the new home,
  * and none after it. The sentinels hear of that version, and put it into the register. Until the node has read its own
  * shard there it asks for no swap: the register may hold another shard, with the version that the swap expects.
@@ -23,6 +27,7 @@ enum {
     READ_SOON_MS = 250, /* while the node has no primary, or no answer */
     READ_START_MS = 60, /* while it may not act before it has read */
     MISSED_MS = 1000,
+    ALONE_MS = 3000,
 };
 
 static const struct roster_home *home_of(const struct membership *membership) { return &membership->file.roster.home; }
@@ -60,7 +65,7 @@ static void on_answer(struct consulted *asked, const struct kv_reply *reply)
     if (consulting->asked_ms)
         consulting->preferred = (uint32_t)(asked - consulting->sentinels);
     consulting->asked_ms = 0;
-    consulting->heard_ms = member_now_ms();
+    consulting->heard_ms = asked->heard_ms = member_now_ms();
     consulting->refusal[0] = '\0';
     member_adopt(membership, &roster, false);
     if (membership->shard.role == SHARD_WAITS)
@@ -69,11 +74,24 @@ static void on_answer(struct consulted *asked, const struct kv_reply *reply)
     member_name_on(membership);
 }
 
+static bool hears_majority(const struct membership *membership)
+{
+    uint32_t count = home_of(membership)->sentinels.count, heard = 0;
+    for (uint32_t i = 0; i < count; i++)
+        heard += membership->consulting.sentinels[i].heard_ms >= membership->consulting.alone_ms;
+    return heard > count / 2;
+}
+
 static void on_read(void *user, const struct kv_reply *reply)
 {
     struct consulted *asked = user;
+    struct membership *membership = asked->membership;
+    bool had_majority = hears_majority(membership);
     asked->reads = false;
     on_answer(asked, reply);
+    if (!had_majority && hears_majority(membership) && membership->shard.wanted.version &&
+        membership->shard.wanted.version == membership->consulting.alone_version)
+        member_act(membership, &(struct shard_todo){.propose = true});
 }
 
 static void on_swapped(void *user, const struct kv_reply *reply)
@@ -128,10 +146,36 @@ static int next_to_swap(const struct membership *membership, uint64_t version)
     return -1;
 }
 
+static uint32_t count_in_sync(const struct shard_config *config)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < config->count; i++)
+        count += config->members[i].in_sync;
+    return count;
+}
+
+/* Would this configuration leave the primary alone in sync, before it knows that others reach it? */
+static bool waits_to_go_alone(struct membership *membership, const struct shard_config *config)
+{
+    struct consulting *consulting = &membership->consulting;
+    if (!member_leads(membership) || count_in_sync(config) > 1 || count_in_sync(&membership->shard.config) == 1)
+        return false;
+    if (consulting->alone_version != config->version) {
+        consulting->alone_version = config->version;
+        consulting->alone_ms = member_now_ms();
+    }
+    if (hears_majority(membership) || member_now_ms() - consulting->alone_ms >= ALONE_MS)
+        return false;
+    member_read_register(membership);
+    return true;
+}
+
 void member_swap_register(struct membership *membership, uint64_t expected, const struct roster *roster)
 {
     struct consulting *consulting = &membership->consulting;
     struct buf bytes = {0};
+    if (waits_to_go_alone(membership, &roster->config))
+        return;
     int at = consulting->heard_ms ? next_to_swap(membership, roster->config.version) : -1;
     struct register_request request = {.expected = expected};
     if (at >= 0 && roster_to_value(roster, membership->file.node, &bytes, &request.value) == 0) {

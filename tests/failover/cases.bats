@@ -1,0 +1,77 @@
+#!/usr/bin/env bats
+# Single faults on three hosts that random rounds meet too seldom, or that show only as a long wait.
+
+load ../lib
+load ../crash/hosts
+
+setup() {
+    setup_kvfs
+    declare -gA NODES=() SENTINELS=()
+    export KV_PASSWORD=sesame
+    echo "$KV_PASSWORD" >"$T/password"
+    WATCHED=kv+sentinel://a,b,c/cache
+    start_network a b c
+}
+
+teardown() {
+    kill -KILL "${NODES[@]}" "${SENTINELS[@]}" ${WATCHER:-} 2>/dev/null || true
+    wait "${NODES[@]}" "${SENTINELS[@]}" ${WATCHER:-} 2>/dev/null || true
+    tail -n 25 "$T"/*.log || true
+    stop_network
+    teardown_kvfs
+}
+
+# start_node NAME [ARGUMENT...]: its group id is 7400, by which nft knows its packets.
+start_node() {
+    begin_at "$1" setpriv --regid 7400 --clear-groups kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" \
+        --password-file "$T/password" "${@:2}" >>"$T/$1.log" 2>&1
+    NODES[$1]=$BEGUN
+}
+
+# start_all DOWN_AFTER
+start_all() {
+    local name
+    start_node a
+    for name in b c; do start_node $name --replica-of a; done
+    for name in a b c; do
+        printf '%s\n' 'listen = {"0.0.0.0:27400"}' "dir = \"$T/$name.sentinel\"" "password = $KV_PASSWORD" \
+            'sentinels = {a, b, c}' 'monitor cache {' 'nodes = {a}' "down-after = $1" '}' >"$T/$name.conf"
+        begin_at $name kvsentinel -c "$T/$name.conf" >>"$T/$name.sentinel.log" 2>&1
+        SENTINELS[$name]=$BEGUN
+    done
+    wait_until are_in_sync
+    for name in a b c; do wait_until grep -q "watch this shard" "$T/$name.log"; done
+}
+
+store() { at clients kv -s "$WATCHED" "$@"; }
+
+are_in_sync() { [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ]; }
+
+@test "a primary that reaches only the sentinel on its own host does not take all others out, and is replaced" {
+    start_all 1s
+    store set key v
+    at a nft -f - <<END
+add table inet faults
+add chain inet faults output { type filter hook output priority 0; }
+add rule inet faults output meta oifname cable meta skgid 7400 drop
+END
+    [ "$(store get key)" = v ]
+}
+
+@test "a client follows a primary that comes back at another address before it is replaced" {
+    start_all 10m
+    begin_at clients kv -s "$WATCHED" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
+    WATCHER=$BEGUN
+    is_watched() { store info watch | grep -qx waiting:1; }
+    wait_until is_watched
+    at a ip addr del 10.77.0.1/24 dev cable
+    kill -KILL "${NODES[a]}"
+    wait "${NODES[a]}" || true
+    at a ip addr add 10.77.0.11/24 dev cable
+    sed 's/^10.77.0.1 a$/10.77.0.11 a/' "$T/hosts" >"$T/hosts.new"
+    cat "$T/hosts.new" 1<>"$T/hosts"
+    start_node a
+    store set key v
+    wait "$WATCHER"
+    grep -q 'its name has another address now' "$T/watch.log"
+}
