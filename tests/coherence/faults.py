@@ -11,6 +11,8 @@
              killed; whoever was killed is started again, and all are in sync at the end
     host     the primary and a mount are killed together, and another node is promoted
     frozen   the primary is killed while a mount's daemon is stopped, and another node is promoted
+
+With sentinels nobody is promoted by hand: they fail the primary over.
 """
 import random
 import signal
@@ -19,6 +21,7 @@ import time
 from rig import await_for
 
 KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen")
+KEEP_LOCKS = ("handover", "primary", "pause", "replica")  # no mount is cut off from whichever node serves
 NEED_ROOT = ("cut", "link")
 
 
@@ -72,6 +75,9 @@ class Faults:
     def promote(self, gone):
         """One of the others has everything, since each change is with two of three."""
         others = [node for node in self.rig.nodes if node is not gone]
+        if self.rig.sentinels:
+            await_for(lambda: self.rig.serving(others), "the sentinels do not fail over")
+            return
         self.chance.shuffle(others)
         said = []
 

@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -14,16 +15,16 @@ from model import HELD
 
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
-START_S = 10
+START_S = 30
 PASSWORD = "coherence"  # the server listens on more than loopback where there is a link to take down
 
 
-def await_for(condition, what):
+def await_for(condition, what, patience_s=START_S):
     """`what` failed: a text, or a function that finds out."""
-    give_up = time.monotonic() + START_S
+    give_up = time.monotonic() + patience_s
     while not condition():
         if time.monotonic() > give_up:
-            raise SystemExit(f"waited {START_S} s in vain: {what() if callable(what) else what}")
+            raise SystemExit(f"waited {patience_s} s in vain: {what() if callable(what) else what}")
         time.sleep(0.005)
 
 
@@ -103,8 +104,10 @@ class Node:
                    "--dir", f"{rig.folder}/data{self.number}", "--password-file", f"{rig.folder}/password"]
         if rig.namespace:
             command += ["--listen", f"{rig.namespace.here}:{self.ports[1]}"]
-        if rig.replicas:  # an acknowledged change is with two of them
-            command += ["--min-in-sync", "2"] + (["--replica-of", rig.nodes[0].address] if self.number else [])
+        if rig.replicas and not rig.watched:  # an acknowledged change is with two of them
+            command += ["--min-in-sync", "2"]
+        if self.number:
+            command += ["--replica-of", rig.nodes[0].address]
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=rig.log, text=True)
         ready = self.process.stdout.readline()
         if " ready: " not in ready:
@@ -128,16 +131,19 @@ class Node:
 
 
 class Rig:
-    def __init__(self, mounts, lease_s, link=False, replicas=0):
+    def __init__(self, mounts, lease_s, link=False, replicas=0, watched=False):
         self.folder = tempfile.mkdtemp(prefix="kvfs-coherence.")
         self.log = open(f"{self.folder}/log", "w+", encoding="utf-8")
         self.wanted, self.lease_s = mounts, lease_s
         self.mounts, self.nodes, self.namespace, self.wants_link, self.replicas = [], [], None, link, replicas
+        self.watched, self.sentinels = watched, {}  # each process by its address
 
     def __enter__(self):
         try:
             self.namespace = Namespace() if self.wants_link else None
             self.start_nodes()
+            if self.watched:
+                self.start_sentinels()
             for name in "ABCDEFGH"[: self.wanted]:
                 self.mounts.append(Mount(self, name, self.namespace if name == "A" else None))
         except BaseException:
@@ -154,6 +160,21 @@ class Rig:
             self.nodes.append(node)
         self.await_all_in_sync()
 
+    def start_sentinels(self):
+        """They must know each other's ports before they start. On an address of our own nobody takes those meanwhile."""
+        host = "127." + ".".join(str(byte % 254 + 1) for byte in os.urandom(3))
+        addresses = [f"{host}:{each.getsockname()[1]}" for each in [socket.create_server((host, 0)) for _ in range(3)]]
+        for number, address in enumerate(addresses):
+            path = f"{self.folder}/sentinel{number}"
+            with open(f"{path}.conf", "w", encoding="ascii") as file:
+                file.write(f'listen = {{{address}}}\ndir = "{path}"\npassword = {PASSWORD}\n'
+                           f"sentinels = {{{','.join(addresses)}}}\n"
+                           f"monitor cache {{\nnodes = {{{self.nodes[0].address}}}\n}}\n")
+            self.sentinels[address] = subprocess.Popen([f"{BIN}/kvsentinel", "-c", f"{path}.conf"], stdin=subprocess.DEVNULL,
+                                                       stdout=self.log, stderr=self.log)
+        await_for(lambda: all("monitor:cache" in node.ask("info", "replication")[0] for node in self.nodes),
+                  "the sentinels do not watch the shard")
+
     def await_all_in_sync(self):
         await_for(lambda: not self.replicas or any(
             [member["state"] == "serving" for member in node.members() if member["role"] == "primary"] and
@@ -162,15 +183,23 @@ class Rig:
                 f"{node.address}\n{node.ask('replicas')[0]}" for node in self.nodes))
 
     def primary(self):
-        """The node that serves; None: none does."""
-        for node in self.nodes:
+        """The node that serves, as soon as one does."""
+        found = []
+        await_for(lambda: found.append(self.serving(self.nodes)) or found[-1], "no node serves")
+        return found[-1]
+
+    def serving(self, nodes):
+        """None: none of these does."""
+        for node in nodes:
             for member in node.members():
                 if member["address"] == node.address and member["role"] == "primary" and member["state"] == "serving":
                     return node
         return None
 
     def address_for(self, namespace):
-        """Of all nodes, for whoever follows the primary."""
+        """Of all sentinels or all nodes, for whoever follows the primary."""
+        if self.sentinels and not namespace:
+            return f"kv+sentinel://:{PASSWORD}@{','.join(self.sentinels)}/cache"
         places = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
         return f"kv://:{PASSWORD}@" + ",".join(places)
 
@@ -184,7 +213,7 @@ class Rig:
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:
             subprocess.run(["fusermount3", "-u", "-z", mount.path], check=False)
-        for process in [mount.process for mount in self.mounts] + [node.process for node in reversed(self.nodes)]:
+        for process in [each.process for each in self.mounts + self.nodes[::-1]] + list(self.sentinels.values()):
             process.terminate()
             try:
                 process.wait(10)

@@ -73,11 +73,11 @@ class Actors:
 
 def check(name, fault, calls, options):
     """False: it could not be decided. Who is cut off for longer than a lease loses locks without a word, so they are looked
-    at where nothing went wrong."""
+    at where nothing went wrong, or only with a node of a shard."""
     calls, locks = exclusion.split(calls)
-    both = not fault and exclusion.overlap(locks)
+    both = (not fault or fault.split()[0] in faults.KEEP_LOCKS) and exclusion.overlap(locks)
     if both:
-        print(f"\nround {name}: two processes had a lock at once, and it was not shared by both:")
+        print(f"\nround {name}{fault and f' ({fault})'}: two processes had a lock at once, and it was not shared by both:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
         raise SystemExit(1)
     try:
@@ -89,6 +89,7 @@ def check(name, fault, calls, options):
         print(f"\nround {name}{fault and f' ({fault})'}: no order of the calls explains the last:")
         print("\n".join("  " + line for line in search.excerpt(calls, violation.call)))
         again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
+        again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
         print(f"\nTo look for it again: make coherence SECONDS={options.seconds:g} SEED={options.seed}{again}")
         raise SystemExit(1) from None
 
@@ -102,9 +103,12 @@ def options_of_command_line():
     parser.add_argument("--keys", type=int, default=2, help="key clients (2)")
     parser.add_argument("--lease", type=float, default=1, help="the server's --lease, in seconds (1)")
     parser.add_argument("--replicas", type=int, default=0, help="of the store: 2 for the faults that are about them (0)")
+    parser.add_argument("--sentinels", action="store_true", help="three of them watch the store, which needs replicas")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"one a round, of these: {' '.join(faults.KINDS)}")
     options = parser.parse_args()
+    if options.sentinels and not options.replicas:
+        parser.error("--sentinels needs --replicas")
     if os.geteuid() != 0 and set(options.faults) & set(faults.NEED_ROOT):
         parser.error(f"only root can do these: {' '.join(faults.NEED_ROOT)}")
     return options
@@ -135,7 +139,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
-    with Rig(options.mounts, options.lease, "link" in options.faults, options.replicas) as rig:
+    with Rig(options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as rig:
         for name, fault, calls in rounds(rig, options):
             undecided += not check(name, fault, calls, options)
             count, done = count + len(calls), done + 1
