@@ -83,7 +83,7 @@ SOURCES := $(sort $(foreach folder,kvcore/* fsd replica sentinel tests/*,$(wildc
 
 # --- goals -------------------------------------------------------------------------------------------
 
-.PHONY: all run cluster stop check crash simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
+.PHONY: all run cluster stop check crash failover simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
 
 all: $(PROGRAMS)
 
@@ -98,6 +98,7 @@ help:
 	@echo '                FAULTS="stop cut link server mount" for some of these meanwhile'
 	@echo 'make stress SECONDS=n      fio, dbench, bonnie++ and stress-ng on the mounts; ON="embedded fio" for a part'
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
+	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
 	@echo 'make simulate SEEDS=n      shards with faults of every kind, under virtual time, on all cores'
 	@echo 'make fuzz       every fuzz target, $(FUZZ_SECONDS) seconds each (FUZZ_SECONDS=n)'
 	@echo 'make bench      measure, against peers too'
@@ -128,11 +129,12 @@ differ: all
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 
 # FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
-# (tests/coherence/faults.py).
+# (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
-		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(FAULTS),--faults $(FAULTS))
+		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
+		$(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" runs a part.
 stress: all
@@ -143,6 +145,13 @@ ROUNDS ?= 100
 crash: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(SEED)' KV_TEST_TIMEOUT_S=86400 \
 		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats
+
+# FAULTS="kill pause" takes some of those in tests/failover/strikes.py. rounds.log among the logs shows how far it is.
+failover: all
+	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
+		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
+		cat '$(BUILD)'/failover/*/said
 
 # Whole shards under virtual time; SEED=n begins with that one.
 SEEDS ?= 10000
@@ -190,7 +199,7 @@ clean:
 
 # One call, so that two never wait for each other's lock on the package database.
 packages:
-	@scripts/install build $(if $(filter check coherence differ,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
+	@scripts/install build $(if $(filter check coherence differ failover,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
 		$(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 

@@ -5,16 +5,14 @@
 #include <stdlib.h>
 
 enum {
-    SILENCE_MS_MIN = 120,
-    SILENCE_MS_OF_MINORITY = 480, /* the most that all silent endpoints of a minority may cost together */
-    LONG_BYTES = 256 << 10,
-    LINGER_MS = 7000, /* etcd's own limit for a request */
+    /* So long an endpoint may be silent before the next is asked too. Four silent ones of nine leave half a second. */
+    SILENCE_MS = 120,
+    BYTES_PER_MS = 16 << 10, /* a long request gets more time */
 };
 
 struct attempt {
     struct etcd_request *request;
     struct http_request *http; /* NULL: not begun, or over */
-    uint64_t began_ms;
     char why[ETCD_MESSAGE_BYTES];
 };
 
@@ -41,11 +39,7 @@ int etcd_client_init(struct etcd_client *client, uv_loop_t *loop, const struct s
     return http_new(loop, &client->http);
 }
 
-void etcd_client_close(struct etcd_client *client)
-{
-    etcd_client_cancel(client->lingering);
-    http_free(client->http);
-}
+void etcd_client_close(struct etcd_client *client) { http_free(client->http); }
 
 int etcd_client_choose(const struct etcd_client *client, unsigned tried)
 {
@@ -80,32 +74,13 @@ void etcd_client_cancel(struct etcd_request *request)
         return;
     for (unsigned i = 0; i < request->client->count; i++)
         http_cancel(request->attempts[i].http);
-    if (request->client->lingering == request)
-        request->client->lingering = NULL;
     buf_close(&request->body);
     uv_close((uv_handle_t *)&request->timer, on_closed);
 }
 
-static bool is_waiting(const struct etcd_request *request)
-{
-    for (unsigned i = 0; i < request->client->count; i++)
-        if (request->attempts[i].http)
-            return true;
-    return false;
-}
-
-static bool is_long(const struct etcd_request *request) { return request->body.len > LONG_BYTES; }
-
-static void on_lingered(uv_timer_t *timer) { etcd_client_cancel(timer->data); }
-
 static void finish(struct etcd_request *request, int rc, const struct etcd_result *result, const char *why)
 {
-    if (is_long(request) && is_waiting(request) && !request->client->lingering) {
-        request->client->lingering = request;
-        uv_timer_start(&request->timer, on_lingered, LINGER_MS, 0);
-    } else {
-        etcd_client_cancel(request);
-    }
+    etcd_client_cancel(request);
     request->on_result(request->user, rc, result, why);
 }
 
@@ -138,6 +113,14 @@ static void refuse(struct etcd_request *request, unsigned endpoint, int rc, cons
     finish(request, rc, NULL, why);
 }
 
+static bool is_waiting(const struct etcd_request *request)
+{
+    for (unsigned i = 0; i < request->client->count; i++)
+        if (request->attempts[i].http)
+            return true;
+    return false;
+}
+
 static void on_timer(uv_timer_t *timer);
 
 static void on_answer(void *user, int status, struct bytes answer, const char *why)
@@ -147,14 +130,8 @@ static void on_answer(void *user, int status, struct bytes answer, const char *w
     unsigned endpoint = (unsigned)(attempt - request->attempts);
     struct etcd_result result;
     attempt->http = NULL;
-    if (request == request->client->lingering) {
-        etcd_client_cancel(request);
-        return;
-    }
     if (status == 200 && etcd_json_decode_txn(answer, &request->txn, &result) == 0) {
-        struct etcd_client *client = request->client;
-        client->endpoints[endpoint].failed = 0;
-        client->usual_ms = (3 * client->usual_ms + uv_now(client->loop) - attempt->began_ms) / 4;
+        request->client->endpoints[endpoint].failed = 0;
         finish(request, 0, &result, "");
         etcd_json_close_result(&result);
         return;
@@ -183,19 +160,8 @@ static void try_endpoint(struct etcd_request *request, unsigned endpoint)
             etcd_client_avoid(request->client, i);
     request->tried |= 1u << endpoint;
     attempt->request = request;
-    attempt->began_ms = uv_now(request->client->loop);
     int rc = etcd_client_post(request->client, endpoint, &post, &attempt->http);
     strcpy(attempt->why, rc < 0 ? "out of memory" : "silent");
-}
-
-/* How long an endpoint may be silent before the next is asked too. An etcd that is slow gets longer, since every
- * repetition would make it slower still. */
-static uint64_t allowed_silence_ms(const struct etcd_request *request)
-{
-    const struct etcd_client *client = request->client;
-    uint64_t ms = SILENCE_MS_MIN + 2 * client->usual_ms;
-    uint64_t most_ms = SILENCE_MS_OF_MINORITY / (client->count > 2 ? client->count / 2 : 1);
-    return ms < most_ms ? ms : most_ms;
 }
 
 /* Asks one more endpoint, waits for those that were asked, or gives up. */
@@ -209,11 +175,10 @@ static void on_timer(uv_timer_t *timer)
         give_up(request);
         return;
     }
-    uint64_t wait_ms = request->deadline_ms - now_ms, silence_ms = allowed_silence_ms(request);
+    uint64_t wait_ms = request->deadline_ms - now_ms, silence_ms = SILENCE_MS + request->body.len / BYTES_PER_MS;
     if (next >= 0) {
         try_endpoint(request, (unsigned)next);
-        if (silence_ms < wait_ms && !(is_long(request) && is_waiting(request)))
-            wait_ms = silence_ms;
+        wait_ms = silence_ms < wait_ms ? silence_ms : wait_ms;
     }
     uv_timer_start(timer, on_timer, wait_ms, 0);
 }

@@ -4,10 +4,6 @@
  * the next gets the transaction too, and the first answer counts. So etcd may see a transaction several times, also
  * after its callback. Its write happens at most once, since it depends on the key's mod_revision; but the answer may
  * be that of a repetition, which says `written` false.
- *
- * A write of 1 MiB costs etcd 0.1 s of processor time, and it drops a request whose connection ends. So a long
- * write goes to another endpoint only after a failure, and one at a time lingers on after its deadline. Otherwise no
- * repetition would ever succeed on a busy machine.
  */
 #ifndef KV_SENTINEL_ETCD_CLIENT_H
 #define KV_SENTINEL_ETCD_CLIENT_H
@@ -31,8 +27,6 @@ struct etcd_client {
     struct etcd_endpoint endpoints[SETTINGS_ETCD_MAX];
     unsigned count;
     uint64_t failures;
-    struct etcd_request *lingering;
-    uint64_t usual_ms; /* a moving average of the time that an answer takes */
 };
 
 struct etcd_request;

@@ -18,11 +18,9 @@ enum { GRPC_PERMISSION_DENIED = 7, GRPC_UNAUTHENTICATED = 16 };
 static int put_base64(struct buf *out, const char *before, struct bytes bytes, const char *after)
 {
     char *text = base64_encode(bytes);
-    int rc = buf_printf(out, "%s\"", before);
-    if (rc == 0)
-        rc = buf_append(out, text, strlen(text));
+    int rc = buf_printf(out, "%s\"%s\"%s", before, text, after);
     free(text);
-    return rc < 0 ? rc : buf_printf(out, "\"%s", after);
+    return rc;
 }
 
 /* Appends the reads, but for that of `left_out`, and ends their list. */
@@ -90,41 +88,7 @@ int etcd_json_encode_watch(struct buf *out, const char *prefix)
 
 /* --- answers --- */
 
-/* jansson takes some 50 ms for each megabyte of a string, and the loop would stand still meanwhile. So it gets the
- * place of each value in `json`, as [offset, length], instead of the value. A value with an escape stays as it is. */
-static json_t *parse(struct bytes json)
-{
-    static const char field[] = "\"value\":\"";
-    struct buf brief = {0};
-    size_t done = 0;
-    int rc = json.len ? 0 : -EPROTO;
-    for (const char *text; rc == 0 && (text = memmem(json.data + done, json.len - done, field, strlen(field)));) {
-        text += strlen(field);
-        size_t offset = (size_t)(text - json.data);
-        const char *end = memchr(text, '"', json.len - offset);
-        if (!end || memchr(text, '\\', (size_t)(end - text)))
-            break;
-        rc = buf_append(&brief, json.data + done, offset - 1 - done);
-        if (rc == 0)
-            rc = buf_printf(&brief, "[%zu,%td]", offset, end - text);
-        done = (size_t)(end - json.data) + 1;
-    }
-    if (rc == 0)
-        rc = buf_append(&brief, json.data + done, json.len - done);
-    json_t *root = rc == 0 ? json_loadb(brief.data, brief.len, 0, NULL) : NULL;
-    buf_close(&brief);
-    return root;
-}
-
-/* The text of a field that `parse` has made of `json`. Its data is NULL if that is no string. */
-static struct bytes get_text(struct bytes json, const json_t *field)
-{
-    if (json_array_size(field) != 2)
-        return bytes_make(json_string_value(field), json_string_length(field));
-    uint64_t offset = (uint64_t)json_integer_value(json_array_get(field, 0));
-    uint64_t len = (uint64_t)json_integer_value(json_array_get(field, 1));
-    return offset <= json.len && len <= json.len - offset ? bytes_make(json.data + offset, len) : (struct bytes){0};
-}
+static json_t *parse(struct bytes json) { return json.len ? json_loadb(json.data, json.len, 0, NULL) : NULL; }
 
 /* 0: the field is missing, or no number. */
 static uint64_t get_number(const json_t *object, const char *name)
@@ -134,14 +98,14 @@ static uint64_t get_number(const json_t *object, const char *name)
 }
 
 /* Appends the field's bytes to `out`; a missing field has none. */
-static int get_base64(struct bytes json, const json_t *object, const char *name, struct buf *out)
+static int get_base64(const json_t *object, const char *name, struct buf *out)
 {
     const json_t *field = json_object_get(object, name);
     if (!field)
         return 0;
-    struct bytes text = get_text(json, field);
-    if (!text.data)
+    if (!json_is_string(field))
         return -EPROTO;
+    struct bytes text = bytes_make(json_string_value(field), json_string_length(field));
     size_t len;
     if (buf_reserve(out, text.len / 4 * 3 + 3) < 0)
         return -ENOMEM;
@@ -151,19 +115,19 @@ static int get_base64(struct bytes json, const json_t *object, const char *name,
     return 0;
 }
 
-static int get_entry(struct bytes json, const json_t *response, const char *key, struct etcd_entry *ret_entry)
+static int get_entry(const json_t *response, const char *key, struct etcd_entry *ret_entry)
 {
     const json_t *range = json_object_get(response, "response_range");
     const json_t *found = json_array_get(json_object_get(range, "kvs"), 0);
     if (!found)
         return json_is_object(range) ? 0 : -EPROTO;
     struct buf its_key = {0};
-    int rc = get_base64(json, found, "key", &its_key);
+    int rc = get_base64(found, "key", &its_key);
     ret_entry->mod_revision = get_number(found, "mod_revision");
     if (rc == 0 && (!ret_entry->mod_revision || !bytes_equal(buf_bytes(&its_key), bytes_of(key))))
         rc = -EPROTO;
     buf_close(&its_key);
-    return rc < 0 ? rc : get_base64(json, found, "value", &ret_entry->value);
+    return rc < 0 ? rc : get_base64(found, "value", &ret_entry->value);
 }
 
 int etcd_json_decode_txn(struct bytes json, const struct etcd_txn *txn, struct etcd_result *ret_result)
@@ -178,7 +142,7 @@ int etcd_json_decode_txn(struct bytes json, const struct etcd_txn *txn, struct e
     size_t next = result.written ? 1 : 0;
     for (size_t i = 0; rc == 0 && i < ETCD_READS_MAX && txn->reads[i]; i++)
         if (!result.written || strcmp(txn->reads[i], txn->write) != 0)
-            rc = get_entry(json, json_array_get(responses, next++), txn->reads[i], &result.entries[i]);
+            rc = get_entry(json_array_get(responses, next++), txn->reads[i], &result.entries[i]);
     json_decref(root);
     if (rc < 0)
         etcd_json_close_result(&result);
@@ -227,7 +191,7 @@ int etcd_json_decode_news(struct bytes json, struct etcd_news *ret_news)
     if (json_object_get(root, "error") || json_is_true(json_object_get(result, "canceled")))
         rc = -ECANCELED;
     for (size_t i = 0; rc == 0 && i < json_array_size(events); i++) {
-        rc = get_base64(json, json_object_get(json_array_get(events, i), "kv"), "key", &news.keys);
+        rc = get_base64(json_object_get(json_array_get(events, i), "kv"), "key", &news.keys);
         if (rc == 0)
             rc = buf_append(&news.keys, "", 1);
     }

@@ -28,16 +28,13 @@ bool base64_decode(struct bytes text, char *to, size_t *ret_len)
 {
     uint32_t group = 0;
     size_t count = 0, len = 0, at = 0;
-    uint8_t places[256] = {0}; /* of each digit, from 1 */
-    for (uint8_t i = 0; i < 64; i++)
-        places[(uint8_t)digits[i]] = i + 1;
     for (; at < text.len && text.data[at] != '='; at++) {
-        uint32_t place = places[(uint8_t)text.data[at]];
-        if (!place && strchr(" \t\r\n", text.data[at]))
+        if (strchr(" \t\r\n", text.data[at]))
             continue;
-        if (!place)
+        const char *digit = strchr(digits, text.data[at]);
+        if (!digit)
             return false;
-        group = group << 6 | (place - 1);
+        group = group << 6 | (uint32_t)(digit - digits);
         if (++count % 4 != 1) /* the first 6 bits of a group are not a byte yet */
             to[len++] = (char)(group >> (count % 4 == 2 ? 4 : count % 4 == 3 ? 2 : 0));
     }

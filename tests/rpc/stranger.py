@@ -16,15 +16,15 @@ REQUEST, RESPONSE, NOTIFICATION = 0, 1, 2
 
 
 class Stranger:
-    def __init__(self, address):
+    def __init__(self, address, timeout_s=20):
         kind, _, place = address.partition("://")
         if kind == "kv+unix":
             self.socket = socket.socket(socket.AF_UNIX)
             self.socket.connect(place)
         else:
             host, _, port = place.rpartition(":")
-            self.socket = socket.create_connection((host, int(port)))
-        self.socket.settimeout(20)
+            self.socket = socket.create_connection((host, int(port)), timeout_s)
+        self.socket.settimeout(timeout_s)
         self.unpacker = msgpack.Unpacker(raw=False, strict_map_key=False, max_buffer_size=1 << 30)
         self.id = 0
 

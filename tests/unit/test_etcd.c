@@ -68,7 +68,7 @@ static void start_etcd(void)
     execlp("etcd", "etcd", "--name=default", "--data-dir", folder, "--listen-client-urls", etcd_url,
            "--advertise-client-urls", etcd_url, "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls",
            peer_url, "--initial-cluster", cluster, "--heartbeat-interval=20", "--election-timeout=100",
-           "--quota-backend-bytes=2500000", NULL);
+           "--quota-backend-bytes=4000000", NULL);
     _exit(127);
 }
 
@@ -110,33 +110,18 @@ static struct answer await(int submitted, struct answer *answer)
     return *answer;
 }
 
-static struct answer get_once(struct registers *registers)
+static struct answer get(struct registers *registers)
 {
     struct answer answer = {0};
     return await(registers->ops->get(registers, "r", on_value, &answer), &answer);
 }
 
-static struct answer swap_once(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
+static struct answer swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
 {
     static char bytes[REGISTER_VALUE_BYTES_MAX];
     struct answer answer = {0};
     struct register_value value = {version, version + 1000, {bytes, len}};
     return await(registers->ops->swap(registers, "r", expected, &value, on_value, &answer), &answer);
-}
-
-/* On a busy machine a call may time out, and is repeated. */
-static struct answer get(struct registers *registers)
-{
-    struct answer answer;
-    AWAIT((answer = get_once(registers)).rc != -ETIMEDOUT);
-    return answer;
-}
-
-static struct answer swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
-{
-    struct answer answer;
-    AWAIT((answer = swap_once(registers, expected, version, len)).rc != -ETIMEDOUT);
-    return answer;
 }
 
 static struct answer change(struct registers *registers, bool add, const char *address)
@@ -148,7 +133,7 @@ static struct answer change(struct registers *registers, bool add, const char *a
 /* Writes the key of the id, or with NULL deletes it. The registers' loop stands still meanwhile. */
 static void overwrite_id(const char *text)
 {
-    struct etcd_layout layout = {0};
+    struct etcd_layout layout;
     struct answer answer = {0};
     struct http *http;
     struct http_request *request;
@@ -249,7 +234,7 @@ static void stopped_etcd_is_named_in_time(void **state)
     open_both();
     kill(etcd_pid, SIGSTOP);
     waitpid(etcd_pid, NULL, WUNTRACED);
-    struct answer answer = get_once(one);
+    struct answer answer = get(one);
     kill(etcd_pid, SIGCONT);
     assert_int_equal(answer.rc, -ETIMEDOUT);
     assert_in_range(answer.took_ms, REGISTER_PATIENCE_MS / 2, REGISTER_PATIENCE_MS * 2);
@@ -266,7 +251,7 @@ static void hints_go_on_after_a_restart_of_etcd(void **state)
     uint64_t id = one->id;
     kill_etcd();
     AWAIT(one->trouble[0] && two->trouble[0]);
-    assert_non_null(strstr(get_once(one).text, "connection refused"));
+    assert_non_null(strstr(get(one).text, "connection refused"));
     hints = 0;
     start_etcd();
     AWAIT(hints && is_well(one)); /* for what may have been missed */
@@ -284,8 +269,7 @@ static void lost_id_makes_new_and_empty_registers(void **state)
     uint64_t old = one->id;
     overwrite_id(NULL);
     hints = 0;
-    int rc = swap_once(one, 1, 2, 0).rc;
-    assert_true(rc == -ESTALE || rc == -ETIMEDOUT);
+    assert_int_equal(swap(one, 1, 2, 0).rc, -ESTALE);
     AWAIT(is_well(one) && one->id != old && two->id == one->id && hints);
     assert_int_equal(get(two).version, 0);
 

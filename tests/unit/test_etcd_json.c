@@ -80,24 +80,6 @@ static void answer_to_something_else_is_no_empty_key(void **state)
     assert_int_equal(etcd_json_decode_txn(json("{}"), &reading, &result), -EPROTO);
 }
 
-static void values_are_read_in_any_spelling(void **state)
-{
-    (void)state;
-    const struct etcd_txn txn = {.reads = {"a"}};
-    const char *values[] = {"'/w=='", " '/w=='", "'\\/w=='", "[9999,4]", "[0,-1]", "'*'", "7"};
-    for (size_t i = 0; i < sizeof values / sizeof *values; i++) {
-        struct etcd_result result = {0};
-        char text[256];
-        snprintf(text, sizeof text,
-                 "{'header':{'revision':'1'},'responses':[{'response_range':{'kvs':["
-                 "{'key':'YQ==','mod_revision':'3','value':%s}]}}]}",
-                 values[i]);
-        assert_int_equal(etcd_json_decode_txn(json(text), &txn, &result), i < 3 ? 0 : -EPROTO);
-        assert_true(bytes_equal(buf_bytes(&result.entries[0].value), bytes_of(i < 3 ? "\xff" : "")));
-        etcd_json_close_result(&result);
-    }
-}
-
 static void cut_answers_are_refused_and_flipped_bits_do_no_harm(void **state)
 {
     (void)state;
@@ -161,7 +143,6 @@ int main(void)
         cmocka_unit_test(requests_are_what_etcd_reads),
         cmocka_unit_test(failed_comparison_tells_what_is_there),
         cmocka_unit_test(answer_to_something_else_is_no_empty_key),
-        cmocka_unit_test(values_are_read_in_any_spelling),
         cmocka_unit_test(cut_answers_are_refused_and_flipped_bits_do_no_harm),
         cmocka_unit_test(errors_are_told_apart),
         cmocka_unit_test(news_name_their_keys),

@@ -1,0 +1,271 @@
+"""The clients of rounds.py, each a process. Each knows what every answer must be, and ends at the first that is another."""
+import errno
+import fcntl
+import multiprocessing
+import os
+import subprocess
+import time
+
+from cluster import BIN, Refused, call, connect, result_of
+
+LINE = b"%011d\n"
+LINE_BYTES = 12
+LINES = 1000  # in one key
+WITH_US = ["setpriv", "--pdeathsig", "KILL"]  # before a command: it ends with the process that has started it
+
+
+def shared(kind="q"):
+    return multiprocessing.Value(kind, 0, lock=False)
+
+
+def expect(what, found, wanted):
+    if found != wanted:
+        raise SystemExit(f"{what} is {found!r:.200}, and must be {wanted!r:.200}")
+
+
+class Load:
+    """`step` is called again and again. `done` counts those that succeeded."""
+
+    rest_s = 0.01
+    writes = False
+    no_room = shared()  # a disk is full, or was a moment ago: a change may be refused, and then must not have happened
+
+    def __init__(self, name):
+        self.name, self.done, self.longest_s = name, shared(), shared("d")
+        self.process = multiprocessing.Process(target=self.run, daemon=True)
+
+    def begin(self):
+        pass
+
+    def run(self):
+        try:
+            self.begin()
+            while True:
+                self.attempt()
+                time.sleep(self.rest_s)
+        except SystemExit as wrong:
+            raise SystemExit(f"{self.name}: {wrong}") from None
+
+    def attempt(self):
+        since = time.monotonic()
+        while True:
+            try:
+                self.step()
+                break
+            except OSError as error:
+                if not self.no_room.value or not (error.errno == errno.ENOSPC or "ENOSPC" in str(error)):
+                    raise SystemExit(repr(error)) from None
+                time.sleep(0.02)
+        self.longest_s.value = max(self.longest_s.value, time.monotonic() - since)
+        self.done.value += 1
+
+
+class Counter(Load):
+    """`kv incr`: each answer is one more than the last."""
+
+    rest_s, writes = 0.05, True
+
+    def __init__(self, name, store):
+        super().__init__(name)
+        self.store = store
+
+    def step(self):
+        ran = subprocess.run(WITH_US + [f"{BIN}/kv", "-s", self.store, "--timeout", "2m", "incr", self.name],
+                             capture_output=True, text=True, check=False)
+        if ran.returncode:
+            raise OSError(f"kv incr ended with {ran.returncode}: {ran.stderr}")
+        expect("the counter", int(ran.stdout), self.done.value + 1)
+
+
+class Lines(Load):
+    """Appends numbered lines, a key for each thousand."""
+
+    writes = True
+
+    def key(self, number):
+        return f"{self.name}/{number // LINES}"
+
+    def check(self, get, first, count):
+        """The lines from `first` to `count` are there, once and in order."""
+        for start in range(first - first % LINES, count, LINES):
+            wanted = b"".join(LINE % number for number in range(start, min(start + LINES, count)))
+            found = get(self.key(start))[: len(wanted)]
+            if found != wanted:
+                return f"{self.key(start)} has {len(found)} bytes that end in {found[-24:]}, not {len(wanted)} and {wanted[-24:]}"
+        return None
+
+
+class SessionLines(Lines):
+    """By a session that lasts: what has no answer is sent again, to whichever node takes it."""
+
+    rest_s = 0.001
+
+    def __init__(self, name, nodes):
+        super().__init__(name)
+        self.nodes, self.peer, self.session, self.sent = list(nodes), None, 0, 0
+
+    def change(self, *request):
+        self.sent += 1
+        while True:
+            try:
+                if not self.peer:
+                    self.resume()
+                self.peer.id = (self.sent % 0xFFFF + 1 << 16 | self.sent // 0xFFFF) - 1  # the slot is in the lower half
+                return call(self.peer, *request)
+            except OSError as error:
+                if self.peer and isinstance(error, Refused) and error.code not in ("MOVED", "LOADING"):
+                    raise
+                self.peer, self.nodes = None, self.nodes[1:] + self.nodes[:1]
+                time.sleep(0.01)
+
+    def resume(self):
+        peer, hello = connect(self.nodes[0], timeout_s=0.5, session=self.session)
+        if "loading" in hello:
+            raise ConnectionRefusedError
+        expect("`resumed`", hello["resumed"], int(self.session != 0))
+        if hello.get("restarted"):
+            call(peer, "claim")
+        self.peer, self.session = peer, hello["session"]
+
+    def step(self):
+        number = self.done.value
+        expect("the length", self.change("append", self.key(number), LINE % number), (number % LINES + 1) * LINE_BYTES)
+
+
+class Ballast(SessionLines):
+    """Uses up the room that the nodes have set aside, while a disk is full. By many keys, or a snapshot would make room."""
+
+    rest_s, writes = 0.01, False
+    owed = shared()  # how many more values it is to send; they count also if they are refused
+
+    def step(self):
+        if self.owed.value > 0:
+            self.owed.value -= 1
+            self.change("set", f"{self.name}/{self.owed.value}", bytes(256 << 10))
+
+
+class MountLines(Lines):
+    def __init__(self, name, mount):
+        super().__init__(name)
+        self.mount = mount
+
+    def step(self):
+        number = self.done.value
+        with open(f"{self.mount.path}/{self.key(number)}", "ab", buffering=0) as file:
+            file.write(LINE % number)
+            expect("the length", os.fstat(file.fileno()).st_size, (number % LINES + 1) * LINE_BYTES)
+
+
+class Reader(Load):
+    """Sees every line that was acknowledged before it asked."""
+
+    def __init__(self, name, lines):
+        super().__init__(name)
+        self.lines = lines
+
+    def step(self):
+        last = self.lines.done.value - 1
+        found = self.read(self.lines.key(last), last % LINES * LINE_BYTES) if last >= 0 else None
+        if found is not None:
+            expect("the last line that was acknowledged", found, LINE % last)
+
+
+class NodeReader(Reader):
+    """On a node's own host, where no cut keeps it from a primary that was replaced. It asks that node only."""
+
+    served_by, changes = shared(), shared()  # the process of the reader that was answered last; how often it was another
+
+    def __init__(self, host, lines):
+        super().__init__(f"the reader on {host.name}", lines)
+        self.host, self.peer = host, None
+
+    def begin(self):
+        self.host.enter()
+
+    def read(self, key, offset):
+        try:
+            self.peer = self.peer or connect("127.0.0.1", timeout_s=20)[0]
+            self.peer.send(self.peer.request("getrange", key, offset, offset + LINE_BYTES - 1))
+            found = result_of(self.peer)
+        except OSError as error:
+            if isinstance(error, Refused) and error.code == "ENOENT":
+                return b""
+            self.peer = None
+            time.sleep(0.03)
+            return None
+        if self.served_by.value != os.getpid():
+            self.changes.value += self.served_by.value != 0
+            self.served_by.value = os.getpid()
+        return found
+
+
+class MountReader(Reader):
+    def __init__(self, name, lines, mount):
+        super().__init__(name, lines)
+        self.mount = mount
+
+    def read(self, key, offset):
+        with open(f"{self.mount.path}/{key}", "rb", buffering=0) as file:
+            return os.pread(file.fileno(), LINE_BYTES, offset)
+
+
+class Holder(Load):
+    """Has a lock and a file without a name from the first round to the last. It reads the file past the kernel's cache."""
+
+    rest_s, writes = 0.03, True
+
+    def __init__(self, name, mount):
+        super().__init__(name)
+        self.mount = mount
+
+    def begin(self):
+        fcntl.flock(os.open(f"{self.mount.path}/lock", os.O_CREAT | os.O_RDWR), fcntl.LOCK_EX)
+        self.file = os.open(f"{self.mount.path}/nameless", os.O_CREAT | os.O_RDWR)
+        os.unlink(f"{self.mount.path}/nameless")
+
+    def step(self):
+        number = self.done.value
+        os.posix_fadvise(self.file, 0, 0, os.POSIX_FADV_DONTNEED)
+        expect("the file without a name", os.pread(self.file, 100, 0), LINE % (number - 1) if number else b"")
+        os.pwrite(self.file, LINE % number, 0)
+
+
+class Rival(Load):
+    """Asks for the holder's lock on another mount, and never gets it."""
+
+    def __init__(self, name, mount, holder):
+        super().__init__(name)
+        self.mount, self.holder = mount, holder
+
+    def begin(self):
+        while not self.holder.done.value:
+            time.sleep(0.01)
+        self.file = os.open(f"{self.mount.path}/lock", os.O_RDWR)
+
+    def step(self):
+        try:
+            fcntl.flock(self.file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return
+        raise SystemExit("it has got the lock that another holds")
+
+
+class Watcher(Load):
+    """Is told of each change of a counter once, and in order: `done` keeps up with the counter's."""
+
+    rest_s = 0
+
+    def __init__(self, name, counter, command):
+        super().__init__(name)
+        self.counter, self.command, self.index = counter, command, 0
+
+    def begin(self):
+        self.lines = subprocess.Popen(WITH_US + self.command, stdout=subprocess.PIPE, text=True).stdout
+
+    def step(self):
+        line = self.lines.readline()
+        words = line.split()
+        expect(f"the line {line!r}", words[1:], ["change", self.counter.name])
+        if int(words[0]) <= self.index or self.done.value > self.counter.done.value:
+            raise SystemExit(f"{line!r} follows {self.index}, as event {self.done.value + 1} of {self.counter.done.value}")
+        self.index = int(words[0])
