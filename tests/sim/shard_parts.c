@@ -1,13 +1,39 @@
 #include "tests/sim/shard_parts.h"
 
+#include "kvcore/base/check.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
+enum { EVENTS_MAX = 1 << 16, RECORDS_MAX = 1 << 14, ROSTERS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
+
 struct sim sim;
 
-unsigned sim_below(unsigned n) { return n ? (unsigned)chance_below(&sim.chance, n) : 0; }
-bool sim_maybe(unsigned per_mille) { return sim_below(1000) < per_mille; }
+/* A list of events for each millisecond. Event 0 is the end of a list. */
+static struct {
+    struct message messages[EVENTS_MAX];
+    uint32_t next[EVENTS_MAX];
+    uint32_t first[HORIZON_MS], last[HORIZON_MS];
+    uint32_t used, unused; /* the highest ever, and the list of free ones */
+} calendar;
+
+static struct record records[RECORDS_MAX];
+static struct standing standings[ROSTERS_MAX];
+static char kept_bytes[BYTES_MAX];
+static uint32_t record_count, standing_count;
+static size_t kept_len;
+
+void sim_reset(uint64_t seed)
+{
+    sim = (struct sim){.chance = {seed * 0x9E3779B97F4A7C15ull + 77}};
+    for (int i = 0; i < 5; i++)
+        chance_next(&sim.chance);
+    memset(calendar.first, 0, sizeof calendar.first);
+    calendar.used = calendar.unused = standing_count = 0;
+    kept_len = 0;
+    record_count = 1; /* the root */
+}
 
 void sim_say(const char *format, ...)
 {
@@ -34,110 +60,141 @@ void sim_fail(const char *format, ...)
 
 /* --- time and the network --- */
 
-static bool is_earlier(const struct event *a, const struct event *b)
-{
-    return a->at_ms != b->at_ms ? a->at_ms < b->at_ms : a->order < b->order;
-}
-
 void sim_schedule(int64_t at_ms, const struct message *message)
 {
-    if (sim.event_count == sim.event_capacity) {
-        sim.event_capacity = sim.event_capacity ? 2 * sim.event_capacity : 1024;
-        sim.events = realloc(sim.events, sim.event_capacity * sizeof *sim.events);
+    CHECK(at_ms >= sim.now_ms);
+    if (at_ms >= HORIZON_MS)
+        return;
+    if (!calendar.unused && calendar.used == EVENTS_MAX - 1) {
+        sim_fail("%d messages are on their way", EVENTS_MAX);
+        return;
     }
-    size_t at = sim.event_count++;
-    struct event event = {at_ms, sim.event_order++, *message};
-    for (; at && is_earlier(&event, &sim.events[(at - 1) / 2]); at = (at - 1) / 2)
-        sim.events[at] = sim.events[(at - 1) / 2];
-    sim.events[at] = event;
+    uint32_t event = calendar.unused ? calendar.unused : ++calendar.used;
+    if (calendar.unused)
+        calendar.unused = calendar.next[event];
+    calendar.messages[event] = *message;
+    calendar.next[event] = 0;
+    *(calendar.first[at_ms] ? &calendar.next[calendar.last[at_ms]] : &calendar.first[at_ms]) = event;
+    calendar.last[at_ms] = event;
 }
 
-struct event sim_next_event(void)
+bool sim_next(struct message *ret_message)
 {
-    struct event first = sim.events[0], last = sim.events[--sim.event_count];
-    size_t at = 0;
-    for (size_t child; (child = 2 * at + 1) < sim.event_count; at = child) {
-        child += child + 1 < sim.event_count && is_earlier(&sim.events[child + 1], &sim.events[child]);
-        if (!is_earlier(&sim.events[child], &last))
-            break;
-        sim.events[at] = sim.events[child];
-    }
-    sim.events[at] = last;
-    return first;
+    uint32_t event = calendar.first[sim.now_ms];
+    if (!event)
+        return false;
+    *ret_message = calendar.messages[event];
+    calendar.first[sim.now_ms] = calendar.next[event];
+    calendar.next[event] = calendar.unused;
+    calendar.unused = event;
+    return true;
 }
 
 void sim_send(struct message message)
 {
-    int copies = 1 + (!sim.calm && sim_maybe(sim.repeats));
-    message.run = message.to < NODES ? sim.nodes[message.to].run : 0;
-    for (; copies; copies--) {
+    if (sim.cut_until_ms[message.from][message.to] > sim.now_ms)
+        return;
+    if (!message.run && message.to < FIRST_CLIENT)
+        message.run = sim.processes[message.to].run;
+    for (int copies = 1 + sim_maybe(sim.repeats); copies; copies--) {
         int64_t delay_ms = 1 + sim_below(4);
-        if (!sim.calm && (sim.cut_until_ms[message.from][message.to] > sim.now_ms || sim_maybe(sim.loss)))
-            continue;
-        if (!sim.calm && sim_maybe(message.to == REGISTER ? 3 * sim.slow : sim.slow))
+        if (sim_maybe(message.kind == SWAP ? 3 * sim.slow : sim.slow))
             delay_ms += sim_below(sim.slowest_ms);
-        sim_schedule(sim.now_ms + delay_ms, &message);
+        if (message.kind == SWAP && sim.swaps_held_until_ms > sim.now_ms)
+            delay_ms += sim.swaps_held_until_ms - sim.now_ms;
+        if (!sim_maybe(sim.loss))
+            sim_schedule(sim.now_ms + delay_ms, &message);
     }
 }
 
-int64_t sim_clock_ms(int place) { return 1000000 + (int64_t)((double)sim.now_ms * sim.clock_rate[place]); }
+/* --- what messages point to --- */
+
+static bool are_equal(const struct roster *a, const struct roster *b)
+{
+    const struct shard_config *x = &a->config, *y = &b->config;
+    bool equal = x->version == y->version && x->epoch == y->epoch && x->primary == y->primary && x->count == y->count &&
+                 x->cause == y->cause && x->former == y->former && a->shard == b->shard &&
+                 a->home.registers_id == b->home.registers_id && a->home.since == b->home.since &&
+                 a->home.sentinels.count == b->home.sentinels.count;
+    for (uint32_t i = 0; equal && i < x->count; i++)
+        equal = x->members[i].node == y->members[i].node && x->members[i].in_sync == y->members[i].in_sync &&
+                x->members[i].incarnation == y->members[i].incarnation;
+    for (uint32_t i = 0; equal && i < a->home.sentinels.count; i++)
+        equal = strcmp(a->home.sentinels.addresses[i], b->home.sentinels.addresses[i]) == 0;
+    return equal; /* a node's address follows from its id */
+}
+
+const struct roster *sim_keep(const struct roster *roster)
+{
+    for (uint32_t i = standing_count; i-- > 0;)
+        if (are_equal(&standings[i].roster, roster))
+            return &standings[i].roster;
+    CHECK(standing_count < ROSTERS_MAX);
+    standings[standing_count].roster = *roster;
+    return &standings[standing_count++].roster;
+}
+
+struct standing *sim_standing_of(const struct roster *kept)
+{
+    return &standings[(size_t)((const char *)kept - (const char *)standings) / sizeof *standings];
+}
+
+struct bytes sim_keep_bytes(struct bytes bytes)
+{
+    CHECK(bytes.len <= BYTES_MAX - kept_len);
+    kept_len += bytes.len;
+    return bytes_make(memcpy(kept_bytes + kept_len - bytes.len, bytes.data, bytes.len), bytes.len);
+}
+
+const char *sim_address_of(int place)
+{
+    static const char *const addresses[FIRST_CLIENT] = {"n0", "n1", "n2", "n3", "n4", "s0", "s1", "s2", "s3", "s4"};
+    return addresses[place];
+}
+
+int sim_place_at(const char *address) { return (address[0] == 's' ? FIRST_SENTINEL : 0) + address[1] - '0'; }
 
 /* --- logs --- */
 
-const struct record *sim_record_at(uint32_t record) { return &sim.records[record]; }
+const struct record *sim_record_at(uint32_t record) { return &records[record]; }
 
-uint32_t sim_add_record(uint32_t parent, uint64_t epoch, uint32_t client, uint32_t op)
+uint32_t sim_add_record(struct record record)
 {
-    if (sim.record_count == sim.record_capacity) {
-        sim.record_capacity = sim.record_capacity ? 2 * sim.record_capacity : 1024;
-        sim.records = realloc(sim.records, sim.record_capacity * sizeof *sim.records);
-    }
-    uint32_t added = sim.record_count++;
-    sim.records[added] = (struct record){.parent = parent,
-                                         .epoch = epoch,
-                                         .client = client,
-                                         .op = op,
-                                         .index = added ? sim_record_at(parent)->index + 1 : 0};
-    sim.records[added].last_write = client || !added ? added : sim_record_at(parent)->last_write;
-    for (uint32_t other = 1; other < added; other++)
-        if (sim.records[other].epoch == epoch && sim.records[other].index == sim.records[added].index)
-            sim_fail("there are two records (%llu, %llu)", (unsigned long long)epoch,
-                     (unsigned long long)sim.records[added].index);
+    CHECK(record_count < RECORDS_MAX);
+    uint32_t added = record_count++, before = added - 1;
+    record.index = records[record.parent].index + 1;
+    record.last_write = record.client ? added : records[record.parent].last_write;
+    records[added] = record;
+    while (before && records[before].epoch != record.epoch)
+        before--;
+    if (before && records[before].author != record.author)
+        sim_fail("epoch %" PRIu64 " has the primaries n%d and n%d", record.epoch, records[before].author,
+                 record.author);
+    else if (before && before != record.parent)
+        sim_fail("there are two records (%" PRIu64 ", %" PRIu64 ")", record.epoch, record.index);
     return added;
 }
 
-/* The record of this index in the log that ends with `tail`. */
 uint32_t sim_up_to(uint32_t tail, uint64_t index)
 {
-    while (sim_record_at(tail)->index > index)
-        tail = sim_record_at(tail)->parent;
+    while (records[tail].index > index)
+        tail = records[tail].parent;
     return tail;
 }
 
 uint32_t sim_common(uint32_t a, uint32_t b)
 {
-    a = sim_up_to(a, sim_record_at(b)->index);
-    b = sim_up_to(b, sim_record_at(a)->index);
-    while (a != b) {
-        a = sim_record_at(a)->parent;
-        b = sim_record_at(b)->parent;
-    }
+    while (a != b)
+        if (a > b)
+            a = records[a].parent;
+        else
+            b = records[b].parent;
     return a;
 }
 
-bool sim_holds(uint32_t tail, uint32_t record) { return sim_common(tail, record) == record; }
+bool sim_holds(uint32_t tail, uint32_t record) { return sim_up_to(tail, records[record].index) == record; }
 
 struct shard_place sim_place_of(uint32_t record)
 {
-    return (struct shard_place){sim_record_at(record)->epoch, sim_record_at(record)->index};
-}
-
-/* Somebody is told of this record: from now on it may never be lost. */
-void sim_expose(uint32_t record, const char *how)
-{
-    if (sim_holds(record, sim.top))
-        sim.top = record;
-    else if (!sim_holds(sim.top, record))
-        sim_fail("%s shows (%llu, %llu), which is not in the log that was shown before", how,
-                 (unsigned long long)sim_record_at(record)->epoch, (unsigned long long)sim_record_at(record)->index);
+    return (struct shard_place){records[record].epoch, records[record].index};
 }

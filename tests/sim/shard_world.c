@@ -1,314 +1,250 @@
+/* Makes a world from a seed, and runs it: storm, calm and trial. */
+#include "kvcore/base/check.h"
 #include "tests/sim/shard_parts.h"
 
-const char *shard_flaw_text(enum shard_flaw flaw)
+#include <stdio.h>
+
+enum {
+    CLIENT_TICK_MS = 20,
+    LOOK_MS = 100,          /* period of looking whether all is well */
+    STEADY_MS = 2200,       /* after the storm, until its late messages and its calls have ended */
+    TRIAL_MS = 1000,        /* from a single failure to the answer of a write */
+    EVENTS_MAX_A_MS = 20000 /* more are a loop without end */
+};
+
+const struct shard_flaw_info *shard_flaw_info(enum shard_flaw flaw)
 {
-    static const char *const texts[] = {"",
-#define X(symbol, seed, text) text,
-                                        SHARD_FLAW_LIST(X)
+    static const struct shard_flaw_info infos[] = {{"SOUND", "", "", 1},
+#define X(symbol, rule, seed, text) {#symbol, rule, text, seed},
+                                                   SHARD_FLAW_LIST(X)
 #undef X
     };
-    return texts[flaw];
+    return &infos[flaw];
 }
 
-uint64_t shard_flaw_seed(enum shard_flaw flaw)
-{
-    static const uint64_t seeds[] = {1,
-#define X(symbol, seed, text) seed,
-                                     SHARD_FLAW_LIST(X)
-#undef X
-    };
-    return seeds[flaw];
-}
+/* --- events --- */
 
-/* --- clients --- */
-
-static void on_client_tick(int at)
+static void start(int place)
 {
-    struct client *client = &sim.clients[at];
-    if (client->idle) {
-        if (!sim_maybe(300))
-            return;
-        client->idle = false;
-        client->op++;
-        client->reads = sim_maybe(at == 0 ? 100 : at == 1 ? 600 : 950);
-        client->floor = sim.seen_index;
-        client->sent_ms = sim.now_ms - 10000;
-        client->patience_ms = !sim.calm && sim_maybe(200) ? 3000 : 100 + sim_below(200);
-    }
-    if (sim.now_ms - client->sent_ms <= client->patience_ms)
-        return;
-    if (client->lost || sim_maybe(100)) /* else who has answered last is asked again */
-        client->to = (int)sim_below(NODES);
-    client->lost = true;
-    client->sent_ms = sim.now_ms;
-    sim_send((struct message){
-        .kind = REQUEST, .from = FIRST_CLIENT + at, .to = client->to, .op = client->op, .yes = client->reads});
-}
-
-void sim_on_client(int at, const struct message *message)
-{
-    struct client *client = &sim.clients[at];
-    if (message->kind == TICK) {
-        on_client_tick(at);
+    struct process *process = &sim.processes[place];
+    process->alive = true;
+    process->run++;
+    process->stopped_until_ms = 0;
+    if (place >= FIRST_SENTINEL) {
+        sim_sentinel_start(place);
         return;
     }
-    if (client->idle || message->op != client->op)
-        return;
-    if (message->kind == MOVED) {
-        client->sent_ms = sim.now_ms - client->patience_ms + sim_below(20);
-        return;
-    }
-    uint64_t index = sim_record_at(message->record)->index;
-    if (client->reads ? index < client->floor : index <= client->floor)
-        sim_fail("client %d: a %s gives index %llu, but %llu had been seen before it began", at,
-                 client->reads ? "read" : "write", (unsigned long long)index, (unsigned long long)client->floor);
-    sim.seen_index = index > sim.seen_index ? index : sim.seen_index;
-    sim.result->reads += client->reads;
-    sim.result->writes += !client->reads;
-    client->idle = true;
-    client->lost = false;
-    client->late_answers += sim.now_ms > CALM_CHECK_MS;
+    sim_node_start(place);
+    sim_schedule(sim.now_ms + 1 + sim_below(SHARD_TICK_MS),
+                 &(struct message){.kind = TICK, .to = place, .run = process->run});
 }
 
-/* --- faults --- */
-
-/* May this node lose the end of its log, and all be well? Not where it is the last of the set that has it. */
-static bool is_spare(int at, const struct shard_config *config)
+/* The kernel answers for a process that is gone. */
+static void refuse(const struct message *message)
 {
-    const struct shard_member *member = shard_config_find(config, sim_id_of(at));
-    bool alone = true;
-    if (!member || !member->in_sync || member->incarnation != sim.nodes[at].incarnation)
-        return true;
-    for (uint32_t i = 0; i < config->count; i++) {
-        int other = sim_node_of(config->members[i].node);
-        if (other == at || !config->members[i].in_sync)
-            continue;
-        alone = false;
-        if (config->members[i].incarnation == sim.nodes[other].incarnation)
-            return true;
-    }
-    return alone; /* then all that it has acknowledged is synced */
-}
-
-static void restart_machine(int at)
-{
-    struct node *node = &sim.nodes[at];
-    bool spare = is_spare(at, &sim.value);
-    for (int i = 0; i < sim.flight_count; i++)
-        spare &= sim.flights[i].version != sim.value.version + 1 || is_spare(at, &sim.flights[i]);
-    if (!spare)
-        return;
-    uint64_t from = sim_record_at(node->synced)->index, to = sim_record_at(node->tail)->index;
-    node->tail = node->synced = sim_up_to(node->tail, from + sim_below((unsigned)(to - from) + 1));
-    node->incarnation += !sim_flawed(SHARD_KEEPS_INCARNATION);
-    node->alive = false;
-    node->run++;
-    sim_say("* the machine of node %d restarts, its log ends at index %llu", at,
-            (unsigned long long)sim_record_at(node->tail)->index);
-    sim_schedule(sim.now_ms + sim_below(sim_maybe(300) ? 100 : 2000),
-                 &(struct message){.kind = START, .to = at, .run = node->run});
-}
-
-static void kill_process(int at)
-{
-    struct node *node = &sim.nodes[at];
-    sim_say("* node %d is killed", at);
-    node->alive = false;
-    node->run++;
-    sim_schedule(sim.now_ms + sim_below(sim_maybe(500) ? 50 : 1500),
-                 &(struct message){.kind = START, .to = at, .run = node->run});
-}
-
-static void cut(int a, int b, int64_t ms, bool both)
-{
-    sim.cut_until_ms[a][b] = sim.now_ms + ms;
-    if (both)
-        sim.cut_until_ms[b][a] = sim.now_ms + ms;
-}
-
-static void stop_process(int at)
-{
-    struct node *node = &sim.nodes[at];
-    int64_t ms = sim_below(sim_maybe(500) ? 300 : 2000);
-    sim_say("* node %d is stopped for %lld ms", at, (long long)ms);
-    node->old_clock_ms = sim_clock_ms(at);
-    if (sim.now_ms + ms > node->stopped_until_ms)
-        node->stopped_until_ms = sim.now_ms + ms;
-    if (sim_maybe(300)) /* when it goes on, only clients reach it */
-        for (int i = 0; i < FIRST_CLIENT; i++)
-            cut(at, i, ms + 300, true);
-}
-
-static void isolate(int at, int end)
-{
-    int64_t ms = sim_below(2500);
-    sim_say("* node %d is cut off for %lld ms%s", at, (long long)ms, end == PLACES ? "" : ", but not from clients");
-    for (int i = 0; i < end; i++)
-        if (i != at)
-            cut(at, i, ms, true);
-}
-
-/* A false alarm: the watchers miss a primary that is well. Soon the nodes do so, too, but not the clients, so that
- * there are two who might answer them. */
-static void raise_false_alarm(int at)
-{
-    int64_t ms = sim.down_ms + sim_below(2000);
-    sim_say("* no watcher hears node %d for %lld ms", at, (long long)ms);
-    for (int i = FIRST_WATCHER; i < REGISTER; i++)
-        cut(at, i, ms, true);
-    sim_schedule(sim.now_ms + sim.down_ms + sim_below(sim.gather_ms + 200),
-                 &(struct message){.kind = ISOLATE, .to = at});
-    for (int i = 0; i < NODES; i++)
-        if (i != at && sim.nodes[i].alive && sim_maybe(300))
-            sim_schedule(sim.now_ms + sim.down_ms + sim_below(100), &(struct message){.kind = KILL, .to = i});
-}
-
-static void do_fault(void)
-{
-    int at = sim_maybe(400) ? sim_node_of(sim.value.primary) : (int)sim_below(NODES);
-    unsigned kind = sim_below(100);
-    sim.result->faults++;
-    sim.burst_ms = sim_maybe(500) ? sim.now_ms + 1 + sim_below(200) : 0;
-    if (kind < 22 && sim.nodes[at].alive)
-        kill_process(at);
-    else if (kind >= 22 && kind < 38 && sim.nodes[at].alive)
-        restart_machine(at);
-    else if (kind >= 38 && kind < 60 && sim.nodes[at].alive)
-        stop_process(at);
-    else if (kind >= 60 && kind < 74)
-        cut((int)sim_below(PLACES), (int)sim_below(PLACES), sim_below(1500), sim_maybe(700));
-    else if (kind >= 74 && kind < 80)
-        sim.register_down_ms = sim.now_ms + sim_below(1500);
-    else if (kind >= 80 && kind < 90)
-        raise_false_alarm(sim_node_of(sim.value.primary));
-    else if (kind >= 90)
-        isolate(at, sim_maybe(700) ? FIRST_CLIENT : PLACES); /* clients may still reach an old primary */
-}
-
-/* --- the world --- */
-
-static int period_ms(int place) { return place < NODES ? SHARD_TICK_MS : place < REGISTER ? 40 : 10; }
-
-static void deliver(const struct event *event)
-{
-    const struct message *message = &event->message;
-    int to = message->to;
-    int64_t stopped_ms = to < NODES      ? sim.nodes[to].stopped_until_ms
-                         : to < REGISTER ? sim.watchers[to - NODES].stopped_until_ms
-                                         : 0;
-    if (message->kind == START) {
-        if (message->run == sim.nodes[to].run)
-            sim_node_start(to);
-        return;
-    }
-    if (message->kind == KILL) {
-        if (!sim.calm && sim.nodes[to].alive)
-            kill_process(to);
-        return;
-    }
-    if (message->kind == ISOLATE) {
-        if (!sim.calm)
-            isolate(to, FIRST_CLIENT);
-        return;
-    }
-    if (stopped_ms > sim.now_ms && message->kind != TICK) {
-        sim_schedule(stopped_ms, message);
-        return;
-    }
-    if (message->kind == TICK)
-        sim_schedule((stopped_ms > sim.now_ms ? stopped_ms : sim.now_ms) + period_ms(to), message);
-    if (stopped_ms > sim.now_ms)
-        return;
-    if (to < NODES) {
-        if (sim.nodes[to].alive && (message->kind == TICK || message->run == sim.nodes[to].run))
-            sim_on_node(to, message);
-    } else if (to < REGISTER) {
-        if (message->kind == TICK && !sim.calm && sim_maybe(3))
-            sim.watchers[to - NODES].stopped_until_ms = sim.now_ms + sim_below(1500);
-        sim_on_watcher(to - NODES, message);
-    } else if (to == REGISTER) {
-        sim_on_register(message);
+    struct message reply = {.from = message->to, .to = message->from, .op = message->op, .sent_ms = message->sent_ms};
+    if (message->kind == QUESTION) {
+        reply.kind = STANDING;
+        reply.run = message->op;
+    } else if (message->kind == GET || message->kind == SWAP) {
+        reply.kind = VALUE;
+        reply.run = message->record;
+    } else if (message->kind == REQUEST) {
+        reply.kind = MOVED;
     } else {
-        sim_on_client(to - FIRST_CLIENT, message);
+        return;
+    }
+    sim_send(reply);
+}
+
+static void deliver_to_process(const struct message *message)
+{
+    const struct process *process = &sim.processes[message->to];
+    if (!process->alive || message->run != process->run) {
+        if (process->alive || process->has_power)
+            refuse(message);
+    } else if (process->stopped_until_ms > sim.now_ms) {
+        sim_schedule(process->stopped_until_ms, message);
+    } else if (message->to >= FIRST_SENTINEL) {
+        sim_on_sentinel(message->to, message);
+    } else {
+        if (message->kind == TICK)
+            sim_schedule(sim.now_ms + SHARD_TICK_MS, message);
+        sim_on_node(message->to, message);
     }
 }
 
-static void begin(uint64_t seed, enum shard_flaw flaw, bool tells, struct shard_result *result)
+static void deliver(const struct message *message)
 {
-    struct event *events = sim.events;
-    struct record *records = sim.records;
-    size_t event_capacity = sim.event_capacity;
-    uint32_t record_capacity = sim.record_capacity;
-    sim = (struct sim){.chance = {seed * 0x9E3779B97F4A7C15ull + 77},
-                       .flaw = flaw,
-                       .tells = tells,
-                       .events = events,
-                       .event_capacity = event_capacity,
-                       .records = records,
-                       .record_capacity = record_capacity,
-                       .result = result};
-    for (int i = 0; i < 5; i++)
-        chance_next(&sim.chance);
-    sim.loss = sim_maybe(300) ? 0 : sim_below(100);
-    sim.repeats = sim_below(100);
-    sim.slow = sim_below(120);
+    if (message->kind == START) {
+        start(message->to);
+    } else if (message->kind == KILL || message->kind == ISOLATE || message->kind == WIPE) {
+        if (!sim.calm)
+            sim_on_planned_fault(message);
+    } else if (message->to < FIRST_CLIENT) {
+        deliver_to_process(message);
+    } else {
+        if (message->kind == TICK)
+            sim_schedule(sim.now_ms + CLIENT_TICK_MS, message);
+        sim_on_client(message->to, message);
+    }
+}
+
+static bool has_failed(void) { return sim.result->violation[0]; }
+
+static void pass_a_millisecond(void)
+{
+    struct message message;
+    if (sim.now_ms % LOOK_MS == 0)
+        sim_sentinels_replace();
+    for (unsigned count = 0; !has_failed() && sim_next(&message); count++) {
+        deliver(&message);
+        if (count == EVENTS_MAX_A_MS)
+            sim_fail("time stands still at place %d", message.to);
+    }
+    sim.now_ms++;
+}
+
+/* --- the beginning --- */
+
+static void choose_settings(bool are_default)
+{
+    sim.node_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
+    sim.sentinel_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
+    sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS};
+    sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
+    snprintf(sim.settings.nodes[0], ROSTER_ADDRESS_BYTES, "%s", sim_address_of((int)sim_below(3)));
+    sim.term_ms = 300 + sim_below(2000);
+    if (are_default)
+        return;
+    sim.times = (struct shard_times){.lease_ms = 150 + sim_below(900), .silent_ms = 150 + sim_below(300)};
+    sim.settings.down_after_ms = DOWN_AFTER_MS_MIN + sim_below(sim_maybe(700) ? 200 : 800);
+    sim.settings.quorum = sim_below((unsigned)sim.sentinel_count + 1);
+}
+
+static void choose_network(void)
+{
+    sim.loss = sim_maybe(500) ? 0 : sim_below(60);
+    sim.repeats = sim_below(60);
+    sim.slow = sim_maybe(200) ? 0 : sim_below(100);
     sim.slowest_ms = sim_maybe(500) ? 300 : 2000;
-    sim.faults_per_mille = 1 + sim_below(12);
-    sim.down_ms = 100 + sim_below(400);
-    sim.gather_ms = 20 + sim_below(150);
-    sim.times = (struct shard_times){.lease_ms = 50 + sim_below(1000), .silent_ms = 80 + sim_below(300)};
-    sim_add_record(0, 0, 0, 0);
-    sim.value = (struct shard_config){.version = 1, .epoch = 1, .primary = sim_id_of(0), .count = NODES};
-    for (int i = 0; i < NODES; i++)
-        sim.value.members[i] = (struct shard_member){sim_id_of(i), 1, true};
-    for (int i = 0; i < PLACES; i++) {
+    for (int i = 0; i < PLACES; i++)
         sim.clock_rate[i] = 1 + ((int)sim_below(61) - 30) / 1000.0;
-        if (i != REGISTER)
-            sim_schedule(sim_below(20), &(struct message){.kind = TICK, .to = i});
-    }
-    for (int i = 0; i < NODES; i++) {
-        sim.nodes[i].incarnation = 1;
-        sim_node_start(i);
-    }
-    for (int i = 0; i < CLIENTS; i++)
-        sim.clients[i].idle = true;
 }
 
-static void check_end(void)
+/* A shard without a home, whose members have one record of epoch 1. Node 0 is to lead epoch 2. */
+static void found_shard(void)
 {
-    for (int i = 0; i < NODES; i++) {
-        const struct shard_member *member = shard_config_find(&sim.value, sim_id_of(i));
-        if (!member || !member->in_sync || member->incarnation != sim.nodes[i].incarnation)
-            sim_fail("long after the last fault node %d is not in sync", i);
+    struct roster roster = {.shard = 1, .config = {.version = 1, .epoch = 2, .primary = sim_id_of(0)}};
+    bool ranks = sim_maybe(500);
+    for (int i = 0; i < sim.node_count; i++) {
+        CHECK(roster_name(&roster, sim_id_of(i), 1, sim_address_of(i)));
+        roster.config.members[i].in_sync = true;
     }
+    sim.roster = sim_keep(&roster);
+    sim.top = sim_add_record((struct record){.epoch = 1});
+    for (int i = 0; i < sim.node_count; i++) {
+        uint32_t priority = ranks ? 50 * (1 + sim_below(3)) : SHARD_PRIORITY_DEFAULT;
+        sim.nodes[i] = (struct node){.tail = sim.top,
+                                     .synced = sim.top,
+                                     .incarnation = 1,
+                                     .saved = sim.roster,
+                                     .priority = ranks && i == 2 && sim_maybe(300) ? 0 : priority};
+    }
+}
+
+static void start_all(void)
+{
+    sim_sentinels_open();
+    for (int i = 0; i < sim.node_count; i++)
+        start(i);
+    for (int i = 0; i < sim.sentinel_count; i++)
+        start(FIRST_SENTINEL + i);
+    for (int i = 0; i < CLIENTS; i++) {
+        sim.clients[i].idle = true;
+        sim_schedule(sim_below(CLIENT_TICK_MS), &(struct message){.kind = TICK, .to = FIRST_CLIENT + i});
+    }
+}
+
+/* --- storm, calm and trial --- */
+
+static void run_storm(unsigned theme)
+{
+    sim_faults_begin(theme);
+    while (!has_failed() && sim.now_ms < STORM_MS) {
+        sim_faults_tick();
+        pass_a_millisecond();
+    }
+}
+
+/* What is not well yet; NULL: nothing. */
+static const char *find_ailment(void)
+{
+    const struct shard_config *config = &sim.roster->config;
+    for (int i = 0; i < sim.node_count; i++)
+        if (!config->members[i].in_sync || config->members[i].incarnation != sim.nodes[i].incarnation)
+            return "a node is not in sync";
     for (int i = 0; i < CLIENTS; i++)
-        if (sim.clients[i].late_answers < ANSWERS_LATE_MIN)
-            sim_fail("long after the last fault client %d has had %u answers in %d ms", i, sim.clients[i].late_answers,
-                     END_MS - CALM_CHECK_MS);
+        if (sim.clients[i].answered_ms < sim.now_ms - 500)
+            return "a client has no answers";
+    if (!sim_sentinels_are_whole())
+        return "a sentinel is no member";
+    return sim_sentinels_agree() ? NULL : "a sentinel does not name the primary";
+}
+
+/* A shard in which only a node of priority 0 has everything waits for a person, by design. So that priority ends. */
+static void run_calm(void)
+{
+    sim_say("all faults end");
+    sim.calm = true;
+    sim.loss = sim.repeats = sim.slow = 0;
+    sim_sentinels_calm();
+    for (int i = 0; i < sim.node_count; i++)
+        sim.nodes[i].priority = sim.nodes[i].priority ? sim.nodes[i].priority : 200;
+    while (!has_failed() && (sim.now_ms < STORM_MS + STEADY_MS || sim.now_ms % LOOK_MS || find_ailment())) {
+        if (sim.now_ms == STORM_MS + SETTLE_MS)
+            sim_fail("long after the last fault %s", find_ailment());
+        pass_a_millisecond();
+    }
+}
+
+static void run_trial(void)
+{
+    struct shard_counts *counts = &sim.result->counts;
+    for (unsigned ms = sim_below(LOOK_MS); ms > 0; ms--)
+        pass_a_millisecond();
+    int64_t begun_ms = sim.now_ms;
+    sim_trial_fault();
+    while (!has_failed() && sim.written_ms <= begun_ms) {
+        if (sim.now_ms - begun_ms == TRIAL_MS)
+            sim_fail("%d ms after a single failure no write is answered", TRIAL_MS);
+        pass_a_millisecond();
+    }
+    counts->trials++;
+    counts->slowest_trial_ms = (uint64_t)(sim.now_ms - begun_ms);
 }
 
 void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct shard_result *ret_result)
 {
     *ret_result = (struct shard_result){0};
-    begin(seed, flaw, tells, ret_result);
-    while (!ret_result->violation[0]) {
-        struct event event = sim_next_event();
-        if (event.at_ms > END_MS)
-            break;
-        sim.now_ms = event.at_ms;
-        if (!sim.calm && sim.now_ms > FAULTS_END_MS) {
-            sim_say("all faults end");
-            sim.calm = true;
-            sim.register_down_ms = 0;
-            sim.down_ms = 500;
-            sim.gather_ms = 150;
-        }
-        if (!sim.calm && event.message.kind == TICK && event.message.to == FIRST_CLIENT &&
-            (sim_maybe(sim.faults_per_mille) || (sim.burst_ms && sim.now_ms >= sim.burst_ms)))
-            do_fault();
-        deliver(&event);
-    }
-    if (!ret_result->violation[0])
-        check_end();
-    ret_result->virtual_ms = (uint64_t)sim.now_ms;
+    sim_reset(seed);
+    sim.flaw = flaw;
+    sim.tells = tells;
+    sim.result = ret_result;
+    bool are_default = sim_maybe(400);
+    choose_settings(are_default);
+    choose_network();
+    sim_say("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, silent %" PRId64
+            " ms; per mille %u lost, %u late by up to %u ms",
+            sim.node_count, sim.sentinel_count, sim.settings.quorum, sim.settings.down_after_ms, sim.times.lease_ms,
+            sim.times.silent_ms, sim.loss, sim.slow, sim.slowest_ms);
+    found_shard();
+    start_all();
+    run_storm((unsigned)(seed % SHARD_THEMES));
+    if (!has_failed())
+        run_calm();
+    if (!has_failed() && are_default)
+        run_trial();
+    ret_result->counts.virtual_ms = (uint64_t)sim.now_ms;
+    sim_sentinels_close();
 }

@@ -1,14 +1,18 @@
-/* A shard in one process under virtual time: three nodes that run replica/shard.c, a register, two watchers that fail
- * the primary over, and clients who write and read. Messages are late, lost, repeated and cut off in one direction;
- * processes are killed and stopped, machines restart and lose what was not synced, clocks drift. All of it comes from
- * one seed.
+/* A shard and its sentinels in one process under virtual time. All of it comes from one seed.
  *
- * Logs are paths in one tree of records: the same (epoch, index) twice is a violation by itself, and whether one log
- * holds another is a walk upwards.
+ *   clients, two of them mounts ──> 3 to 5 nodes (replica/shard.c) <──> 3 to 5 sentinels (sentinel/monitor*.c, paxos*.c)
  *
- * CHECKED after each step: an epoch has one primary; a new primary has all that was ever acknowledged or read; who
- * reads or writes sees nothing older than what anybody had seen before the request began. Long after the last fault:
- * every client gets answers, and every node is in sync again.
+ * The code named above is the product's. What carries out its decisions is modelled after replica/membership*.c and
+ * sentinel/watching.c; logs, clients and mounts are models too. Each world has three parts:
+ *
+ *   STORM   the faults of shard_faults.c, on a network that delays, loses and repeats messages; clocks drift
+ *   CALM    no faults: within SETTLE_MS all nodes are in sync and all clients have answers, without a person's help
+ *   TRIAL   with default settings, one more failure: a write has to be answered within a second
+ *
+ * CHECKED after each step (shard_checks.c): an epoch has one primary, which begins when no other has a lease; every
+ * member of the in-sync set has all that is committed; no answer and no mount's cache is older than what was answered
+ * before; the register is linearizable. Committed changes may be lost only where the roster says SHARD_SALVAGED, and it
+ * may say so only when each machine of the set has restarted.
  */
 #ifndef TESTS_SIM_SHARD_WORLD_H
 #define TESTS_SIM_SHARD_WORLD_H
@@ -16,41 +20,76 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Each leaves out one rule, in the code around shard.c or in what it is told. The simulation has to find all of them.
- * */
+/* Each flaw leaves out one rule, in the code around the product's or in what that is told. The simulation has to find
+ * all of them. The number is the first seed that does; `simulate --flaws` prints them anew.
+ *
+ * Two parts of rules have no flaw, since nothing can be observed without them. "Nobody serves before it has read the
+ * register" (start): a primary that went by its saved roster would still need a new epoch, which is a swap. "Names a
+ * member that has everything" (hand-over): any member of the set has all that is committed, so clients only repeat more.
+ */
 #define SHARD_FLAW_LIST(X)                                                                                             \
-    X(ANSWERS_EARLY, 4, "a change is answered before the last replica has it")                                         \
-    X(READS_EARLY, 3, "a read tells of a change that is not committed")                                                \
-    X(REPEATS_EARLY, 3, "a change that is sent again is answered at once")                                             \
-    X(READS_UNLEASED, 308, "a primary answers reads without a lease")                                                  \
-    X(OLD_CLOCK, 975, "a lease is checked by the time of before a SIGSTOP")                                            \
-    X(FORGETS_PROMISE, 1900, "a replica that is killed forgets what it has promised")                                  \
-    X(PROMISES_AT_ONCE, 846, "a replica promises another epoch while the primary has a lease")                         \
-    X(PROMISES_AFTER_START, 2846, "a replica promises another epoch right after its start")                            \
-    X(KEEPS_INCARNATION, 22, "a machine that has lost the end of its log says that it is the same as before")          \
-    X(ALONE_UNSYNCED, 603, "a primary without replicas acknowledges what is not synced")                               \
-    X(GOES_BACK, 3, "a replica drops records because a message ends earlier")                                          \
-    X(COMMITS_BACKWARDS, 2, "the commit index goes back to what one replica has")                                      \
-    X(ANY_VERSION, 4256, "a failover changes a configuration that it has not acted on")                                \
-    X(ANY_MEMBER, 5, "a replica out of the set becomes primary")
+    X(ANY_VERSION, "1 changes", 55, "a failover changes a configuration that it has not acted on")                     \
+    X(FORGETS_SWAP, "1 changes", 17, "a swap without an answer counts as failed")                                      \
+    X(ANSWERS_EARLY, "2 committed", 1, "a change is answered before the last replica has it")                          \
+    X(READS_EARLY, "2 committed", 1, "a read tells of a change that is not committed")                                 \
+    X(REPEATS_EARLY, "2 committed", 1, "a change that is sent again is answered at once")                              \
+    X(COMMITS_BACKWARDS, "2 committed", 5, "the commit index goes back to what one replica has")                       \
+    X(ALONE_UNSYNCED, "3 out and back", 11, "a primary without replicas acknowledges what is not synced")              \
+    X(BACK_EARLY, "3 out and back", 27, "a replica is taken back before it has all that is committed")                 \
+    X(READS_UNLEASED, "4 leases", 22, "a primary answers reads without a lease")                                       \
+    X(OLD_CLOCK, "4 leases", 5, "a lease is checked by the time of before a SIGSTOP")                                  \
+    X(PROMISES_AT_ONCE, "4 leases", 3, "a replica promises another epoch while the primary has a lease")               \
+    X(PROMISES_AFTER_START, "4 leases", 30, "a replica promises another epoch right after its start")                  \
+    X(FORGETS_PROMISE, "5 failover", 43, "a replica that is killed forgets what it has promised")                      \
+    X(ANY_MEMBER, "5 failover", 15, "a replica out of the set becomes primary")                                        \
+    X(NO_PROMISE, "5 failover", 3, "a primary is named without a promise")                                             \
+    X(IGNORES_REFUSAL, "5 failover", 64, "a primary that is refused for a promise keeps its epoch")                    \
+    X(NO_TERM_WAIT, "6 mounts", 8, "a new primary does not wait for the mounts")                                       \
+    X(LEASE_BEFORE_SESSION, "6 mounts", 78, "a mount gets a lease before its session is committed")                    \
+    X(GOES_BACK, "7 coming back", 1, "a replica drops records because a message ends earlier")                         \
+    X(KEEPS_INCARNATION, "8 incarnation", 10, "a machine that has lost the end of its log keeps its incarnation")      \
+    X(RESUMES_EPOCH, "9 start", 17, "a primary that is started again goes on in its epoch")                            \
+    X(SERVES_HANDING_OVER, "10 hand-over", 13, "a primary serves until it hears that it has handed over")              \
+    X(SALVAGES_EARLY, "11 all lost", 2, "a cut log is named before all of the set are back")                           \
+    X(SALVAGES_SILENTLY, "11 all lost", 18, "a cut log is named, and the roster does not say so")                      \
+    X(GETS_LOCALLY, "register", 1, "a sentinel answers a get from its own vote")                                       \
+    X(BREAKS_PROMISE, "register", 1, "an acceptor accepts a lower ballot than it has promised")                        \
+    X(VOTES_UNSYNCED, "register", 20, "an acceptor answers before its vote is on disk")                                \
+    X(KEEPS_ACCEPTOR_ID, "register", 20, "a sentinel that has lost its votes stays the same member")
 
 enum shard_flaw {
     SHARD_SOUND,
-#define X(symbol, seed, text) SHARD_##symbol,
+#define X(symbol, rule, seed, text) SHARD_##symbol,
     SHARD_FLAW_LIST(X)
 #undef X
         SHARD_FLAWS
 };
 
+struct shard_flaw_info {
+    const char *symbol, *rule, *text;
+    uint64_t seed;
+};
+
+/* Worlds whose seeds are equal modulo this favour the same kinds of faults. */
+enum { SHARD_THEMES = 8 };
+
+struct shard_counts {
+    uint64_t virtual_ms, faults;
+    uint64_t failovers, salvages; /* rosters of sentinels that name a primary; those of them that allow a loss */
+    uint64_t primaries;           /* changes of primary: by failover or by hand-over */
+    uint64_t replacements;        /* of sentinels that have lost their disk */
+    uint64_t writes, reads, cached_reads;
+    uint64_t trials, slowest_trial_ms;
+};
+
 struct shard_result {
     char violation[200]; /* "": none */
-    uint64_t virtual_ms, faults, primaries, writes, reads;
+    struct shard_counts counts;
 };
 
 /* Runs one world. With `tells` its history is printed. */
 void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct shard_result *ret_result);
 
-const char *shard_flaw_text(enum shard_flaw flaw);
-uint64_t shard_flaw_seed(enum shard_flaw flaw);
+const struct shard_flaw_info *shard_flaw_info(enum shard_flaw flaw);
 
 #endif

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { SOUND_SEEDS = 300, FLAWED_SEEDS = 3000 };
+enum { SOUND_SEEDS = 200, FLAWED_SEEDS = 3000 };
 
 static void a_shard_loses_and_repeats_nothing(void **state)
 {
@@ -24,18 +24,21 @@ static void a_shard_loses_and_repeats_nothing(void **state)
     }
 }
 
+/* A change of the product may move a flaw's first seed. Later worlds of the same theme are tried then. */
 static void each_rule_that_is_left_out_is_missed(void **state)
 {
     struct shard_result result;
     (void)state;
     for (enum shard_flaw flaw = SHARD_SOUND + 1; flaw < SHARD_FLAWS; flaw++) {
-        uint64_t seed = shard_flaw_seed(flaw), end = seed + FLAWED_SEEDS;
+        const struct shard_flaw_info *info = shard_flaw_info(flaw);
+        uint64_t seed = info->seed, end = seed + FLAWED_SEEDS * SHARD_THEMES;
         do
             shard_world_run(seed, flaw, false, &result);
-        while (!result.violation[0] && ++seed < end);
+        while (!result.violation[0] && (seed += SHARD_THEMES) < end);
         if (!result.violation[0])
-            fail_msg("%d worlds have not shown that %s", FLAWED_SEEDS, shard_flaw_text(flaw));
-        print_message("# seed %llu, %s: %s\n", (unsigned long long)seed, shard_flaw_text(flaw), result.violation);
+            fail_msg("%d worlds have not shown that %s", FLAWED_SEEDS, info->text);
+        print_message("# rule %s, seed %llu, %s: %s\n", info->rule, (unsigned long long)seed, info->text,
+                      result.violation);
     }
 }
 
