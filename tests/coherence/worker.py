@@ -272,8 +272,12 @@ class Worker:
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # of the calls, in this round
+        self.locks = "lock" in self.kinds
 
     def next_call(self):
+        # In rounds on the held files a lock is kept to the end, so through the round's fault, and the others go on asking.
+        if self.on_held == 1 and self.locks and self.by.locked is None and self.chance.random() < 0.1:
+            return self.new_call("lock", a_path(self.chance, "lock"))
         if self.chance.random() < self.on_held:
             return self.new_call(self.chance.choice(self.kinds_held), (self.chance.choice(HELD),))
         what = self.chance.choice(self.kinds)

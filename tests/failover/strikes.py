@@ -108,7 +108,7 @@ def power(fault):
             daemon.end()
         yield
         # A machine that starts knows nothing of its old connections.
-        subprocess.run(fault.host.there + ["ss", "-Kta"], check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        subprocess.run(fault.host.there + ["ss", "-Kt", "state", "connected"], check=False, capture_output=True)
         if fault.kind == "move":
             renumber(fault.host)
     for daemon in fault.daemons:
