@@ -4,7 +4,10 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-enum { NOTE_AFTER_MS = 1000 }; /* a failover takes less, and needs no note */
+enum {
+    NOTE_AFTER_MS = 1000,      /* a failover takes less, and needs no note */
+    PHASE_NOTE_AFTER_MS = 200, /* and each of its phases less than this */
+};
 
 void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
 {
@@ -156,7 +159,11 @@ static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_m
     else if (votes < monitor_quorum(monitor))
         add(note, "%u of %u sentinels miss the primary, and the quorum is %u; `kv sentinel status` shows the others",
             votes, monitor->home.sentinels.count, monitor_quorum(monitor));
-    else
+    else if (now_ms - monitor->phase_ms < PHASE_NOTE_AFTER_MS)
+        add(note, "%s", monitor->note); /* too early to tell what this attempt lacks */
+    else if (monitor->phase != MONITOR_GATHERS)
+        add(note, "the failover waits for the sentinels' register; `kv sentinel status` shows which of them answer");
+    else if (monitor_candidate(monitor) < 0)
         note_stalled(monitor, note, now_ms);
 }
 

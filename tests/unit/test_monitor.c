@@ -175,6 +175,22 @@ static void one_promise_is_enough_after_a_moment(void **state)
     assert_names(B, SHARD_FAILED);
 }
 
+static void a_slow_register_is_not_blamed_on_the_members(void **state)
+{
+    (void)state;
+    fail_primary();
+    w.nodes[B].promised = EPOCH + 1;
+    hear(B, EPOCH + 1);
+    pass(150);
+    assert_names(B, SHARD_FAILED);
+    for (int i = 0; i < 12; i++) {
+        w.now_ms += 100;
+        monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+        hear(B, 0);
+    }
+    assert_non_null(strstr(w.monitor.note, "waits for the sentinels' register"));
+}
+
 static void the_old_primary_is_the_last_choice(void **state)
 {
     (void)state;
@@ -350,6 +366,7 @@ int main(void)
         TEST(nobody_is_asked_to_promise_without_the_register),
         TEST(the_longest_log_is_named_and_the_set_stays),
         TEST(one_promise_is_enough_after_a_moment),
+        TEST(a_slow_register_is_not_blamed_on_the_members),
         TEST(the_old_primary_is_the_last_choice),
         TEST(an_epoch_that_another_sentinel_gathers_is_joined),
         TEST(restarted_machines_are_named_only_when_the_whole_set_is_back),
