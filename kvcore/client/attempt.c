@@ -16,6 +16,7 @@ enum {
     PATIENT_MS = 250,    /* ... and later so long */
     STALE_MS = 100,      /* an attempt to connect that is older is begun anew, if the node has become the primary */
     STAND_BY_MS = 150,   /* the longest rest if a new primary would wait for this client */
+    RETRANSMITS_MAX = 4, /* of one packet, which takes 3 s on a local network */
     HOST_LINES_MAX = 16, /* addresses of one name that are tried */
 };
 
@@ -314,19 +315,31 @@ static bool has_moved(const struct line *line, const struct addrinfo *found)
     return true;
 }
 
-/* The node that serves us is silent. If it has come back at another address and is still the primary, the sentinels have
- * no news to tell: only its name shows it. */
+/* Has the peer's kernel acknowledged nothing for seconds? That of a slow or stopped process does acknowledge. */
+static bool is_cut_off(const struct line *line)
+{
+    uv_os_fd_t fd;
+    struct tcp_info info;
+    socklen_t bytes = sizeof info;
+    return uv_fileno((const uv_handle_t *)&line->conn.tcp, &fd) == 0 &&
+           getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &bytes) == 0 && info.tcpi_retransmits >= RETRANSMITS_MAX;
+}
+
+/* The node that serves us is silent, and may still be the primary. If it is only slow, a second connection gains nothing.
+ * A new one is made if the node has moved, or if the way was cut: TCP would notice too late that it is open again. */
 static void node_recheck(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
 {
     node_rest(uplink, node);
     if (has_moved(uplink->up, found))
         uplink_break(uplink, -ETIMEDOUT, "it is silent, and its name has another address now");
+    else if (is_cut_off(uplink->up))
+        uplink_break(uplink, -ETIMEDOUT, "its machine does not answer");
 }
 
 /* A name may have many addresses, for example those of all nodes. */
 static void node_connect(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
 {
-    if (uplink->address.by_sentinels && uplink->up && uplink->up->node == node) {
+    if (uplink->up && uplink->up->node == node) {
         node_recheck(uplink, node, found);
         return;
     }

@@ -47,6 +47,14 @@ store() { at clients kv -s "$WATCHED" "$@"; }
 
 are_in_sync() { [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ]; }
 
+# begin_watching STORE: until the first change. What happens to its connection is in $T/watch.log.
+begin_watching() {
+    begin_at clients kv -s "$1" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
+    WATCHER=$BEGUN
+    is_watched() { store info watch | grep -qx waiting:1; }
+    wait_until is_watched
+}
+
 @test "a primary that reaches only the sentinel on its own host does not take all others out, and is replaced" {
     start_all 1s
     store set key v
@@ -60,10 +68,7 @@ END
 
 @test "a client follows a primary that comes back at another address before it is replaced" {
     start_all 10m
-    begin_at clients kv -s "$WATCHED" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
-    WATCHER=$BEGUN
-    is_watched() { store info watch | grep -qx waiting:1; }
-    wait_until is_watched
+    begin_watching "$WATCHED"
     at a ip addr del 10.77.0.1/24 dev cable
     kill -KILL "${NODES[a]}"
     wait "${NODES[a]}" || true
@@ -74,4 +79,34 @@ END
     store set key v
     wait "$WATCHER"
     grep -q 'its name has another address now' "$T/watch.log"
+}
+
+@test "a client gives up a connection that was cut long before TCP does" {
+    start_all 10m
+    begin_watching "$WATCHED"
+    at a nft -f - <<END
+add table inet faults
+add chain inet faults input { type filter hook input priority 0; }
+add rule inet faults input ip saddr 10.77.0.100 drop
+END
+    wait_until grep -q lost "$T/watch.log"
+    grep -q 'its machine does not answer' "$T/watch.log"
+    heal a
+    store set key v
+    wait "$WATCHER"
+}
+
+@test "a mount stays with a primary that only waits for its sentinels" {
+    [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
+    start_all 10m
+    mkdir "$T/mnt"
+    begin_at clients kvfs -f kv://a,b,c "$T/mnt" 2>"$T/mount.log"
+    wait_until is_mounted "$T/mnt"
+    kill -STOP "${SENTINELS[@]}" "${NODES[c]}"
+    mkdir "$T/mnt/new" 3>&- &
+    wait_until grep -q 'waits for its sentinels' "$T/a.log"
+    kill -CONT "${SENTINELS[@]}" "${NODES[c]}"
+    wait $!
+    umount_all
+    [ "$(grep -c lost "$T/mount.log")" = 0 ]
 }
