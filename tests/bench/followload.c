@@ -8,10 +8,14 @@
  * machine's too. Prints "running" after the first second, so that the caller knows when to disturb the shard. At the end
  * it reads the counters, and prints the longest wait since that line in milliseconds, the number of errors, and by how
  * much the counters differ from the changes that were acknowledged.
+ *
+ * SIGUSR1 says that the primary has just failed. The load then ends early, when a change that was sent after the signal
+ * is acknowledged. The fourth figure is the time of that, in seconds of CLOCK_MONOTONIC, or 0.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
 
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -27,7 +31,8 @@ struct load {
     const char *directory;
     struct change *changes;
     size_t rate, total, sent, answered, errors;
-    uint64_t start_ns, longest_ns;
+    size_t first_new; /* the first change that is sent after SIGUSR1 */
+    uint64_t start_ns, longest_ns, resumed_ns;
     int64_t acknowledged[COUNTERS];
 };
 
@@ -61,6 +66,10 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
         load->acknowledged[number % COUNTERS]++;
     if (number >= load->rate && waited_ns > load->longest_ns)
         load->longest_ns = waited_ns;
+    if (!reply->error && number >= load->first_new && !load->resumed_ns) {
+        load->resumed_ns = uv_hrtime();
+        load->total = load->sent;
+    }
     if (number == load->rate) {
         puts("running");
         fflush(stdout);
@@ -79,6 +88,13 @@ static void on_tick(uv_timer_t *tick)
         if (reply)
             on_reply(&change->call, reply);
     }
+}
+
+static void on_fault(uv_signal_t *fault, int number)
+{
+    struct load *load = fault->data;
+    (void)number;
+    load->first_new = load->sent;
 }
 
 /* Changes that were lost, or made twice. */
@@ -104,12 +120,14 @@ int main(int argc, char **argv)
     char why[ERROR_TEXT_BYTES] = "out of memory";
     uv_loop_t *loop = uv_default_loop();
     uv_timer_t tick = {.data = &load};
+    uv_signal_t fault = {.data = &load};
     if (argc != 5 || atoi(argv[2]) < 1 || atoi(argv[3]) < 2) {
         fprintf(stderr, "usage: followload ADDRESS RATE SECONDS DIRECTORY; SECONDS is at least 2\n");
         return 2;
     }
     load.rate = (size_t)atoi(argv[2]);
     load.total = load.rate * (size_t)atoi(argv[3]);
+    load.first_new = SIZE_MAX;
     load.directory = argv[4];
     load.changes = calloc(load.total, sizeof *load.changes);
     if (!load.changes || address_parse(argv[1], &address, why, sizeof why) < 0 ||
@@ -117,11 +135,14 @@ int main(int argc, char **argv)
         client_await(load.client, TIMEOUT_MS, why, sizeof why) < 0)
         fail(argv[1], why);
     load.start_ns = uv_hrtime();
+    uv_signal_init(loop, &fault);
+    uv_signal_start(&fault, on_fault, SIGUSR1);
     uv_timer_init(loop, &tick);
     uv_timer_start(&tick, on_tick, 0, 1);
     while (load.answered < load.total)
         uv_run(loop, UV_RUN_ONCE);
     uv_timer_stop(&tick);
-    printf("%.3f %zu %lld\n", (double)load.longest_ns / 1e6, load.errors, miscounted(&load));
+    printf("%.3f %zu %lld %.6f\n", (double)load.longest_ns / 1e6, load.errors, miscounted(&load),
+           (double)load.resumed_ns / 1e9);
     return 0;
 }

@@ -19,8 +19,12 @@ class Report:
 
     def at_most(self, what, ours, bar, digits=2, note=""):
         """A figure that is held against a constant."""
-        self.rows.append({"schedule": self.schedule, "what": what, "ours": ours, "theirs": None, "ratio": None,
-                          "bar": bar, "ok": ours <= bar, "digits": digits, "note": note})
+        self.beside(what, ours, None, bar, digits, note)
+
+    def beside(self, what, ours, theirs, bar, digits=2, note=""):
+        """The same with the peer's figure beside it, if there is one. Without a bar the figure is only shown."""
+        self.rows.append({"schedule": self.schedule, "what": what, "ours": ours, "theirs": theirs, "ratio": None,
+                          "bar": bar, "ok": bar is None or ours <= bar, "digits": digits, "note": note})
 
     def table(self, title, first):
         """Prints the rows from number `first` on."""
@@ -28,16 +32,17 @@ class Report:
         for row in self.rows[first:]:
             number = f",.{row['digits']}f"
             constant = row["ratio"] is None
+            verdict = ["", ""] if row["bar"] is None else [f"<= {row['bar']:g}" if constant else f"{row['bar']:.2f}",
+                                                           "ok" if row["ok"] else "short"]
             cells.append([row["what"], format(row["ours"], number),
                           "" if row["theirs"] is None else format(row["theirs"], number),
-                          "" if constant else f"{row['ratio']:.2f}",
-                          f"<= {row['bar']:g}" if constant else f"{row['bar']:.2f}",
-                          "ok" if row["ok"] else "short", row["note"]])
+                          "" if constant else f"{row['ratio']:.2f}", *verdict, row["note"]])
         print_table(title, cells)
 
     def summary(self):
         short = [row for row in self.rows if not row["ok"]]
-        print(f"\n{len(self.rows) - len(short)} of {len(self.rows)} reached")
+        bars = sum(row["bar"] is not None for row in self.rows)
+        print(f"\n{bars - len(short)} of {bars} reached")
         for row in short:
             figure = f"{row['ours']:g}" if row["ratio"] is None else f"{row['ratio']:.2f}"
             print(f"  short ({row['schedule']}): {row['what']}: {figure}, the bar is {row['bar']:.3g}"

@@ -47,11 +47,21 @@ class Rig:
     def command(self, words):
         return (["taskset", "-c", "0"] if self.pinned else []) + list(words)
 
-    def start(self, *command):
-        process = subprocess.Popen(self.command(command), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
-                                   stdin=subprocess.DEVNULL, text=True)
+    def start(self, *command, log=os.devnull):
+        with open(log, "ab") as errors:
+            process = subprocess.Popen(self.command(command), stdout=subprocess.PIPE, stderr=errors,
+                                       stdin=subprocess.DEVNULL, text=True)
         self.processes.append(process)
         return process
+
+    def kill(self, processes):
+        """Ends them before the others and at once, also those that are stopped."""
+        for process in processes:
+            process.kill()
+        for process in processes:
+            process.wait()
+            process.stdout.close()
+            self.processes.remove(process)
 
     def run(self, *command):
         done = subprocess.run(self.command(command), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -72,10 +82,10 @@ class Rig:
         os.makedirs(path)
         return path
 
-    def mount(self, name, *command, scale=1.0):
+    def mount(self, name, *command, scale=1.0, log=os.devnull):
         """Starts command with a new mount point as its last word, and waits until something is mounted there."""
         path = self.folder(name + ".mnt")
-        process = self.start(*command, path)
+        process = self.start(*command, path, log=log)
         device = os.stat(self.temp).st_dev
         await_for(lambda: os.stat(path).st_dev != device, process, f"nothing was mounted by {command[0]}")
         self.mounts.append(path)
