@@ -301,16 +301,16 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     if (rc < 0)
         return rc;
     *ret_index = start.index;
-    bool founds = !engine->follower.member;
     engine->follower.member = true;
-    if (founds)
-        watches_rename(&engine->watches, engine_history_id(engine));
+    watches_rename(&engine->watches, engine_history_id(engine));
     if (!store->follows)
         return 0;
     store_lead(store);
     engine_begin_to_lead(engine);
     return 0;
 }
+
+void engine_stand_alone(struct engine *engine) { watches_rename(&engine->watches, engine->loading.conf.node_id); }
 
 /* --- life --------------------------------------------------------------------------------------------------------- */
 

@@ -64,6 +64,9 @@ bool engine_is_spoilt(const struct engine *engine);
  * engine_apply, or node.conf cannot be written. */
 int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index);
 
+/* The node has left its shard: watchers are told the id that its history will have after a restart. */
+void engine_stand_alone(struct engine *engine);
+
 /* Closes log and snapshots, lets `prepare` change the data directory (in libuv's pool; may be NULL), and loads it again
  * as at a start. Meanwhile clients are told LOADING. Then the store follows. A store that leads begins to follow at the
  * call, so the connections of its clients are to be closed at once. on_loaded fires later; if its rc is negative, `why`

@@ -418,6 +418,8 @@ void watches_continue(struct watches *watches, uint64_t id) { watches->id = watc
 
 void watches_rename(struct watches *watches, uint64_t id)
 {
+    if (told_id(id) == watches->id)
+        return;
     watches_go_on(watches);
     watches->former_id = watches->id;
     watches->id = told_id(id);
