@@ -226,14 +226,26 @@ static bool is_possible(const struct shard *shard, const struct shard_peer *hear
            heard->beat_ms >= 0 && heard->beat_ms <= now_ms;
 }
 
+/* A new place, or that of a silent node which is no member. NULL: there is none. */
+static struct shard_peer *spare_peer(struct shard *shard, int64_t now_ms)
+{
+    if (shard->peer_count < SHARD_MEMBERS_MAX)
+        return &shard->peers[shard->peer_count++];
+    for (struct shard_peer *peer = shard->peers; peer < shard->peers + SHARD_MEMBERS_MAX; peer++)
+        if (!shard_config_find(&shard->config, peer->node) && !needed(shard, peer) &&
+            now_ms - peer->heard_ms >= shard->times.silent_ms)
+            return peer;
+    return NULL;
+}
+
 void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_peer *heard, int64_t now_ms,
                         struct shard_todo *todo)
 {
     if (shard->role != SHARD_LEADS || epoch != shard->epoch || !is_possible(shard, heard, now_ms))
         return;
     struct shard_peer *peer = find_peer(shard, heard->node);
-    if (!peer && shard->peer_count < SHARD_MEMBERS_MAX)
-        *(peer = &shard->peers[shard->peer_count++]) = (struct shard_peer){.node = heard->node, .beat_ms = NEVER_MS};
+    if (!peer && (peer = spare_peer(shard, now_ms)))
+        *peer = (struct shard_peer){.node = heard->node, .beat_ms = NEVER_MS};
     if (!peer || heard->incarnation < peer->incarnation)
         return;
     if (heard->incarnation > peer->incarnation)

@@ -248,6 +248,26 @@ static void a_failed_primary_is_not_waited_for_again(void **state)
     assert_true(todo.propose);
 }
 
+/* As when the disk of one replica is replaced again and again. */
+static void nodes_that_have_gone_leave_room_for_others(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    int64_t now_ms = START_MS;
+    (void)state;
+    begin_epoch(&shard);
+    for (uint64_t node = OTHER; node < 3 * SHARD_MEMBERS_MAX; node++, now_ms += SHARD_SILENT_MS)
+        shard_acknowledged(&shard, 1, &(struct shard_peer){.node = node, .incarnation = 1, .matched = FIRST_INDEX},
+                           now_ms, &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
+                       &todo);
+    shard_acknowledged(&shard, 1, &(struct shard_peer){.node = 99, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
+                       &todo);
+    shard_tick(&shard, now_ms, &todo);
+    assert_true(todo.propose);
+    assert_non_null(shard_config_find(&shard.wanted, 99));
+}
+
 static void who_hands_over_does_not_serve(void **state)
 {
     struct shard shard;
@@ -344,6 +364,7 @@ int main(void)
         cmocka_unit_test(a_new_primary_syncs_what_it_has_inherited_before_it_is_alone),
         cmocka_unit_test(a_primary_that_cannot_take_a_member_out_lets_the_others_go),
         cmocka_unit_test(a_failed_primary_is_not_waited_for_again),
+        cmocka_unit_test(nodes_that_have_gone_leave_room_for_others),
         cmocka_unit_test(who_hands_over_does_not_serve),
         cmocka_unit_test(a_primary_without_any_replica_so_far_syncs_when_it_likes),
         cmocka_unit_test(who_lacks_the_epochs_first_record_stays_out),
