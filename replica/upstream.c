@@ -127,6 +127,7 @@ static void on_welcome(struct upstream *upstream, const struct message *message)
     }
     upstream->received = upstream->copied = 0;
     upstream->ack = (struct ack){0};
+    upstream->skipped = false;
     if (welcome.start == WELCOME_CUTS) {
         upstream->cut = (struct log_end){welcome.common.epoch, welcome.common.index};
         reload(upstream, false);
@@ -230,8 +231,14 @@ static void on_message(struct uplink *uplink, const struct message *message)
         uplink_break(uplink, -EPROTO, "it sent what is no record");
         return;
     }
+    if (upstream->skipped && fed.epoch >= upstream->ack.promised) {
+        part(upstream, -ECANCELED,
+             "it has a new epoch, and is asked again for the records of the one that was refused");
+        return;
+    }
     upstream->received += fed.records.len + fed.copy.len;
     upstream->events->on_fed(upstream, &fed, &ack);
+    upstream->skipped |= fed.records.len && ack.promised > fed.epoch;
     ack.received = upstream->received;
     upstream->ack = ack;
     upstream->to_sync = fed.to_sync;

@@ -48,6 +48,7 @@ struct upstream {
     uint64_t received;
     struct ack ack;   /* the last */
     uint64_t to_sync; /* the primary waits until this much is synced */
+    bool skipped;     /* records have come in an epoch that this node refuses */
     struct log_end cut;
     bool needs_copy; /* the log could not be cut there */
     struct copy_target *copy;
