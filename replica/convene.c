@@ -113,54 +113,59 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
          true, chance);
 }
 
-static void promote_watched(const struct roster *latest, const struct standing *members, size_t count, bool forced,
-                            uint64_t chance, struct convened *convened)
+/* False, and `why` says why: another member leads or should, or this node is none. */
+static bool may_lead(const struct roster *latest, const struct standing *members, size_t count,
+                     struct convened *convened)
+{
+    const struct standing *self = &members[0], *best = furthest(&latest->config, members, count, false, false);
+    const struct standing *primary = find(members, count, latest->config.primary);
+    for (size_t i = 0; i < count; i++) {
+        if (members[i].serves) {
+            say(convened, "%s is the primary, and answers; `kv failover` hands over without a loss",
+                roster_address(latest, members[i].node));
+            return false;
+        }
+    }
+    if (!shard_config_find(&latest->config, self->node))
+        say(convened, "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
+                      "itself what it has");
+    else if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail))
+        say(convened, "%s is the primary already; `kv replicas` shows who follows it",
+            roster_address(latest, primary->node));
+    else if (shard_is_ahead(best->tail, self->tail))
+        say(convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
+    return !convened->why[0];
+}
+
+/* The same by the set, which a register vouches for. Sets `lost`. */
+static bool may_lead_watched(const struct roster *latest, const struct standing *members, size_t count, bool forced,
+                             struct convened *convened)
 {
     const struct standing *whole = furthest(&latest->config, members, count, true, true);
     convened->lost = !whole;
     if (whole && whole != &members[0])
         say(convened, "%s is in sync, and this node is not; promote that one", roster_address(latest, whole->node));
     else if (!whole && !forced)
-        say(convened, "no member answers that has every acknowledged change, so some may be lost. `kv promote --force` "
-                      "accepts that");
-    else
-        name(convened, latest, members, count, &members[0], convened->lost, chance);
+        say(convened,
+            "no member answers that has every acknowledged change, so some may be lost; --force accepts that");
+    return !convened->why[0];
 }
 
 void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
                        struct convened *ret_convened)
 {
     const struct roster *latest = latest_roster(members, count);
-    const struct standing *self = &members[0], *best = furthest(&latest->config, members, count, false, false);
     uint32_t missing = latest->config.count;
     *ret_convened = (struct convened){.what = CONVENED_WAITS};
-    for (size_t i = 0; i < count; i++) {
-        missing -= kept_its_log(&latest->config, &members[i]);
-        if (members[i].serves) {
-            say(ret_convened, "%s is the primary, and answers; `kv failover` hands over without a loss",
-                roster_address(latest, members[i].node));
-            return;
-        }
-    }
-    if (!best) {
-        say(ret_convened, "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
-                          "itself what it has");
+    if (!may_lead(latest, members, count, ret_convened))
         return;
-    }
-    const struct standing *primary = find(members, count, latest->config.primary);
-    if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail)) {
-        say(ret_convened, "%s is the primary already; `kv replicas` shows who follows it",
-            roster_address(latest, primary->node));
-        return;
-    }
-    if (shard_is_ahead(best->tail, self->tail)) {
-        say(ret_convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
-        return;
-    }
     if (latest->home.registers_id) {
-        promote_watched(latest, members, count, forced, chance, ret_convened);
+        if (may_lead_watched(latest, members, count, forced, ret_convened))
+            name(ret_convened, latest, members, count, &members[0], ret_convened->lost, chance);
         return;
     }
+    for (size_t i = 0; i < count; i++)
+        missing -= kept_its_log(&latest->config, &members[i]);
     ret_convened->lost = missing >= (min_in_sync ? min_in_sync : 1);
     if (ret_convened->lost && !forced) {
         say(ret_convened,
@@ -169,12 +174,31 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
             missing, latest->config.count, min_in_sync ? min_in_sync : 1);
         return;
     }
-    name(ret_convened, latest, members, count, self, true, chance);
+    name(ret_convened, latest, members, count, &members[0], true, chance);
 }
 
-void convene_release(const struct standing *primary, uint64_t chance, struct convened *ret_convened)
+void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
+                     struct convened *ret_convened)
 {
-    *ret_convened = (struct convened){0};
-    name(ret_convened, &primary->roster, primary, 1, primary, false, chance);
+    const struct roster *latest = latest_roster(members, count);
+    *ret_convened = (struct convened){.what = CONVENED_WAITS};
+    if (!members[0].serves && !(may_lead(latest, members, count, ret_convened) &&
+                                may_lead_watched(latest, members, count, forced, ret_convened)))
+        return;
+    say(ret_convened, "%s",
+        forced ? "this node is the primary, without sentinels; not told: " : "in sync, and silent: ");
+    if (!say_silent(ret_convened, latest, members, count)) {
+        snprintf(ret_convened->why, sizeof ret_convened->why, "no sentinels watch this shard any more");
+    } else {
+        say(ret_convened,
+            ". Changes that only those have are lost, and the old sentinels could still make one of them "
+            "a second primary: %s",
+            forced ? "never start these again with their old directories"
+                   : "start those members, or say --force if the sentinels are gone for good");
+        if (!forced)
+            return;
+        ret_convened->lost = true;
+    }
+    name(ret_convened, latest, members, count, &members[0], true, chance);
     ret_convened->roster.home = (struct roster_home){0};
 }

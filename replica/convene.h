@@ -35,7 +35,9 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
 void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
                        struct convened *ret_convened);
 
-/* `primary` serves, and a person wants it to go on in a new epoch, with the same set and without sentinels. */
-void convene_release(const struct standing *primary, uint64_t chance, struct convened *ret_convened);
+/* The same, and the shard is to be without sentinels; `members[0]` may be serving. Nobody asks the register, so all
+ * members in sync have to answer, unless `forced`. `why` is set in any case. */
+void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
+                     struct convened *ret_convened);
 
 #endif

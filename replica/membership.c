@@ -41,7 +41,6 @@ bool member_serves(const struct membership *membership)
     return member_leads(membership) && membership->shard.begun && member_may_read(membership);
 }
 
-/* "": none is known, or this node is it. */
 const char *member_primary(const struct membership *membership)
 {
     const struct roster *roster = &membership->file.roster;
@@ -65,14 +64,12 @@ void member_name_all(struct membership *membership)
         engine_follow(membership->engine, member_primary(membership));
 }
 
-/* The end of what this node has of its shard's log. */
 struct shard_place member_tail(const struct membership *membership)
 {
     struct log_end end = engine_log_end(membership->engine);
     return membership->file.is_foreign ? (struct shard_place){0} : (struct shard_place){end.epoch, end.index};
 }
 
-/* Begins the shard's state anew: at the start, and when the log ends elsewhere. */
 void member_begin(struct membership *membership)
 {
     struct shard_todo todo = {0};
@@ -88,7 +85,6 @@ void member_begin(struct membership *membership)
 
 /* --- carrying out what the shard says ----------------------------------------------------------------------------- */
 
-/* One of the parts that the loop has used is closed. After the last one the membership may be freed. */
 void member_part_closed(void *user)
 {
     struct membership *membership = user;
@@ -228,14 +224,15 @@ static void spread(struct membership *membership, const struct roster *before, s
     member_name_all(membership);
     feeders_tell(&membership->feeders);
     if (roster->home.registers_id != before->home.registers_id || roster->home.since != before->home.since)
-        member_rehoused(membership);
+        member_home_changed(membership);
     for (uint32_t i = 0; member_leads(membership) && i < roster->config.count; i++) {
         const struct shard_member *now = &roster->config.members[i],
                                   *then = shard_config_find(&before->config, now->node);
         if (now->in_sync != (then && then->in_sync))
             log_info("%s is %s", roster->addresses[i], now->in_sync ? "in sync" : "not in sync any more");
     }
-    shard_configured(&membership->shard, &roster->config, member_now_ms(), ret_next);
+    if (!engine_is_loading(membership->engine)) /* else member_begin follows */
+        shard_configured(&membership->shard, &roster->config, member_now_ms(), ret_next);
 }
 
 /* Without a register the primary keeps the configuration: it has changed when it is saved. */
@@ -261,6 +258,10 @@ static void configure(struct membership *membership, struct shard_todo *ret_next
 {
     struct roster roster;
     wanted_roster(membership, &roster);
+    bool renews =
+        roster.config.primary == membership->file.node && roster.config.epoch != membership->shard.config.epoch;
+    if (member_is_watched(membership) && renews && (membership->unsaved || membership->leads_late))
+        return; /* it could not lead that epoch, and would get in the way of the sentinels */
     if (member_is_watched(membership))
         member_swap_register(membership, membership->shard.config.version, &roster);
     else if (!removes_any(&membership->shard) || membership->cleared == roster.config.version)
@@ -367,19 +368,32 @@ void member_adopt(struct membership *membership, const struct roster *roster, bo
         return;
     const struct roster before = membership->file.roster;
     const struct shard_member *self = shard_config_find(&before.config, membership->file.node);
+    bool was_cut = self && self->incarnation != membership->file.incarnation; /* it is named only if all others were */
     if (roster->config.primary == membership->file.node && !roster->home.registers_id)
-        /* A log that was cut may lead if all others were, too. */
-        membership->lost |= lost || (self && self->incarnation != membership->file.incarnation);
+        membership->lost |= lost || was_cut;
+    membership->leads_late &= roster->config.primary == membership->file.node;
     membership->file.roster = *roster;
     (void)member_save(membership);
     spread(membership, &before, &todo);
     member_act(membership, &todo);
 }
 
+/* While the store is loaded anew, the end of its log is not known. */
+bool member_promise(struct membership *membership, uint64_t epoch)
+{
+    struct shard_todo todo = {0};
+    bool granted =
+        !engine_is_loading(membership->engine) && shard_promise(&membership->shard, epoch, member_now_ms(), &todo);
+    member_act(membership, &todo);
+    return granted && !membership->unsaved;
+}
+
 void member_confirm(struct membership *membership)
 {
     const struct shard_config *config = &membership->file.roster.config;
     struct shard_todo todo = {0};
+    if (engine_is_loading(membership->engine))
+        return;
     membership->cleared = config->version + 1;
     shard_configured(&membership->shard, config, member_now_ms(), &todo);
     member_act(membership, &todo);

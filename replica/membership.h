@@ -85,6 +85,7 @@ struct consulting {
     int64_t heard_ms;               /* the last answer that showed this shard */
     int64_t offered_ms;             /* a sentinel has last asked this node */
     char refusal[ERROR_TEXT_BYTES]; /* why a sentinel could not answer; "": none has said so */
+    int64_t refused_ms;
     char hindrance[ERROR_TEXT_BYTES];
 };
 

@@ -23,6 +23,14 @@ void member_stop_following(struct membership *membership)
     upstream_close(upstream, on_upstream_closed);
 }
 
+void member_announce(const struct membership *membership, char address[ROSTER_ADDRESS_BYTES])
+{
+    if (membership->options.announce && membership->options.announce[0])
+        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", membership->options.announce);
+    else
+        snprintf(address, ROSTER_ADDRESS_BYTES, ":%d", membership->options.port);
+}
+
 static void introduce(struct upstream *upstream, struct joining *ret_joining)
 {
     struct membership *membership = upstream->owner;
@@ -33,10 +41,7 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
                                     .tail = member_tail(membership),
                                     .is_sub = membership->file.is_sub,
                                     .priority = membership->options.priority};
-    if (membership->options.announce && membership->options.announce[0])
-        snprintf(ret_joining->address, sizeof ret_joining->address, "%s", membership->options.announce);
-    else
-        snprintf(ret_joining->address, sizeof ret_joining->address, ":%d", membership->options.port);
+    member_announce(membership, ret_joining->address);
 }
 
 static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
@@ -227,6 +232,7 @@ int member_leave(struct membership *membership)
             (void)member_save(membership); /* it is a member still */
         return rc;
     }
+    engine_stand_alone(engine);
     member_stop_following(membership);
     membership->is_member = membership->joins = membership->unsaved = membership->leads_late = false;
     membership->file = (struct shard_file){.incarnation = membership->file.incarnation};

@@ -171,6 +171,10 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
                           : ", and waits for members that may have more; `kv promote` goes on without them");
         return;
     }
+    if (membership->order.conn || membership->heir || membership->promotes || membership->names) {
+        member_refuse(conn, id, KV_BUSY, "replicaof: another operator's request is under way; try again");
+        return;
+    }
     const struct question farewell = {.leaves = membership->file.node, .roster = membership->file.roster};
     int rc = member_leave(membership);
     if (rc < 0) {
@@ -412,10 +416,12 @@ static void forget(struct membership *membership, struct conn *conn, const struc
 static const char *promotion_refusal(const struct membership *membership, bool releases)
 {
     int64_t offered_ms = membership->consulting.offered_ms;
+    if (membership->file.is_sub)
+        return "a sub-replica never takes over; `kv replicaof none` lets it serve by itself what it has";
     if (membership->file.is_foreign)
         return "this node has nothing of the shard yet";
     if (releases && offered_ms && member_now_ms() - offered_ms < WATCHED_MS && !member_misses_register(membership))
-        return "the sentinels still watch this shard; first take it out of their configuration, or stop them";
+        return "the sentinels still watch this shard; first take it out of their configuration";
     return NULL;
 }
 

@@ -40,7 +40,7 @@ void member_name_all(struct membership *membership);
 struct shard_place member_tail(const struct membership *membership);
 /* Begins the shard's state anew: at the start, and when the log ends elsewhere. */
 void member_begin(struct membership *membership);
-/* One of the parts that the loop has used is closed. */
+/* One of the parts that the loop has used is closed. After the last one the membership may be freed. */
 void member_part_closed(void *user);
 
 /* Does it lead an epoch that has begun, and may it answer now? */
@@ -51,12 +51,14 @@ void member_address(const struct membership *membership, const struct conn *conn
 /* Sends the replicas what they lack. `beats`: also a heartbeat. */
 void member_push(struct membership *membership, bool beats);
 
-/* Carries out what the shard says (membership.c). */
+/* Carries out what the shard says. */
 void member_act(struct membership *membership, const struct shard_todo *todo);
 /* Takes over a roster that is later than the own one. `lost`: acknowledged changes may be missing in it. */
 void member_adopt(struct membership *membership, const struct roster *roster, bool lost);
 /* Makes this the roster, where no register has to be asked. Nothing happens if it cannot be saved. */
 void member_establish(struct membership *membership, const struct roster *roster);
+/* Promises this epoch, and has that on disk. False: it does not. */
+bool member_promise(struct membership *membership, uint64_t epoch);
 /* All who matter were asked, and know of no later configuration than this node does. */
 void member_confirm(struct membership *membership);
 /* -errno: nothing may be promised until it was saved. */
@@ -71,6 +73,8 @@ int member_leave(struct membership *membership);
 
 /* --- membership_follows.c --- */
 
+/* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees. */
+void member_announce(const struct membership *membership, char address[ROSTER_ADDRESS_BYTES]);
 /* Looks for the primary among the other members, unless that is being done. */
 void member_seek(struct membership *membership);
 void member_stop_following(struct membership *membership);
@@ -92,7 +96,7 @@ void member_explain_register(const struct membership *membership, char text[ERRO
 /* A sentinel has asked a question with this offer (struct question). */
 void member_offered(struct membership *membership, const struct roster_home *offer);
 /* The roster has got a home, or another one, or has none any more. */
-void member_rehoused(struct membership *membership);
+void member_home_changed(struct membership *membership);
 
 /* --- membership_serves.c --- */
 
@@ -100,7 +104,9 @@ void member_rehoused(struct membership *membership);
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);
 
-/* Asks all other members (membership_rounds.c). Does nothing if a round is under way. */
+/* --- membership_rounds.c --- */
+
+/* Asks all other members. Does nothing if a round is under way. */
 void member_ask(struct membership *membership, enum round round, uint64_t epoch);
 /* Sends the question to all other members of its roster, and waits for nobody. */
 void member_tell_all(struct membership *membership, const struct question *question);
@@ -110,6 +116,8 @@ void member_name_on(struct membership *membership);
 void member_ask_if_due(struct membership *membership);
 struct standing member_standing(const struct membership *membership);
 
+/* --- membership_sight.c --- */
+
 /* By the configuration and by the one that may have come about. */
 uint32_t member_count_in_sync(const struct shard *shard);
 /* Are there min_in_sync of them? If not, for long, the store refuses changes. */
@@ -118,13 +126,15 @@ bool member_are_enough(struct membership *membership);
 bool member_may_read(const struct membership *membership);
 /* How long ago a replica last had everything; 0 at a primary. */
 uint64_t member_behind_ms(const struct membership *membership);
-/* Adds the section `replication` (membership_sight.c). */
+/* Adds the section `replication`. */
 void member_add_info(struct store_info_source *source, struct kv_fields *fields);
+
+/* --- membership_orders.c --- */
 
 /* Is a member of this node's shard at this address? */
 bool member_is_at(const struct membership *membership, const char *address);
 
-/* Operators' requests (membership_orders.c). */
+/* An operator's request has come. */
 void member_ordered(struct membership *membership, struct conn *conn, const struct message *message);
 /* Ends the request that waits, if any. `error` 0: `text` is the answer. */
 void member_order_done(struct membership *membership, int error, const char *text);

@@ -9,9 +9,9 @@
  * own host. Alone in sync it would serve nobody, and nobody could replace it. So before that swap it wants to hear from a
  * majority of the sentinels, for at most ALONE_MS: time for them to fail it over. To delay a swap is always safe.
  *
- * MOVING IN. A sentinel invites a primary that serves. That makes one more version by itself, which names the new home,
- * and none after it. The sentinels hear of that version, and put it into the register. Until the node has read its own
- * shard there it asks for no swap: the register may hold another shard, with the version that the swap expects.
+ * MOVING IN. A sentinel invites a primary that serves. The primary saves one last version without the register, which
+ * names the new home. The sentinels hear of that version, and put it into the register. Until the node has read its
+ * own shard there it asks for no swap: the register may hold another shard, with the version that the swap expects.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -27,6 +27,7 @@ enum {
     READ_SOON_MS = 250, /* while the node has no primary, or no answer */
     READ_START_MS = 60, /* while it may not act before it has read */
     MISSED_MS = 1000,
+    UNASKED_MS = 1500, /* then the sentinels may look for this node elsewhere; each read tells them where it is */
     ALONE_MS = 3000,
 };
 
@@ -41,8 +42,10 @@ static void on_failure(struct consulted *asked, const char *why)
     struct consulting *consulting = &asked->membership->consulting;
     if (asked == &consulting->sentinels[consulting->preferred])
         consulting->preferred = (consulting->preferred + 1) % home_of(asked->membership)->sentinels.count;
-    if (why)
-        snprintf(consulting->refusal, sizeof consulting->refusal, "%s", why);
+    if (!why)
+        return;
+    snprintf(consulting->refusal, sizeof consulting->refusal, "%s", why);
+    consulting->refused_ms = member_now_ms();
 }
 
 static void on_answer(struct consulted *asked, const struct kv_reply *reply)
@@ -110,6 +113,8 @@ static bool ask(struct membership *membership, uint32_t at, struct register_requ
     const struct roster_home *home = home_of(membership);
     struct buf bytes = {0};
     request->registers_id = home->registers_id;
+    request->node = membership->file.node;
+    member_announce(membership, request->address);
     memcpy(request->name, home->name, sizeof request->name);
     consulting->sentinels[at].membership = membership;
     consulting->asked_ms = consulting->asked_ms ? consulting->asked_ms : member_now_ms();
@@ -199,7 +204,7 @@ void member_explain_register(const struct membership *membership, char text[ERRO
 {
     char all[ERROR_TEXT_BYTES / 2];
     sentinel_list_text(&home_of(membership)->sentinels, all, sizeof all);
-    if (membership->consulting.refusal[0])
+    if (membership->consulting.refusal[0] && member_now_ms() - membership->consulting.refused_ms < 2 * PATIENCE_MS)
         snprintf(text, ERROR_TEXT_BYTES, "the shard waits for its sentinels: %.280s", membership->consulting.refusal);
     else
         snprintf(text, ERROR_TEXT_BYTES, "the shard waits for its sentinels, of which none answers: start %s", all);
@@ -228,6 +233,8 @@ void member_consult(struct membership *membership)
 {
     const struct consulting *consulting = &membership->consulting;
     int64_t period_ms = is_at_work(membership) && !consulting->asked_ms ? READ_MS : READ_SOON_MS;
+    if (period_ms == READ_MS && member_now_ms() - consulting->offered_ms >= UNASKED_MS)
+        period_ms = MISSED_MS;
     if (!consulting->heard_ms && !member_misses_register(membership))
         period_ms = READ_START_MS;
     tell_hindrance(membership);
@@ -237,7 +244,7 @@ void member_consult(struct membership *membership)
 
 /* --- moving in and out -------------------------------------------------------------------------------------------- */
 
-void member_rehoused(struct membership *membership)
+void member_home_changed(struct membership *membership)
 {
     struct consulting *consulting = &membership->consulting;
     const struct roster_home *home = home_of(membership);

@@ -83,22 +83,21 @@ static void promote_later(struct membership *membership, const char *why)
 /* While it does, the primary may answer reads. */
 static bool hears_primary(const struct membership *membership) { return member_now_ms() < membership->shard.guard_ms; }
 
+static void take_convened(struct membership *membership);
+
 static void on_promotion(struct membership *membership)
 {
     struct convened *convened = membership->convened;
     membership->convened_on = membership->file.roster.config.version;
-    for (size_t i = 0; membership->releases && i < membership->standing_count; i++)
-        membership->standings[i].roster.home = (struct roster_home){0};
-    if (membership->releases && member_serves(membership)) {
-        convene_release(membership->standings, a_chance(), convened);
-        member_adopt(membership, &convened->roster, false);
-        member_order_done(membership, 0, "no sentinels watch this shard any more");
-        return;
-    }
-    convene_promotion(membership->standings, membership->standing_count, membership->options.min_in_sync,
-                      membership->forced, a_chance(), convened);
+    if (membership->releases)
+        convene_release(membership->standings, membership->standing_count, membership->forced, a_chance(), convened);
+    else
+        convene_promotion(membership->standings, membership->standing_count, membership->options.min_in_sync,
+                          membership->forced, a_chance(), convened);
     if (convened->what == CONVENED_WAITS)
         member_order_done(membership, -EBUSY, convened->why);
+    else if (member_serves(membership)) /* it stays the primary, so nobody has to promise anything */
+        take_convened(membership);
     else if (hears_primary(membership))
         promote_later(membership, "this node still hears the primary");
     else
@@ -118,8 +117,13 @@ static void write_time(int64_t seconds, char text[TIME_BYTES])
 static void end_promotion(struct membership *membership)
 {
     char since[TIME_BYTES] = "", text[ERROR_TEXT_BYTES];
-    if (membership->file.roster.config.epoch != membership->convened->roster.config.epoch) {
+    const struct shard_config *config = &membership->file.roster.config;
+    if (config->epoch != membership->convened->roster.config.epoch || config->primary != membership->file.node) {
         member_order_done(membership, -EBUSY, "the shard has changed meanwhile; `kv replicas` shows who leads it");
+        return;
+    }
+    if (membership->releases) {
+        member_order_done(membership, 0, membership->convened->why);
         return;
     }
     if (membership->fed_ms)
@@ -128,6 +132,12 @@ static void end_promotion(struct membership *membership)
              since[0] ? since : "some time before this node was started");
     member_order_done(membership, 0,
                       membership->convened->lost ? text : "this node is the primary now, and has everything");
+}
+
+static void take_convened(struct membership *membership)
+{
+    member_adopt(membership, &membership->convened->roster, membership->convened->lost);
+    end_promotion(membership);
 }
 
 void member_name_on(struct membership *membership)
@@ -150,11 +160,8 @@ void member_name_on(struct membership *membership)
 /* This node has to promise as well: until the register answers it might go on acknowledging the old epoch. */
 static void begin_naming(struct membership *membership)
 {
-    struct shard_todo todo = {0};
     char text[ERROR_TEXT_BYTES];
-    bool granted = shard_promise(&membership->shard, membership->convened->roster.config.epoch, member_now_ms(), &todo);
-    member_act(membership, &todo);
-    if (!granted || membership->unsaved) {
+    if (!member_promise(membership, membership->convened->roster.config.epoch)) {
         member_explain_register(membership, text);
         promote_later(membership,
                       member_misses_register(membership) ? text : "this node cannot promise a new epoch now");
@@ -185,8 +192,7 @@ static void on_promises(struct membership *membership)
         begin_naming(membership);
         return;
     }
-    member_adopt(membership, &convened->roster, convened->lost);
-    end_promotion(membership);
+    take_convened(membership);
 }
 
 /* Nobody knows of a later configuration. So a member that refuses this epoch has promised a higher one in vain. */

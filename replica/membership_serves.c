@@ -111,7 +111,6 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
 static void on_question(struct membership *membership, struct conn *conn, const struct message *message)
 {
     struct question question;
-    struct shard_todo todo = {0};
     struct buf bytes = {0};
     bool granted = false;
     conn->apart = true; /* the answer leaves although this node steps down */
@@ -127,11 +126,10 @@ static void on_question(struct membership *membership, struct conn *conn, const 
     if (membership->is_member)
         member_offered(membership, &question.offer);
     if (ours && question.epoch && question.roster.home.registers_id == membership->file.roster.home.registers_id)
-        granted = shard_promise(&membership->shard, question.epoch, member_now_ms(), &todo);
-    member_act(membership, &todo);
+        granted = member_promise(membership, question.epoch);
     member_seek(membership);
     struct standing standing = member_standing(membership);
-    standing.granted = granted && !membership->unsaved;
+    standing.granted = granted;
     int rc = standing_encode(&bytes, &standing);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};

@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { ROLL_CALL_MS = 1000 };
+enum { ROLL_CALL_MS = 1000, ROLL_CALL_SOON_MS = 250 /* while one is missing or unwell */ };
 
 static const char not_asked[] = "not asked yet";
 
@@ -157,12 +157,22 @@ static void note_trouble(struct sentinel *sentinel)
     sentinel_note(sentinel, "", trouble[0] ? "trouble" : "well", trouble[0] ? trouble : "this sentinel is at work");
 }
 
+static bool are_well(const struct fellowship *all)
+{
+    for (uint32_t i = 0; i < all->count; i++)
+        if (all->fellows[i].failure[0] || all->fellows[i].opinion.trouble[0])
+            return false;
+    return true;
+}
+
 static void on_roll_call(uv_timer_t *timer)
 {
     struct sentinel *sentinel = timer->data;
     const struct inquiry inquiry = {0};
+    if (sentinel->fellowship.count) /* at the start the registers have not had time yet */
+        note_trouble(sentinel);
     list_fellows(sentinel);
-    note_trouble(sentinel);
+    uv_timer_start(timer, on_roll_call, are_well(&sentinel->fellowship) ? ROLL_CALL_MS : ROLL_CALL_SOON_MS, 0);
     for (uint32_t i = 0; i < sentinel->fellowship.count; i++) {
         struct fellow *fellow = &sentinel->fellowship.fellows[i];
         struct roll_call *call = fellow->is_self ? NULL : malloc(sizeof *call);
@@ -180,5 +190,5 @@ void fellows_start(struct sentinel *sentinel)
 {
     sentinel->fellowship.keeps_registers = sentinel->registers->ops->serve;
     sentinel->roll_call.data = sentinel;
-    uv_timer_start(&sentinel->roll_call, on_roll_call, 0, ROLL_CALL_MS);
+    uv_timer_start(&sentinel->roll_call, on_roll_call, 0, 0);
 }

@@ -148,6 +148,8 @@ struct monitor_node *monitor_heard(struct monitor *monitor, const char *address,
     node->failure[0] = '\0';
     node->last = sighting_of(monitor, standing);
     uint32_t at = (uint32_t)(node - monitor->nodes);
+    if (at >= config->count && is_ours(monitor, &node->last))
+        monitor_follow_move(monitor, node, now_ms);
     if (at >= config->count || config->members[at].node != standing->node || !is_ours(monitor, &node->last))
         return node;
     if (standing->serves && standing->node == config->primary && node->last.epoch == config->epoch)

@@ -22,6 +22,9 @@
  *
  * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
  * one roster that names these registers as its home, and that is put into the register (replica/membership_register.c).
+ *
+ * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
+ * has moved itself, a sentinel does: if a member says that it is elsewhere, answers there, and does not where it was.
  */
 #ifndef KV_SENTINEL_MONITOR_H
 #define KV_SENTINEL_MONITOR_H
@@ -30,7 +33,7 @@
 #include "sentinel/settings.h"
 
 enum {
-    MONITOR_NODES_MAX = SHARD_MEMBERS_MAX + 1, /* the members, and a primary that one of them has named */
+    MONITOR_NODES_MAX = SHARD_MEMBERS_MAX + 1, /* the members, and one more address that is tried */
     MONITOR_PATIENCE_MS = 1000,                /* of the owner with a node or another sentinel */
 };
 
@@ -92,6 +95,7 @@ struct monitor {
     bool told_quorum;
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
+    int64_t located_ms;  /* when a member has named the address that is tried */
     uint64_t epoch;      /* that is being gathered */
     int64_t promised_ms; /* when the first member promised it that could be named; 0: none has */
     /* The register: */
@@ -135,6 +139,8 @@ void monitor_question(const struct monitor *monitor, uint32_t node, struct quest
 struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
                                    const struct standing *standing, int64_t now_ms);
 void monitor_missed(struct monitor *monitor, const char *address, const char *why);
+/* The member of this id says that it is at this address. */
+void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Another sentinel, of this id, misses the primary of `epoch`. */
 void monitor_voted(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms);
 /* The register holds this roster; zeroed: it is empty. */

@@ -21,6 +21,8 @@ void monitor_list_nodes(struct monitor *monitor);
 void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
 /* A node has told its roster. */
 void monitor_consider(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+/* This node, which is not at the address of any member, has just answered: wants a swap if it is one that has moved. */
+void monitor_follow_move(struct monitor *monitor, const struct monitor_node *node, int64_t now_ms);
 /* Is nodes[i] the primary to invite? */
 bool monitor_invites(const struct monitor *monitor, uint32_t i);
 /* Wants a swap if the roster names other sentinels than there are. */

@@ -3,7 +3,11 @@
 
 #include <stdio.h>
 
-enum { RELIST_MS = 2000 }; /* other sentinels may not have heard of a new list yet, and write the old one again */
+enum {
+    RELIST_MS = 2000, /* other sentinels may not have heard of a new list yet, and write the old one again */
+    MOVED_MS = 1100,  /* a member gets so long to answer at its old address, ... */
+    TRIAL_MS = 3000,  /* ... and so long at the new one, before another member has its turn */
+};
 
 /* --- the nodes ---------------------------------------------------------------------------------------------------- */
 
@@ -44,6 +48,42 @@ static void add_primary(struct monitor *monitor, const struct roster *roster)
             return;
     monitor->node_count = count_listed(monitor);
     add_node(monitor, address, NULL, 0);
+}
+
+/* A member on this sentinel's host may come from a loopback address, at which nobody else would find it. */
+static bool is_loopback(const char *address)
+{
+    struct address parsed;
+    char why[ERROR_TEXT_BYTES];
+    return address_parse_host_port(address, &parsed, why, sizeof why) < 0 || address_is_loopback(parsed.host);
+}
+
+void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->roster.config;
+    const struct shard_member *member = shard_config_find(config, node);
+    if (!member || monitor->phase == MONITOR_WATCHES ||
+        monitor_hears(monitor, (uint32_t)(member - config->members), now_ms))
+        return;
+    const char *before = roster_address(&monitor->roster, node);
+    bool is_busy = monitor->node_count > config->count && now_ms - monitor->located_ms < TRIAL_MS;
+    if (is_busy || strcmp(before, address) == 0 || (is_loopback(address) && !is_loopback(before)))
+        return;
+    monitor->node_count = config->count;
+    monitor->located_ms = now_ms;
+    add_node(monitor, address, NULL, 0);
+}
+
+void monitor_follow_move(struct monitor *monitor, const struct monitor_node *node, int64_t now_ms)
+{
+    const struct shard_config *config = &monitor->roster.config;
+    const struct shard_member *member = shard_config_find(config, node->last.node);
+    if (monitor->phase == MONITOR_WATCHES || monitor->phase == MONITOR_NAMES ||
+        now_ms - monitor->located_ms < MOVED_MS || monitor_hears(monitor, (uint32_t)(member - config->members), now_ms))
+        return;
+    monitor->wanted = monitor->roster;
+    (void)roster_name(&monitor->wanted, member->node, member->incarnation, node->address);
+    monitor->expected = monitor->wanted.config.version++;
 }
 
 /* --- the roster --------------------------------------------------------------------------------------------------- */

@@ -66,6 +66,8 @@ void monitor_say_changes(const struct monitor *monitor, const struct roster *bef
     for (uint32_t i = 0; i < roster->config.count; i++) {
         const struct shard_member *now = &roster->config.members[i];
         const struct shard_member *then = shard_config_find(&before->config, now->node);
+        if (then && roster->addresses[i][0] && strcmp(roster->addresses[i], roster_address(before, now->node)) != 0)
+            monitor_say(monitor, "moved", "%s is at %s now", roster_address(before, now->node), roster->addresses[i]);
         if (now->in_sync && !(then && then->in_sync))
             monitor_say(monitor, "in-sync", "%s has every acknowledged change", roster->addresses[i]);
         else if (!now->in_sync && then && then->in_sync)

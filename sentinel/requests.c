@@ -1,6 +1,7 @@
 /* What clients, nodes and other sentinels ask of a sentinel. docs/protocol.md describes each operation. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/password.h"
 #include "sentinel/sentinel_parts.h"
@@ -148,6 +149,21 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     pending_free(pending);
 }
 
+/* Tells the shard's monitor where the member is that asks. */
+static void locate(const struct caller *caller, const struct register_request *request)
+{
+    struct watching *watching = sentinel_find(caller->sentinel, bytes_of(request->name));
+    char address[MEMBER_ADDRESS_BYTES] = "", *port;
+    uv_os_fd_t fd;
+    if (!watching || !request->node || uv_fileno(&caller->conn.handle, &fd) < 0)
+        return;
+    if (request->address[0] == ':')
+        endpoint_of_peer(fd, address, sizeof address);
+    port = strrchr(address, ':') ? strrchr(address, ':') : address;
+    snprintf(port, (size_t)(address + sizeof address - port), "%s", request->address);
+    monitor_located(&watching->monitor, request->node, address, sentinel_now_ms());
+}
+
 static void on_register(struct caller *caller, const struct message *message)
 {
     struct registers *registers = caller->sentinel->registers;
@@ -161,6 +177,7 @@ static void on_register(struct caller *caller, const struct message *message)
                                    "good, `kv sentinel release`, asked of the primary, frees it"
                                  : registers->trouble);
     } else if ((pending = pending_new(caller, message->id))) {
+        locate(caller, &request);
         int rc = request.value.version ? registers->ops->swap(registers, request.name, request.expected, &request.value,
                                                               on_value, pending)
                                        : registers->ops->get(registers, request.name, on_value, pending);

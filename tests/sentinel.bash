@@ -64,6 +64,13 @@ start_watched() {
     start_node c --replica-of "$(address_of a)"
     start_sentinels "$@"
     wait_until is_well 3 s1 s2 s3
+    wait_until are_at_work s1 s2 s3
+}
+
+# are_at_work SENTINEL...: each has heard of all that they are well.
+are_at_work() {
+    local name
+    for name; do [ -z "$(ask "$name" sentinels "" note)" ] || return 1; done
 }
 
 # ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.

@@ -47,7 +47,11 @@ int register_request_encode(struct buf *out, const struct register_request *requ
     int rc = PACKED_PUT(out, PACKED_VERSION, request->registers_id, request->expected);
     if (rc == 0)
         rc = packed_put_bytes(out, bytes_of(request->name));
-    return rc < 0 ? rc : put_value(out, &request->value);
+    if (rc == 0)
+        rc = put_value(out, &request->value);
+    if (rc == 0)
+        rc = PACKED_PUT(out, request->node);
+    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(request->address));
 }
 
 int register_request_decode(struct bytes bytes, struct register_request *ret_request)
@@ -57,6 +61,10 @@ int register_request_decode(struct bytes bytes, struct register_request *ret_req
     ret_request->expected = decode_varint(&decode);
     packed_get_text(&decode, ret_request->name, sizeof ret_request->name);
     get_value(&decode, &ret_request->value);
+    ret_request->node = packed_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_request->address[0] = '\0';
+    if (ret_request->node)
+        packed_get_text(&decode, ret_request->address, sizeof ret_request->address);
     decode.bad |= !register_name_is_valid(bytes_of(ret_request->name));
     decode.bad |= ret_request->value.version && ret_request->value.version <= ret_request->expected;
     return packed_end(&decode);

@@ -5,6 +5,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/rpc/member_address.h"
 
 struct register_value {
     uint64_t version;   /* rises with each change; 0: the register is empty */
@@ -18,6 +19,9 @@ struct register_request {
     char name[REGISTER_NAME_BYTES];
     uint64_t expected;
     struct register_value value;
+    /* A member of the shard of that name says where it is, in case that it has moved. 0: somebody else asks. */
+    uint64_t node;
+    char address[MEMBER_ADDRESS_BYTES]; /* HOST:PORT, or ":PORT" at the host that the request comes from */
 };
 
 /* A name has 1 to 63 letters, digits, '-', '_' and '.', and begins with a letter or a digit. */

@@ -1,5 +1,6 @@
 #include "kvcore/rpc/roster.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/rpc/packed.h"
 
 #include <stdio.h>
@@ -19,6 +20,12 @@ const struct shard_member *shard_config_find(const struct shard_config *config, 
 {
     uint32_t i = place_of(config, node);
     return i < config->count ? &config->members[i] : NULL;
+}
+
+static bool has_primary(const struct shard_config *config)
+{
+    const struct shard_member *primary = shard_config_find(config, config->primary);
+    return primary && primary->in_sync;
 }
 
 const char *roster_address(const struct roster *roster, uint64_t node)
@@ -129,9 +136,7 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
         packed_get_text(decode, ret_roster->addresses[i], ROSTER_ADDRESS_BYTES);
         decode->bad |= !config->members[i].node || place_of(config, config->members[i].node) != i;
     }
-    const struct shard_member *primary = shard_config_find(config, config->primary);
-    if (config->version && (!primary || !primary->in_sync))
-        decode->bad = true;
+    decode->bad |= config->version && !has_primary(config);
     if (!packed_has_more(decode))
         return; /* of a kvfs without sentinels */
     config->cause = (enum shard_cause)decode_varint_to(decode, SHARD_SALVAGED);
@@ -141,6 +146,7 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
 
 int roster_to_value(const struct roster *roster, uint64_t request, struct buf *bytes, struct register_value *ret_value)
 {
+    CHECK(has_primary(&roster->config)); /* nobody could read it, and so nobody could replace it */
     int rc = PACKED_PUT(bytes, PACKED_VERSION);
     if (rc == 0)
         rc = roster_encode(bytes, roster);

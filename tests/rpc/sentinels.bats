@@ -236,6 +236,83 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
+@test "replicas that come back at other addresses take over from a dead primary" {
+    start_watched
+    store set key v
+    for name in a b c; do pause $name; done
+    for name in a b c; do kill_node $name; done
+    unset 'NODE_PORT[b]' 'NODE_PORT[c]'
+    start_node b
+    start_node c
+    is v kv -s "$WATCHED" --timeout 20s get key
+    wait_until is_well 2 s1
+    wait_until tells s2 events "moved.*is at $(address_of b) now"
+}
+
+@test "a node that is no member is not promoted, whatever it has" {
+    start_watched
+    start_node d --replica-of "$(address_of a)" --sub-replica yes
+    kill_node b
+    wait_until is_well 2 s1
+    store set key v
+    wait_until has d key v
+    kill_node c
+    wait_until on a forget "$(address_of c)"
+    wait_until tells s1 shards '"members": 2'
+    kill_node a
+    start_node b
+    start_node c
+    says 4 'has been removed' on c promote --force
+    says 4 'a sub-replica never takes over' on d promote --force
+    start_node a
+    is v store get key
+}
+
+@test "a release needs every member in sync, or --force" {
+    start_watched
+    store set key v
+    for name in s1 s2 s3 a; do kill_node $name; done
+    wait_until says 4 "silent: $(address_of a).*second primary" on b sentinel release
+    released() { on b sentinel release --force || on c sentinel release --force; }
+    wait_until released
+    is v store get key
+}
+
+@test "an heir that cannot save its configuration is replaced" {
+    start_watched
+    store set key v
+    mv "$T/b/shard.conf" "$T/shard.conf" && mkdir "$T/b/shard.conf"
+    on a failover "$(address_of b)"
+    is v store get key
+    [ "$(grep -c 'epoch: .*stays the primary' "$T/s1.log")" = 0 ]
+}
+
+@test "a replica that loads its store anew is named only when it is through" {
+    start_node a
+    start_node b --replica-of "$(address_of a)" --priority 1
+    start_node c --replica-of "$(address_of a)"
+    start_sentinels
+    on a bench -t set -P 100 -c 2 -n 500000 -r 500000 -d 8 -q
+    wait_until is_well 3 s1 s2 s3
+    wait_until in_sync a b c
+    for name in s1 s2 s3 b; do kill_node $name; done
+    # Only c gets this change, and has to give it up when b leads.
+    on a --timeout 300ms set extra 1 || true
+    kill_node a
+    start_node b --priority 1
+    start_sentinel s1 s2 s3
+    is_loading() { [ "$(member c c STATE)" = copying ]; }
+    # On a busy machine the moment may be missed, or b may have gone on without c.
+    WAIT_S=5 wait_until is_loading || true
+    kill_node b
+    is_decided() { leads c || tells s1 shards 'no member can take over' || process_ended "${NODE_PID[c]}"; }
+    wait_until is_decided
+    fails grep 'is to be the primary, and cannot' "$T/c.log"
+    start_node b --priority 1
+    store set key v
+    wait_until is_well 2 s1
+}
+
 @test "sentinels inside the nodes survive the loss of one of them" {
     local i=0
     start_node a
