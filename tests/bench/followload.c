@@ -10,7 +10,8 @@
  * much the counters differ from the changes that were acknowledged.
  *
  * SIGUSR1 says that the primary has just failed. The load then ends early, when a change that was sent after the signal
- * is acknowledged. The fourth figure is the time of that, in seconds of CLOCK_MONOTONIC, or 0.
+ * is acknowledged. The fourth figure is the time of that, in seconds of CLOCK_MONOTONIC, or 0. That change
+ * waits behind all older ones: stderr says how many those were, and what the first error was.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
@@ -60,6 +61,9 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     size_t number = (size_t)(change - load->changes);
     uint64_t waited_ns = uv_hrtime() - due_ns(load, number);
     load->answered++;
+    if (reply->error && !load->errors)
+        fprintf(stderr, "followload: the first error, with %zu changes unanswered: %s\n", load->sent - load->answered,
+                reply->text[0] ? reply->text : error_text(reply->error));
     if (reply->error)
         load->errors++;
     else
@@ -95,6 +99,7 @@ static void on_fault(uv_signal_t *fault, int number)
     struct load *load = fault->data;
     (void)number;
     load->first_new = load->sent;
+    fprintf(stderr, "followload: %zu changes had no answer at the fault\n", load->sent - load->answered);
 }
 
 /* Changes that were lost, or made twice. */
