@@ -129,11 +129,12 @@ differ: all
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 
 # FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
-# (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over.
+# (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over. LEASE=n: in seconds.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
+		$(if $(LEASE),--lease $(LEASE)) \
 		$(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" runs a part.

@@ -29,7 +29,7 @@ act() {
     act --seconds 8 --lease 0.5 --replicas 2 --faults handover primary pause replica host
 }
 
-# A long lease: on a busy machine a mount may be slow to reach the new primary, and would lose its locks by right.
+# With a lease that is long enough for locks to be looked at.
 @test "... also when sentinels fail over a primary that is killed or stands still, and no lock is held twice" {
     act --seconds 6 --lease 5 --replicas 2 --sentinels --faults primary pause
 }

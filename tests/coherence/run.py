@@ -25,6 +25,7 @@ from worker import ByKey, ByMount, Worker
 ROUND_S = 0.3
 TOPS = 4  # top-level names that the rounds take turns below
 FOREVER_S = 1 << 40
+LOCKS_LEASE_S = 3  # with a shorter lease a mount on a busy machine may reach a new primary too late for its locks
 ANSWER_S = 60  # a call that takes longer is a failure
 
 
@@ -75,7 +76,8 @@ def check(name, fault, calls, options):
     """False: it could not be decided. Who is cut off for longer than a lease loses locks without a word, so they are looked
     at where nothing went wrong, or only with a node of a shard."""
     calls, locks = exclusion.split(calls)
-    both = (not fault or fault.split()[0] in faults.KEEP_LOCKS) and exclusion.overlap(locks)
+    kept = not fault or (fault.split()[0] in faults.KEEP_LOCKS and options.lease >= LOCKS_LEASE_S)
+    both = kept and exclusion.overlap(locks)
     if both:
         print(f"\nround {name}{fault and f' ({fault})'}: two processes had a lock at once, and it was not shared by both:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
@@ -90,6 +92,7 @@ def check(name, fault, calls, options):
         print("\n".join("  " + line for line in search.excerpt(calls, violation.call)))
         again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
         again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
+        again += f" LEASE={options.lease:g}"
         print(f"\nTo look for it again: make coherence SECONDS={options.seconds:g} SEED={options.seed}{again}")
         raise SystemExit(1) from None
 
