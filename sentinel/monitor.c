@@ -45,7 +45,9 @@ const char *monitor_primary(const struct monitor *monitor)
     if (!monitor->has_served || monitor->phase != MONITOR_WATCHES)
         return "";
     const struct monitor_node *primary = &monitor->nodes[monitor_primary_at(monitor)];
-    return primary->last.serves && !primary->failure[0] ? primary->address : "";
+    bool is_itself = primary->last.node == monitor->roster.config.primary && /* another node may have its address */
+                     primary->last.shard == monitor->roster.shard;
+    return is_itself && primary->last.serves && !primary->failure[0] ? primary->address : "";
 }
 
 uint32_t monitor_quorum(const struct monitor *monitor)

@@ -129,6 +129,21 @@ static void a_primary_that_serves_another_epoch_is_missed(void **state)
     assert_true(monitor_misses(&w.monitor, EPOCH));
 }
 
+/* Containers that come back may have each other's addresses. */
+static void another_primary_at_the_same_address_is_not_named_to_clients(void **state)
+{
+    (void)state;
+    w.nodes[A].node = 99;
+    w.nodes[A].roster.shard = SHARD + 1;
+    hear(A, 0);
+    assert_string_equal(monitor_primary(&w.monitor), "");
+    w.nodes[A].node = B + 1; /* of this shard, and deposed */
+    w.nodes[A].roster.shard = SHARD;
+    w.nodes[A].roster.config.epoch--;
+    hear(A, 0);
+    assert_string_equal(monitor_primary(&w.monitor), "");
+}
+
 static void only_fresh_votes_about_this_epoch_make_a_quorum(void **state)
 {
     (void)state;
@@ -362,6 +377,7 @@ int main(void)
         TEST(a_primary_is_missed_after_down_after_and_no_sooner),
         TEST(a_sentinel_that_stood_still_does_not_blame_the_primary),
         TEST(a_primary_that_serves_another_epoch_is_missed),
+        TEST(another_primary_at_the_same_address_is_not_named_to_clients),
         TEST(only_fresh_votes_about_this_epoch_make_a_quorum),
         TEST(nobody_is_asked_to_promise_without_the_register),
         TEST(the_longest_log_is_named_and_the_set_stays),
