@@ -283,13 +283,16 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 
 int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms)
 {
+    bool needs_any = false, hears_any = false;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = needed(shard, peer);
         if (incarnation && (peer->incarnation > incarnation || now_ms - peer->heard_ms >= SHARD_STUCK_MS))
             return 0;
+        needs_any |= incarnation != 0;
+        hears_any |= now_ms - peer->heard_ms < shard->times.silent_ms;
     }
-    return now_ms;
+    return needs_any && !hears_any ? 0 : now_ms;
 }
 
 bool shard_may_read(const struct shard *shard, int64_t now_ms)

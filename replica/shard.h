@@ -18,7 +18,8 @@
  * less than a lease ago. Who has acknowledged one promises no other epoch for a lease and the drift of clocks, and none
  * for as long after a start, since the process may have forgotten. So a primary that was cut off has stopped before
  * there is another one. A primary that has long been unable to take a failed member out asks for no lease any more, so
- * that the members which still hear it can help to replace it.
+ * that the members which still hear it can help to replace it. Nor does one that hears no member: its link may be cut
+ * in one direction.
  *
  * OUT AND BACK. A member that does not answer for silent_ms, or whose process has ended, is taken out of the set before
  * anything is acknowledged without it. It is taken back when it has all that is committed, and the first record of this

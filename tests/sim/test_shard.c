@@ -42,7 +42,7 @@ static void each_rule_that_is_left_out_is_missed(void **state)
     }
 }
 
-enum { SELF = 1, OTHER = 2, START_MS = 1000, FIRST_INDEX = 11 };
+enum { SELF = 1, OTHER = 2, THIRD = 3, START_MS = 1000, FIRST_INDEX = 11 };
 
 /* Member 1 is named the primary of epoch 1, whose first record it has yet to write. Member 2 is in sync. */
 static void start_primary(struct shard *shard)
@@ -219,6 +219,8 @@ static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **st
     int64_t late_ms = START_MS + SHARD_STUCK_MS;
     (void)state;
     begin_epoch(&shard);
+    shard.config.members[shard.config.count++] = (struct shard_member){THIRD, 1, true};
+    shard_acknowledged(&shard, 1, &(struct shard_peer){THIRD, 1, FIRST_INDEX, late_ms - 1, 0, 0}, late_ms - 1, &todo);
     assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
     assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
     shard_init(&other, &times, OTHER, 1, 0, shard.tail, 0, START_MS);
@@ -228,6 +230,23 @@ static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **st
     shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0, 0}, late_ms, &todo);
     assert_false(shard_may_read(&shard, late_ms));
     assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms); /* the member is back */
+}
+
+/* Its link may be cut in one direction. Then its heartbeats arrive, and would keep all members from promising. */
+static void a_primary_that_hears_no_member_asks_for_no_lease(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    int64_t late_ms = START_MS + SHARD_SILENT_MS;
+    (void)state;
+    begin_epoch(&shard);
+    assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
+    assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
+    shard.config.members[1].in_sync = false; /* alone, it asks: a member that comes back needs a heartbeat */
+    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
+    shard.config.members[1].in_sync = true;
+    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0, 0}, late_ms, &todo);
+    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
 }
 
 static void a_failed_primary_is_not_waited_for_again(void **state)
@@ -363,6 +382,7 @@ int main(void)
         cmocka_unit_test(a_primary_syncs_before_it_is_alone),
         cmocka_unit_test(a_new_primary_syncs_what_it_has_inherited_before_it_is_alone),
         cmocka_unit_test(a_primary_that_cannot_take_a_member_out_lets_the_others_go),
+        cmocka_unit_test(a_primary_that_hears_no_member_asks_for_no_lease),
         cmocka_unit_test(a_failed_primary_is_not_waited_for_again),
         cmocka_unit_test(nodes_that_have_gone_leave_room_for_others),
         cmocka_unit_test(who_hands_over_does_not_serve),
