@@ -1,7 +1,15 @@
 /* A node reads and changes the register through its sentinels, as replica/membership_register.c does. */
 #include "tests/sim/shard_parts.h"
 
-enum { PATIENCE_MS = 1500, HEDGE_MS = 150, READ_MS = 5000, READ_SOON_MS = 250, READ_START_MS = 60, MISSED_MS = 1000 };
+enum {
+    PATIENCE_MS = 1500,
+    HEDGE_MS = 150,
+    READ_MS = 5000,
+    READ_SOON_MS = 250,
+    READ_START_MS = 60,
+    MISSED_MS = 1000,
+    ALONE_MS = 3000,
+};
 
 static const struct sentinel_list *sentinels_of(int at) { return &sim.nodes[at].roster->home.sentinels; }
 
@@ -27,13 +35,42 @@ void sim_consult_get(int at)
             ask(at, i, &consulting->gets[i], (struct message){.kind = GET});
 }
 
+static uint32_t count_in_sync(const struct shard_config *config)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < config->count; i++)
+        count += config->members[i].in_sync;
+    return count;
+}
+
+/* Before a primary is left alone in the set, it wants to hear from a majority of the sentinels. */
+static bool waits_to_go_alone(int at, const struct shard_config *config)
+{
+    const struct shard *shard = &sim.nodes[at].shard;
+    struct consulting *consulting = &sim.nodes[at].consulting;
+    uint32_t heard = 0;
+    if (shard->role != SHARD_LEADS || count_in_sync(config) > 1 || count_in_sync(&shard->config) == 1)
+        return false;
+    if (consulting->alone_version != config->version) {
+        consulting->alone_version = config->version;
+        consulting->alone_ms = sim_clock_ms(at);
+    }
+    for (uint32_t i = 0; i < sentinels_of(at)->count; i++)
+        heard += consulting->answered_ms[i] >= consulting->alone_ms;
+    if (heard > sentinels_of(at)->count / 2 || sim_clock_ms(at) - consulting->alone_ms >= ALONE_MS)
+        return false;
+    sim_consult_get(at);
+    return true;
+}
+
 void sim_consult_swap(int at, uint64_t expected, const struct roster *roster)
 {
     struct consulting *consulting = &sim.nodes[at].consulting;
     uint32_t count = sentinels_of(at)->count;
     bool is_early =
         roster->config.version == consulting->swap_version && sim_clock_ms(at) - consulting->swap_ms < HEDGE_MS;
-    if (!consulting->heard_ms || (is_early && consulting->swaps[consulting->swap_at].op))
+    if (waits_to_go_alone(at, &roster->config) || !consulting->heard_ms ||
+        (is_early && consulting->swaps[consulting->swap_at].op))
         return;
     for (uint32_t step = 0; step < count; step++) {
         uint32_t i = (consulting->preferred + step) % count;
@@ -62,7 +99,7 @@ static void end_call(int at, uint32_t i, struct call *call, const struct roster 
     if (consulting->asked_ms)
         consulting->preferred = i;
     consulting->asked_ms = 0;
-    consulting->heard_ms = sim_clock_ms(at);
+    consulting->heard_ms = consulting->answered_ms[i] = sim_clock_ms(at);
     sim_node_adopt(at, roster);
     if (node->shard.role == SHARD_WAITS)
         sim_node_confirm(at);

@@ -306,15 +306,36 @@ void sim_on_planned_fault(const struct message *message)
     }
 }
 
-void sim_trial_fault(void)
+/* Cuts one direction between the place and all others. */
+static void cut_for_good(int place, bool is_deaf)
 {
-    int place = sim_maybe(700) ? primary() : sim_maybe(700) ? any_node() : a_sentinel();
-    unsigned kind = sim_below(4);
-    sim.result->counts.faults++;
+    sim_say("* place %d cannot %s any other", place, is_deaf ? "hear" : "reach");
+    for (int i = 0; i < PLACES; i++)
+        *(is_deaf ? &sim.cut_until_ms[i][place] : &sim.cut_until_ms[place][i]) = HORIZON_MS;
+}
+
+static void fail_for_good(int place, unsigned kind)
+{
     if (kind < 2)
         end_process(place, kind, HORIZON_MS);
     else if (kind == 2)
         stop(place, HORIZON_MS);
-    else
+    else if (kind == 3)
         cut_off(place, 0, PLACES, HORIZON_MS);
+    else
+        cut_for_good(place, kind == 4);
+}
+
+/* It hits a node, a sentinel, or a machine that has one of each; or one link. */
+void sim_trial_fault(void)
+{
+    unsigned kind = sim_below(6), whom = sim_below(10);
+    int at = a_node(), other = sim_maybe(500) ? any_node() : a_sentinel();
+    sim.result->counts.faults++;
+    if (whom < 7)
+        fail_for_good(at, kind);
+    if (whom >= 3 && whom < 8)
+        fail_for_good(a_sentinel(), kind);
+    if (whom >= 8)
+        cut_off(at, other, other + 1, HORIZON_MS);
 }

@@ -124,7 +124,8 @@ struct call {
 struct consulting {
     struct call gets[SENTINELS], swaps[SENTINELS];
     int64_t asked_ms, heard_ms, read_ms, swap_ms;
-    uint64_t swap_version;
+    int64_t answered_ms[SENTINELS], alone_ms;
+    uint64_t swap_version, alone_version;
     uint32_t preferred, swap_at, ops;
 };
 

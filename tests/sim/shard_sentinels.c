@@ -444,6 +444,8 @@ void sim_sentinel_lose_disk(int place)
         (void)disk_remove(sentinel->disk, "register-" SIM_NAME);
         return;
     }
+    if (sim_flawed(SHARD_VOTES_UNSYNCED))
+        return; /* that flaw would lose lists of members too */
     disk_free(sentinel->disk);
     sentinel->disk = disk_sim_new(chance_next(&sim.chance));
     replacing.place = place;
