@@ -124,6 +124,15 @@ static void stop_node(void)
         cut_off(at, 0, a_border(), after(end_ms - sim.now_ms + 300));
 }
 
+/* The primary is replaced meanwhile. When it goes on, only mounts reach it, and a request of one is waiting. */
+static void stop_primary_for_long(void)
+{
+    int64_t end_ms = after(sim.settings.down_after_ms + 700 + sim_below(700));
+    stop(primary(), end_ms);
+    cut_off(primary(), 0, FIRST_MOUNT, after(end_ms - sim.now_ms + 100));
+    send_reader_away(end_ms);
+}
+
 static void cut_one_way(void)
 {
     int place = a_place(), other = a_place();
@@ -165,12 +174,14 @@ static void restart_set(void)
             restart_machine(sim_node_of(config->members[i].node));
 }
 
-/* The primary is left alone in the set. */
+/* The primary is left alone in the set, and may lose power then. */
 static void kill_replicas(void)
 {
     for (int i = 0; i < sim.node_count; i++)
         if (i != primary())
             sim_crash(i, true);
+    if (sim_maybe(500))
+        sim_schedule(after(200 + sim_below(500)), &(struct message){.kind = RESTART, .to = primary()});
 }
 
 static void hand_over(void)
@@ -204,7 +215,7 @@ static void wipe(int place)
 
 static void lose_disk(void) { wipe(a_sentinel()); }
 
-/* The roster changes while a minority is cut off. Then one of the majority loses its disk, and the rest of them stop. */
+/* The roster changes while a minority is cut off. Then one of the majority loses its disk, and the others stop. */
 static void lose_deciding_disk(void)
 {
     int64_t end_ms = after(300 + sim_below(500));
@@ -241,7 +252,7 @@ void sim_faults_on_swap(int at, const struct shard_config *wanted)
 static void take_mount(void)
 {
     int place = FIRST_MOUNT + (int)sim_below(MOUNTS);
-    int64_t back_ms = after(sim.term_ms + sim_below(500));
+    int64_t back_ms = after(sim.term_ms + 200 + sim_below(300));
     if (sim_maybe(400)) {
         cut_off(place, 0, FIRST_CLIENT, an_end());
         return;
@@ -255,16 +266,27 @@ static const struct {
     void (*cause)(void);
     unsigned weights[SHARD_THEMES];
 } kinds[] = {
-    {kill_node, {4, 20, 4, 2, 4, 4, 4, 10}},        {restart_node, {3, 1, 12, 1, 2, 2, 1, 6}},
-    {stop_node, {4, 4, 1, 6, 2, 3, 3, 10}},         {fill_node, {2, 2, 2, 1, 1, 2, 1, 1}},
-    {isolate_node, {3, 3, 2, 4, 2, 3, 8, 10}},      {cut_one_way, {4, 4, 2, 2, 4, 4, 16, 1}},
-    {raise_false_alarm, {3, 2, 1, 20, 2, 2, 3, 4}}, {restart_set, {1, 0, 4, 0, 0, 0, 0, 0}},
-    {kill_replicas, {1, 3, 4, 0, 1, 1, 1, 0}},      {hand_over, {3, 2, 2, 1, 6, 30, 2, 1}},
-    {kill_sentinel, {2, 2, 1, 1, 8, 1, 1, 1}},      {doom_sentinel, {1, 0, 1, 0, 6, 1, 0, 0}},
-    {stop_sentinel, {2, 4, 1, 2, 4, 2, 2, 1}},      {fill_sentinel, {1, 1, 0, 0, 4, 1, 0, 0}},
-    {isolate_sentinel, {1, 2, 0, 1, 6, 1, 4, 0}},   {take_majority, {1, 1, 1, 0, 3, 1, 0, 0}},
-    {lose_disk, {1, 0, 0, 0, 6, 0, 1, 0}},          {take_mount, {2, 1, 1, 2, 0, 2, 12, 2}},
-    {await_swap, {2, 10, 1, 1, 1, 1, 1, 1}},        {lose_deciding_disk, {1, 0, 0, 0, 6, 0, 0, 0}},
+    {kill_node, {4, 20, 4, 2, 4, 4, 4, 10}},
+    {restart_node, {3, 1, 12, 1, 2, 2, 1, 6}},
+    {stop_node, {4, 4, 1, 6, 2, 3, 3, 10}},
+    {fill_node, {2, 2, 2, 1, 1, 2, 1, 1}},
+    {isolate_node, {3, 3, 2, 4, 2, 3, 8, 10}},
+    {cut_one_way, {4, 4, 2, 2, 4, 4, 16, 1}},
+    {raise_false_alarm, {3, 2, 1, 20, 2, 2, 3, 4}},
+    {restart_set, {1, 0, 7, 0, 0, 0, 0, 0}},
+    {kill_replicas, {1, 3, 8, 0, 1, 1, 1, 0}},
+    {hand_over, {3, 2, 2, 1, 6, 30, 2, 1}},
+    {kill_sentinel, {2, 2, 1, 1, 8, 1, 1, 1}},
+    {doom_sentinel, {1, 0, 1, 0, 6, 1, 0, 0}},
+    {stop_sentinel, {2, 4, 1, 2, 4, 2, 2, 1}},
+    {fill_sentinel, {1, 1, 0, 0, 4, 1, 0, 0}},
+    {isolate_sentinel, {1, 2, 0, 1, 6, 1, 4, 0}},
+    {take_majority, {1, 1, 1, 0, 3, 1, 0, 0}},
+    {lose_disk, {1, 0, 0, 0, 6, 0, 1, 0}},
+    {take_mount, {2, 1, 1, 2, 0, 2, 12, 2}},
+    {stop_primary_for_long, {1, 0, 0, 1, 0, 1, 0, 10}},
+    {await_swap, {2, 10, 1, 1, 1, 1, 1, 1}},
+    {lose_deciding_disk, {1, 0, 0, 0, 6, 0, 0, 0}},
 };
 
 enum { KINDS = sizeof kinds / sizeof *kinds };
@@ -297,8 +319,10 @@ void sim_on_planned_fault(const struct message *message)
 {
     if (message->kind == KILL) {
         end_process(message->to, true, after(sim_below(50)));
+    } else if (message->kind == RESTART) {
+        restart_machine(message->to);
     } else if (message->kind == ISOLATE) {
-        cut_off(primary(), 0, a_border(), an_end());
+        cut_off(primary(), 0, a_border(), after(400 + sim_below(1600)));
     } else {
         wipe(message->to);
         for (int i = 1; i <= sim.sentinel_count / 2; i++)

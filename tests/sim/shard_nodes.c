@@ -422,7 +422,8 @@ static void on_tick(int at)
     struct shard_todo todo = {.lead = node->shard.role == SHARD_LEADS && !node->shard.begun};
     if (node->unsaved)
         save(at);
-    if (sim_maybe(has_begun(node) && shard_commits_synced(&node->shard) ? 700 : 100))
+    bool hurries = has_begun(node) && shard_commits_synced(&node->shard) && node->shard.synced < node->shard.tail.index;
+    if (sim_maybe(hurries ? 700 : 60))
         node->synced = node->tail;
     if (has_begun(node))
         tell_written(at, &todo);

@@ -49,6 +49,7 @@ enum kind {
     START,
     /* Faults that were planned ahead: */
     KILL,
+    RESTART,
     ISOLATE,
     WIPE,
     /* Between nodes: */

@@ -78,7 +78,7 @@ static void deliver(const struct message *message)
 {
     if (message->kind == START) {
         start(message->to);
-    } else if (message->kind == KILL || message->kind == ISOLATE || message->kind == WIPE) {
+    } else if (message->kind >= KILL && message->kind <= WIPE) {
         if (!sim.calm)
             sim_on_planned_fault(message);
     } else if (message->to < FIRST_CLIENT) {

@@ -1,6 +1,6 @@
 /* A shard and its sentinels in one process under virtual time. All of it comes from one seed.
  *
- *   clients, two of them mounts ──> 3 to 5 nodes (replica/shard.c) <──> 3 to 5 sentinels (sentinel/monitor*.c, paxos*.c)
+ *   clients and mounts ──> 3 to 5 nodes (replica/shard.c) <──> 3 to 5 sentinels (sentinel/monitor*.c, paxos*.c)
  *
  * The code named above is the product's. What carries out its decisions is modelled after replica/membership*.c and
  * sentinel/watching.c; logs, clients and mounts are models too. Each world has three parts:
@@ -21,40 +21,40 @@
 #include <stdint.h>
 
 /* Each flaw leaves out one rule, in the code around the product's or in what that is told. The simulation has to find
- * all of them. The number is the first seed that does; `simulate --flaws` prints them anew.
+ * all of them. The number is a seed that does; `simulate --flaws` prints new ones.
  *
  * Two parts of rules have no flaw, since nothing can be observed without them. "Nobody serves before it has read the
  * register" (start): a primary that went by its saved roster would still need a new epoch, which is a swap. "Names a
- * member that has everything" (hand-over): any member of the set has all that is committed, so clients only repeat more.
+ * member that has everything" (hand-over): any member of the set has all that is committed, so nothing is lost.
  */
 #define SHARD_FLAW_LIST(X)                                                                                             \
-    X(ANY_VERSION, "1 changes", 55, "a failover changes a configuration that it has not acted on")                     \
+    X(ANY_VERSION, "1 changes", 21, "a failover changes a configuration that it has not acted on")                     \
     X(FORGETS_SWAP, "1 changes", 17, "a swap without an answer counts as failed")                                      \
     X(ANSWERS_EARLY, "2 committed", 1, "a change is answered before the last replica has it")                          \
     X(READS_EARLY, "2 committed", 1, "a read tells of a change that is not committed")                                 \
-    X(REPEATS_EARLY, "2 committed", 1, "a change that is sent again is answered at once")                              \
-    X(COMMITS_BACKWARDS, "2 committed", 5, "the commit index goes back to what one replica has")                       \
-    X(ALONE_UNSYNCED, "3 out and back", 11, "a primary without replicas acknowledges what is not synced")              \
+    X(REPEATS_EARLY, "2 committed", 17, "a change that is sent again is answered at once")                             \
+    X(COMMITS_BACKWARDS, "2 committed", 17, "the commit index goes back to what one replica has")                      \
+    X(ALONE_UNSYNCED, "3 out and back", 18, "a primary without replicas acknowledges what is not synced")              \
     X(BACK_EARLY, "3 out and back", 27, "a replica is taken back before it has all that is committed")                 \
-    X(READS_UNLEASED, "4 leases", 22, "a primary answers reads without a lease")                                       \
-    X(OLD_CLOCK, "4 leases", 5, "a lease is checked by the time of before a SIGSTOP")                                  \
+    X(READS_UNLEASED, "4 leases", 30, "a primary answers reads without a lease")                                       \
+    X(OLD_CLOCK, "4 leases", 7, "a lease is checked by the time of before a SIGSTOP")                                  \
     X(PROMISES_AT_ONCE, "4 leases", 3, "a replica promises another epoch while the primary has a lease")               \
     X(PROMISES_AFTER_START, "4 leases", 30, "a replica promises another epoch right after its start")                  \
-    X(FORGETS_PROMISE, "5 failover", 43, "a replica that is killed forgets what it has promised")                      \
-    X(ANY_MEMBER, "5 failover", 15, "a replica out of the set becomes primary")                                        \
+    X(FORGETS_PROMISE, "5 failover", 75, "a replica that is killed forgets what it has promised")                      \
+    X(ANY_MEMBER, "5 failover", 23, "a replica out of the set becomes primary")                                        \
     X(NO_PROMISE, "5 failover", 3, "a primary is named without a promise")                                             \
-    X(IGNORES_REFUSAL, "5 failover", 64, "a primary that is refused for a promise keeps its epoch")                    \
-    X(NO_TERM_WAIT, "6 mounts", 8, "a new primary does not wait for the mounts")                                       \
-    X(LEASE_BEFORE_SESSION, "6 mounts", 78, "a mount gets a lease before its session is committed")                    \
-    X(GOES_BACK, "7 coming back", 1, "a replica drops records because a message ends earlier")                         \
+    X(IGNORES_REFUSAL, "5 failover", 150, "a primary that is refused for a promise keeps its epoch")                   \
+    X(NO_TERM_WAIT, "6 mounts", 5, "a new primary does not wait for the mounts")                                       \
+    X(LEASE_BEFORE_SESSION, "6 mounts", 70, "a mount gets a lease before its session is committed")                    \
+    X(GOES_BACK, "7 coming back", 3, "a replica drops records because a message ends earlier")                         \
     X(KEEPS_INCARNATION, "8 incarnation", 10, "a machine that has lost the end of its log keeps its incarnation")      \
     X(RESUMES_EPOCH, "9 start", 17, "a primary that is started again goes on in its epoch")                            \
-    X(SERVES_HANDING_OVER, "10 hand-over", 13, "a primary serves until it hears that it has handed over")              \
-    X(SALVAGES_EARLY, "11 all lost", 2, "a cut log is named before all of the set are back")                           \
-    X(SALVAGES_SILENTLY, "11 all lost", 18, "a cut log is named, and the roster does not say so")                      \
+    X(SERVES_HANDING_OVER, "10 hand-over", 21, "a primary serves until it hears that it has handed over")              \
+    X(SALVAGES_EARLY, "11 all lost", 11, "a cut log is named before all of the set are back")                          \
+    X(SALVAGES_SILENTLY, "11 all lost", 34, "a cut log is named, and the roster does not say so")                      \
     X(GETS_LOCALLY, "register", 1, "a sentinel answers a get from its own vote")                                       \
-    X(BREAKS_PROMISE, "register", 1, "an acceptor accepts a lower ballot than it has promised")                        \
-    X(VOTES_UNSYNCED, "register", 20, "an acceptor answers before its vote is on disk")                                \
+    X(BREAKS_PROMISE, "register", 9, "an acceptor accepts a lower ballot than it has promised")                        \
+    X(VOTES_UNSYNCED, "register", 52, "an acceptor answers before its vote is on disk")                                \
     X(KEEPS_ACCEPTOR_ID, "register", 20, "a sentinel that has lost its votes stays the same member")
 
 enum shard_flaw {

@@ -338,8 +338,8 @@ static void who_lacks_the_epochs_first_record_stays_out(void **state)
     assert_true(todo.propose);
 }
 
-/* The other member is out of the set, and has all but `behind` records of a log that has just grown. Do writers wait for
- * it? */
+/* The other member is out of the set, and has all but `behind` records of a log that has just grown. Do writers wait
+ * for it? */
 static bool is_waited_for(struct shard *shard, uint64_t behind, int64_t now_ms)
 {
     struct shard_todo todo = {0};

@@ -1,5 +1,5 @@
-/* One monitor, told by hand what nodes, sentinels and the register say; and the advice that follows from it. Whole shards
- * with sentinels are in tests/sim. */
+/* One monitor, told by hand what nodes, sentinels and the register say; and the advice that follows from it. Whole
+ * shards with sentinels are in tests/sim. */
 #include "sentinel/advice.h"
 #include "sentinel/chronicle.h"
 
