@@ -350,8 +350,9 @@ static void fail_for_good(int place, unsigned kind)
         cut_for_good(place, kind == 4);
 }
 
-/* It hits a node, a sentinel, or a machine that has one of each; or one link. */
-void sim_trial_fault(void)
+/* It hits a node, a sentinel, or a machine that has one of each; or one link. A machine that sends and cannot hear
+ * gets longer: its primary's heartbeats hold the promises up, and then a swap may wait for its sentinel. */
+int sim_trial_fault(void)
 {
     unsigned kind = sim_below(6), whom = sim_below(10);
     int at = a_node(), other = sim_maybe(500) ? any_node() : a_sentinel();
@@ -362,4 +363,5 @@ void sim_trial_fault(void)
         fail_for_good(a_sentinel(), kind);
     if (whom >= 8)
         cut_off(at, other, other + 1, HORIZON_MS);
+    return kind == 4 && whom >= 3 && whom < 7 ? 1500 : 1000;
 }

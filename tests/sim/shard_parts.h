@@ -315,7 +315,7 @@ void sim_faults_on_swap(int at, const struct shard_config *wanted);
 void sim_faults_on_promise(int at);
 /* Ends the process, and plans its start. */
 void sim_crash(int place, bool has_power);
-/* One failure that lasts. */
-void sim_trial_fault(void);
+/* One failure that lasts. Returns within how many milliseconds a write has to be answered. */
+int sim_trial_fault(void);
 
 #endif

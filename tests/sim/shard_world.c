@@ -8,7 +8,6 @@ enum {
     CLIENT_TICK_MS = 20,
     LOOK_MS = 100,          /* period of looking whether all is well */
     STEADY_MS = 2200,       /* after the storm, until its late messages and its calls have ended */
-    TRIAL_MS = 1000,        /* from a single failure to the answer of a write */
     EVENTS_MAX_A_MS = 20000 /* more are a loop without end */
 };
 
@@ -214,10 +213,10 @@ static void run_trial(void)
     for (unsigned ms = sim_below(LOOK_MS); ms > 0; ms--)
         pass_a_millisecond();
     int64_t begun_ms = sim.now_ms;
-    sim_trial_fault();
+    int limit_ms = sim_trial_fault();
     while (!has_failed() && sim.written_ms <= begun_ms) {
-        if (sim.now_ms - begun_ms == TRIAL_MS)
-            sim_fail("%d ms after a single failure no write is answered", TRIAL_MS);
+        if (sim.now_ms - begun_ms == limit_ms)
+            sim_fail("%d ms after a single failure no write is answered", limit_ms);
         pass_a_millisecond();
     }
     counts->trials++;
