@@ -5,9 +5,9 @@
  * one that has answered first, and only after HEDGE_MS to the next as well, since two that propose at once hold each
  * other up. Every answer is a roster that the register has held; member_adopt takes it from there.
  *
- * GOING ALONE. A primary that hears no replica may itself be the one that is cut off, and still reach the sentinel on its
- * own host. Alone in sync it would serve nobody, and nobody could replace it. So before that swap it wants to hear from a
- * majority of the sentinels, for at most ALONE_MS: time for them to fail it over. To delay a swap is always safe.
+ * GOING ALONE. A primary that hears no replica may itself be the one that is cut off, and still reach the sentinel on
+ * its own host. Alone in sync it would serve nobody, and nobody could replace it. So before that swap it wants to hear
+ * from a majority of the sentinels, for at most ALONE_MS: time for them to fail it over. A delay is always safe.
  *
  * MOVING IN. A sentinel invites a primary that serves. The primary saves one last version without the register, which
  * names the new home. The sentinels hear of that version, and put it into the register. Until the node has read its

@@ -1,5 +1,5 @@
-/* A sentinel inside another program, with the built-in registers. It has a thread and a loop of its own, so that neither
- * waits for the other's disk or long requests. */
+/* A sentinel inside another program, with the built-in registers. It has a thread and a loop of its own, so that
+ * neither waits for the other's disk or long requests. */
 #ifndef KV_SENTINEL_EMBEDDED_H
 #define KV_SENTINEL_EMBEDDED_H
 

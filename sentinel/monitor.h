@@ -134,8 +134,8 @@ void monitor_question(const struct monitor *monitor, uint32_t node, struct quest
 
 /* --- reports --- */
 
-/* The node at this address has answered a question that asked it to promise `epoch`, or nothing. Returns it; NULL: it is
- * of no interest any more. */
+/* The node at this address has answered a question that asked it to promise `epoch`, or nothing. Returns it; NULL: it
+ * is of no interest any more. */
 struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
                                    const struct standing *standing, int64_t now_ms);
 void monitor_missed(struct monitor *monitor, const char *address, const char *why);

@@ -5,9 +5,9 @@
  *
  * In each millisecond a thousandth of RATE requests is due: `incr DIRECTORY/N`, for each of COUNTERS keys in turn.
  * DIRECTORY must be new. As in openload.c, a request waits from the time when it was due; here all delays count, the
- * machine's too. Prints "running" after the first second, so that the caller knows when to disturb the shard. At the end
- * it reads the counters, and prints the longest wait since that line in milliseconds, the number of errors, and by how
- * much the counters differ from the changes that were acknowledged.
+ * machine's too. Prints "running" after the first second, so that the caller knows when to disturb the shard. At the
+ * end it reads the counters, and prints the longest wait since that line in milliseconds, the number of errors, and by
+ * how much the counters differ from the changes that were acknowledged.
  *
  * SIGUSR1 says that the primary has just failed. The load then ends early, when a change that was sent after the signal
  * is acknowledged. The fourth figure is the time of that, in seconds of CLOCK_MONOTONIC, or 0. That change

@@ -133,7 +133,7 @@ static struct answer change(struct registers *registers, bool add, const char *a
 /* Writes the key of the id, or with NULL deletes it. The registers' loop stands still meanwhile. */
 static void overwrite_id(const char *text)
 {
-    struct etcd_layout layout;
+    struct etcd_layout layout = {0};
     struct answer answer = {0};
     struct http *http;
     struct http_request *request;
