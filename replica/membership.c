@@ -477,6 +477,7 @@ static void on_tick(uv_timer_t *timer)
         keep_log(membership);
         renew_roster(membership);
     }
+    member_mind_log(membership);
     member_hand_on(membership);
     member_name_on(membership);
     if (membership->upstream)

@@ -139,6 +139,9 @@ struct membership {
     uint64_t heir; /* the member that is to lead; 0: no hand-over is under way */
     int64_t heir_since_ms;
     int64_t heir_until_ms;
+    uint64_t refusals; /* of the engine, as last seen */
+    int64_t ailed_ms;  /* when the log began to fail; 0: it has not */
+    int64_t fled_ms;   /* when the last hand-over began for that reason; 0: none has */
     bool rested;
     uint64_t handed_on; /* this node has stepped down, and waits for a version after this one; 0: it has not */
     void (*on_handed)(void *user);

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { HAND_OVER_MS = 2000, FOLLOW_MS = 300, PROMOTE_MS = 1500, WATCHED_MS = 3000 };
+enum { HAND_OVER_MS = 2000, FOLLOW_MS = 300, PROMOTE_MS = 1500, WATCHED_MS = 3000, AILING_MS = 1000, FLEE_MS = 60000 };
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
@@ -359,6 +359,25 @@ static bool begin_hand_over(struct membership *membership, struct bytes name)
     if (member_is_watched(membership))
         member_read_register(membership);
     return true;
+}
+
+/* Such a primary still serves reads, so no sentinel misses it. A snapshot may help, and gets AILING_MS. All disks may
+ * be full, so it is tried once in FLEE_MS. */
+void member_mind_log(struct membership *membership)
+{
+    int64_t now_ms = member_now_ms();
+    if (!member_leads(membership) || !member_is_watched(membership))
+        return;
+    bool ails = journal_error(member_journal(membership)) < 0 || membership->engine->refusals > membership->refusals;
+    membership->refusals = membership->engine->refusals;
+    if (ails && (!membership->ailed_ms || now_ms - membership->ailed_ms > FLEE_MS))
+        membership->ailed_ms = now_ms;
+    if (!ails || now_ms - membership->ailed_ms < AILING_MS ||
+        (membership->fled_ms && now_ms - membership->fled_ms < FLEE_MS) || member_misses_register(membership) ||
+        membership->order.conn || !begin_hand_over(membership, (struct bytes){0}))
+        return;
+    membership->fled_ms = now_ms;
+    log_warning("this primary refuses changes, since its disk is full or broken: a replica is to take over");
 }
 
 void membership_hand_over(struct membership *membership, void (*on_handed)(void *user), void *user)

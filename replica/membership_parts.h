@@ -141,6 +141,8 @@ void member_order_done(struct membership *membership, int error, const char *tex
 /* Calls on_handed when a hand-over has ended. A node that is to stop first follows the new primary for a moment, which
  * then misses it at once when it goes, and makes no writer wait for it. */
 void member_end_handed(struct membership *membership);
+/* With sentinels, a primary whose disk is full or broken hands over. To be called with each tick. */
+void member_mind_log(struct membership *membership);
 /* Looks whether the hand-over that is under way can be done. */
 void member_hand_on(struct membership *membership);
 

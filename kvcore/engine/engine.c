@@ -141,9 +141,10 @@ static int admit(struct store_backing *backing, const struct store_need *need, s
     int rc = marks_admit(&engine->marks, need->record_bytes / RECORD_NODE_BYTES, reply);
     if (rc == 0 && !need->shrinks)
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
-    if (rc < 0 || !engine->has_journal)
-        return rc;
-    return journal_room(&engine->journal, need->record_bytes, need->shrinks, reply);
+    if (rc == 0 && engine->has_journal)
+        rc = journal_room(&engine->journal, need->record_bytes, need->shrinks, reply);
+    engine->refusals += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
+    return rc;
 }
 
 static int ask_snapshot(struct store_backing *backing, struct kv_reply *reply, uint64_t *ret_index)

@@ -65,6 +65,7 @@ struct engine {
     struct datadir datadir;
     struct keeping keeping;
     uint64_t history_bytes;
+    uint64_t refusals; /* changes that were refused because the disk is full or broken */
     struct disk *disk; /* NULL: nothing is written to disk */
     bool borrows_disk;
     struct journal journal; /* valid if has_journal */

@@ -106,7 +106,7 @@ class Clients:
 
 def is_bearable(faults):
     """Must the shard serve while these last? Not without two sentinels, nor where cuts of links add up. A primary with a
-    full disk stays the primary, and refuses changes."""
+    full disk refuses changes, and hands over only once a minute."""
     if any(fault.kind == "full" and fault.part != "sentinel" and (fault.role == "primary" or faults[1:]) for fault in faults):
         return False
     if len(faults) > 1 and any(fault.kind == "link" for fault in faults):

@@ -13,7 +13,10 @@ setup() {
     chmod +x "$T/bin/store"
 }
 
-teardown() { teardown_sentinels; }
+teardown() {
+    umount -l "$T/a" 2>/dev/null || true
+    teardown_sentinels
+}
 
 pause() { kill -STOP "${NODE_PID[$1]}"; }
 
@@ -276,6 +279,32 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     released() { on b sentinel release --force || on c sentinel release --force; }
     wait_until released
     is v store get key
+}
+
+@test "a primary whose disk is full hands over" {
+    mkdir "$T/a"
+    mount -t tmpfs -o size=16m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
+    start_watched
+    cat /dev/zero >"$T/a/ballast" 2>/dev/null || true
+    head -c 8000000 /dev/zero >"$T/value"
+    sets() { store set key <"$T/value"; }
+    wait_until sets
+    wait_until tells s1 events "hand-over.*$(address_of a) has handed over"
+    cmp "$T/value" <(store get key)
+}
+
+@test "a primary whose log is broken hands over" {
+    start_watched
+    store set key old
+    strace -f -q -e trace=pwrite64,pwritev,fdatasync -e inject=pwrite64,pwritev,fdatasync:error=EIO -o "$T/calls" \
+        -p "${NODE_PID[a]}" 3>&- &
+    NODE_PID[tracer]=$!
+    wait_until grep -q '^TracerPid:[[:space:]]*[1-9]' "/proc/${NODE_PID[a]}/status"
+    wait_until store set key new
+    stop_node tracer
+    is new store get key
+    [ "$(member a a ROLE)" = replica ]
+    wait_until has a key new
 }
 
 @test "an heir that cannot save its configuration is replaced" {
