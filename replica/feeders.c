@@ -97,7 +97,8 @@ static void work_look(uv_work_t *work)
 {
     struct feeder *feeder = work->data;
     struct log_end theirs = {feeder->who.tail.epoch, feeder->who.tail.index};
-    feeder->rc = feed_open(feeder->feeders->disk, theirs, feeder->ours, &feeder->feed, &feeder->start, &feeder->common);
+    feeder->rc = feed_open(feeder->feeders->disk, theirs, feeder->ours, &feeder->hint, &feeder->feed, &feeder->start,
+                           &feeder->common);
 }
 
 static void work_read(uv_work_t *work)
@@ -257,7 +258,8 @@ static void on_looked(uv_work_t *work, int status)
         welcome(feeder);
 }
 
-int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const struct joining *who, int64_t now_ms)
+int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const struct joining *who,
+                const struct log_hints *hints, int64_t now_ms)
 {
     struct feeder *feeder = calloc(1, sizeof *feeder);
     if (!feeder)
@@ -276,6 +278,8 @@ int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const s
     if (feeder->next)
         feeder->next->link = &feeder->next;
     feeders->first = feeder;
+    feeder->hint = log_hints_pick(hints, (struct log_end){who->tail.epoch, who->tail.index},
+                                  (struct log_end){feeders->log_epoch, feeders->head.end});
     begin(feeder, work_look, on_looked);
     return 0;
 }

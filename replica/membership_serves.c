@@ -73,8 +73,10 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
         address_by(conn, true, atoi(who.address + 1), who.address);
     conn->apart = true;
     member_push(membership, false);
+    const struct journal *journal = member_journal(membership);
     if (rc == 0)
-        rc = feeders_add(&membership->feeders, conn, message->id, &who, member_now_ms());
+        rc = feeders_add(&membership->feeders, conn, message->id, &who, journal ? aof_hints(journal->aof) : NULL,
+                         member_now_ms());
     if (rc < 0)
         member_refuse(conn, message->id, rc, "the replica cannot be let in: %s", error_text(rc));
 }

@@ -112,7 +112,7 @@ static int open_log(struct engine *engine, char *why, size_t why_bytes)
     uint64_t epoch = engine->follower.member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
     struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = epoch};
     struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL, recovery->segment_bytes,
-                          recovery->synced};
+                          recovery->synced, &recovery->hints};
     struct aof *aof = NULL;
     int rc = aof_open(engine->disk, &options, &end, &aof);
     if (rc == 0 && engine->loading.epoch.len)

@@ -51,6 +51,8 @@ uint64_t aof_synced(const struct aof *aof) { return atomic_load(&aof->synced); }
 int aof_error(const struct aof *aof) { return atomic_load(&aof->error); }
 uint64_t aof_bytes(const struct aof *aof) { return atomic_load(&aof->closed_bytes) + atomic_load(&aof->end); }
 
+const struct log_hints *aof_hints(const struct aof *aof) { return &aof->hints; }
+
 uint64_t aof_taken_bytes(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
@@ -254,6 +256,15 @@ static int write_bytes(struct aof *aof, struct bytes bytes)
     return 0;
 }
 
+/* `records` have just been written, and end the current segment. */
+static void note_hint(struct aof *aof, struct bytes records)
+{
+    struct log_hint hint = {.start = {aof->current->first_index, atomic_load(&aof->end) - records.len}};
+    size_t length;
+    if (record_peek(records, &hint.record, &length) == 0)
+        log_hints_note(&aof->hints, hint);
+}
+
 static void empty_pending(struct aof *aof)
 {
     aof->pending.len = MARK_BYTES;
@@ -294,6 +305,7 @@ int aof_write_pending(struct aof *aof)
     }
     if (rc < 0)
         return rc;
+    note_hint(aof, bytes_make(aof->pending.data + MARK_BYTES, aof->pending.len - MARK_BYTES));
     aof->marked = synced;
     empty_pending(aof);
     return 0;
@@ -319,6 +331,8 @@ static int append_direct(struct aof *aof, uint64_t index, struct bytes record)
     rc = write_bytes(aof, record);
     if (rc < 0)
         atomic_store(&aof->appended, index - 1);
+    else
+        note_hint(aof, record);
     return rc;
 }
 

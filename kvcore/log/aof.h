@@ -27,6 +27,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/disk.h"
 #include "kvcore/log/log_end.h"
+#include "kvcore/log/log_hints.h"
 #include "kvcore/log/segment.h"
 
 struct aof;
@@ -38,10 +39,11 @@ struct aof_options {
 
 /* The end of the log as recovery has found it, where new records go. All zeros: an empty directory. */
 struct aof_end {
-    uint64_t index;          /* index of the last record */
-    const char *segment;     /* name of the last segment; NULL: begin a new one */
-    uint64_t segment_bytes;  /* offset behind the last good record in that segment */
-    struct log_place synced; /* everything behind this place may not be on disk yet, and is written again */
+    uint64_t index;                /* index of the last record */
+    const char *segment;           /* name of the last segment; NULL: begin a new one */
+    uint64_t segment_bytes;        /* offset behind the last good record in that segment */
+    struct log_place synced;       /* everything behind this place may not be on disk yet, and is written again */
+    const struct log_hints *hints; /* of the records up to `index`; may be NULL */
 };
 
 /* -errno, -ENOMEM. */
@@ -90,6 +92,9 @@ uint64_t aof_bytes(const struct aof *aof);       /* size of all existing segment
 uint64_t aof_taken_bytes(struct aof *aof);       /* the same, with the room that is reserved ahead */
 uint64_t aof_ahead_bytes(const struct aof *aof); /* the part of that room that is in the current segment */
 int aof_error(const struct aof *aof);            /* the error of a broken log; 0: the log works */
+
+/* Where written records begin. For the store's thread only. */
+const struct log_hints *aof_hints(const struct aof *aof);
 
 /* Begins a new segment behind the last appended record, so that a snapshot of this instant makes all older segments
  * unneeded. Does not wait for the disk. A broken log stays broken. */

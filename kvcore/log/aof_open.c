@@ -174,6 +174,8 @@ int aof_open(struct disk *disk, const struct aof_options *options, const struct 
     aof->disk = disk;
     aof->options = *options;
     aof->kept_from = UINT64_MAX;
+    if (end->hints)
+        aof->hints = *end->hints;
     if (aof->options.segment_bytes < SEGMENT_BYTES_MIN)
         aof->options.segment_bytes = SEGMENT_BYTES_MIN;
     pthread_mutex_init(&aof->lock, NULL);

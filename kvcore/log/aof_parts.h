@@ -35,6 +35,7 @@ struct aof {
     uint64_t marked;    /* the synced index that the last mark says */
     uint64_t rotate_at; /* offset at which to begin the next segment, or to try again */
     int stuck;          /* error of the last write if that can be repeated; else 0 */
+    struct log_hints hints;
 
     /* shared without the lock */
     atomic_uint_least64_t appended, written, synced;

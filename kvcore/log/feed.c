@@ -16,6 +16,7 @@ struct feed {
     struct disk_file *file; /* a segment */
     uint64_t offset;        /* of the next frame in it */
     struct log_end end;     /* the last record that was read */
+    struct log_hint hint;   /* for feed_open */
 };
 
 uint64_t feed_index(const struct feed *feed) { return feed->end.index; }
@@ -187,11 +188,12 @@ static int look_ahead(struct feed *feed, uint64_t written, struct buf *scratch, 
 }
 
 /* Moves the reader ahead to the last record that both logs may have, so that those before it are not checked. */
-static int skip_ahead(struct segment_reader *reader, struct log_end theirs, struct log_end ours)
+static int skip_ahead(struct segment_reader *reader, const struct log_hint *hint, struct log_end theirs,
+                      struct log_end ours)
 {
     const struct log_end end = {theirs.epoch, theirs.index < ours.index ? theirs.index : ours.index};
     uint64_t offset;
-    int rc = feed_seek(reader->file, reader->size, end, &offset);
+    int rc = feed_seek(reader->file, reader->size, hint, end, &offset);
     if (rc == 0 && offset > segment_reader_offset(reader)) {
         reader->offset = offset;
         reader->at = reader->window.len = 0;
@@ -214,7 +216,7 @@ static int search_segment(struct feed *feed, uint64_t first_index, struct log_en
         return rc;
     rc = segment_reader_header(&reader, &header);
     if (rc >= 0)
-        rc = skip_ahead(&reader, theirs, ours);
+        rc = skip_ahead(&reader, feed->hint.start.segment == first_index ? &feed->hint : NULL, theirs, ours);
     while (rc >= 0 && !(found && feed->end.index == ours.index) && (rc = segment_reader_next(&reader, &frame)) > 0) {
         if (frame.kind == FRAME_MARK)
             continue;
@@ -322,8 +324,8 @@ static int find_common(struct feed *feed, struct log_end theirs, struct log_end 
     return rc;
 }
 
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, struct feed **ret_feed,
-              enum feed_start *ret_start, struct log_end *ret_common)
+int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct log_hint *hint,
+              struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common)
 {
     if (theirs.epoch > ours.epoch || (theirs.epoch == ours.epoch && theirs.index > ours.index))
         return -ESTALE;
@@ -331,6 +333,8 @@ int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, str
     if (!feed)
         return -ENOMEM;
     feed->disk = disk;
+    if (hint)
+        feed->hint = *hint;
     int rc = theirs.index ? find_common(feed, theirs, ours) : 0;
     if (rc > 0 && log_end_equal(feed->end, theirs)) {
         *ret_feed = feed;

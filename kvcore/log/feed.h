@@ -24,6 +24,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/base/disk.h"
 #include "kvcore/log/log_end.h"
+#include "kvcore/log/log_hints.h"
 
 struct feed;
 
@@ -38,10 +39,12 @@ enum feed_start { FEED_GOES_ON, FEED_CUTS, FEED_COPIES };
  * takes a copy too, since a log does not say how the store began (struct origin).
  *
  * -ESTALE: the replica has records behind `ours`, and this log has no later epoch: it must not be cut for that. -errno,
- * -ENOMEM. Near the end of the log it reads what was written since the sync before (feed_seek.h); elsewhere it may
- * take as long as reading a segment twice. */
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, struct feed **ret_feed,
-              enum feed_start *ret_start, struct log_end *ret_common);
+ * -ENOMEM.
+ *
+ * `hint` is from log_hints_pick, or NULL: the search reads on from there (feed_seek.h). Without one it may take as long
+ * as reading a segment. If the log is cut or replaced after the hint was picked, the result must be dropped. */
+int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct log_hint *hint,
+              struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common);
 
 /* Appends whole records to `out`, byte for byte as they are in the log, without marks: those up to index `until`, which
  * must be written, until about max_bytes are there; at least one record. *ret_index is the last one; 0: there were

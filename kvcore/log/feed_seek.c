@@ -33,43 +33,17 @@ static struct bytes bytes_from(const struct window *window, size_t at)
     return bytes_make(window->bytes + at, window->len - at);
 }
 
-/* Is there a mark at `at`, and behind it a record that `end` reaches? */
-static bool is_start(const struct window *window, size_t at, struct log_end end)
+/* Moves *offset to the hint's record, if `end` reaches it and a failing disk has not lost it. */
+static int take_hint(struct window *window, const struct log_hint *hint, struct log_end end, uint64_t *offset)
 {
-    struct segment_frame frame;
     struct log_end place;
     size_t length;
-    return window->len - at > MARK_BYTES && record_peek(bytes_from(window, at + MARK_BYTES), &place, &length) == 0 &&
-           log_end_reaches(end, place) && segment_frame_read(bytes_from(window, at), window->offset + at, &frame) == 0;
-}
-
-/* The offset of the last such mark in the window. 0: there is none. */
-static uint64_t last_start_in(const struct window *window, struct log_end end)
-{
-    static const char mark[] = {MARK_BYTES, 0, 0, 0, FRAME_MARK}; /* its length and kind */
-    const char *stop = window->bytes + window->len, *found;
-    uint64_t offset = 0;
-    for (const char *from = window->bytes + AT_LENGTH;
-         from < stop && (found = memmem(from, (size_t)(stop - from), mark, sizeof mark)); from = found + 1) {
-        size_t at = (size_t)(found - window->bytes) - AT_LENGTH;
-        if (is_start(window, at, end))
-            offset = window->offset + at;
-    }
-    return offset;
-}
-
-/* The windows overlap, so that each mark is in one of them together with the head behind it. */
-static int find_start(struct window *window, uint64_t size, struct log_end end, uint64_t *ret_offset)
-{
-    uint64_t offset = 0;
-    for (uint64_t to = size; !offset && to > WINDOW_BYTES; to -= WINDOW_BYTES - 2 * HEAD_BYTES) {
-        int rc = read_window(window, to - WINDOW_BYTES);
-        if (rc < 0)
-            return rc;
-        offset = last_start_in(window, end);
-    }
-    *ret_offset = offset ? offset : SEGMENT_HEADER_BYTES;
-    return 0;
+    if (!hint || !log_end_reaches(end, hint->record))
+        return 0;
+    int rc = read_window(window, hint->start.offset);
+    if (rc == 0 && record_peek(bytes_from(window, 0), &place, &length) == 0 && log_end_equal(place, hint->record))
+        *offset = hint->start.offset;
+    return rc;
 }
 
 /* Moves *offset from a frame to the last record that `end` reaches, while the indexes go up. */
@@ -95,7 +69,8 @@ static int skip_records(struct window *window, uint64_t size, struct log_end end
     return 0;
 }
 
-int feed_seek(struct disk_file *segment, uint64_t size, struct log_end end, uint64_t *ret_offset)
+int feed_seek(struct disk_file *segment, uint64_t size, const struct log_hint *hint, struct log_end end,
+              uint64_t *ret_offset)
 {
     uint64_t offset = SEGMENT_HEADER_BYTES;
     if (size <= WINDOW_BYTES) { /* the caller reads so much at once */
@@ -106,7 +81,8 @@ int feed_seek(struct disk_file *segment, uint64_t size, struct log_end end, uint
     if (!window)
         return -ENOMEM;
     window->file = segment;
-    int rc = find_start(window, size, end, &offset);
+    window->offset = window->len = 0;
+    int rc = take_hint(window, hint, end, &offset);
     if (rc == 0)
         rc = skip_records(window, size, end, &offset);
     free(window);

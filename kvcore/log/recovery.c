@@ -292,6 +292,7 @@ static void conclude(struct run *run, const struct beyond *beyond, struct recove
         .records = replay->records,
         .torn_bytes = beyond->bytes,
         .synced = replay->synced,
+        .hints = replay->hints,
     };
     memcpy(recovery->snapshot, run->snapshot, sizeof recovery->snapshot);
     memcpy(recovery->report, run->report, sizeof recovery->report);

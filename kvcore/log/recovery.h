@@ -12,6 +12,7 @@
 
 #include "kvcore/base/disk.h"
 #include "kvcore/log/damage.h"
+#include "kvcore/log/log_hints.h"
 #include "kvcore/log/nodeconf.h"
 #include "kvcore/log/record.h"
 #include "kvcore/log/segment.h"
@@ -41,6 +42,7 @@ struct recovery {
     char segment[LOG_NAME_BYTES];  /* segment in which the log continues (aof_open); "": a new one */
     uint64_t segment_bytes;        /* offset behind the last good record in that segment */
     struct log_place synced;       /* everything before this place is known to be on disk */
+    struct log_hints hints;        /* where records of the log begin */
     char snapshot[LOG_NAME_BYTES]; /* the snapshot that was loaded; "": none */
     uint64_t records;              /* number of records replayed from the log */
     uint64_t torn_bytes;           /* number of bytes cut from the end of `segment` */

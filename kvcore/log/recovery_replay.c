@@ -82,6 +82,12 @@ static void note_synced(struct replay *replay, uint64_t synced_index)
     replay->marked_index = last_index;
 }
 
+/* The record begins at replay->end. */
+static void note_hint(struct replay *replay, const struct record_head *head)
+{
+    log_hints_note(&replay->hints, (struct log_hint){{head->epoch, head->index}, {replay->first_index, replay->end}});
+}
+
 static void tell_progress(struct replay *replay, const struct segment_reader *reader, uint64_t *told)
 {
     enum { STEP_BYTES = 1 << 20 };
@@ -103,6 +109,8 @@ static int read_frames(struct replay *replay, struct segment_reader *reader)
             return rc;
         if (frame.kind == FRAME_MARK)
             note_synced(replay, frame.synced_index);
+        else
+            note_hint(replay, &frame.record.head);
         replay->end = segment_reader_offset(reader);
         tell_progress(replay, reader, &told);
     }

@@ -27,6 +27,7 @@ struct replay {
     struct log_place synced; /* by the marks, everything before this place is on disk */
     struct log_place marked; /* place of the last mark, behind record `marked_index` */
     uint64_t marked_index;
+    struct log_hints hints;
 
     bool stopped; /* replay has stopped before the end of all segments; then: */
     uint64_t bad_index;

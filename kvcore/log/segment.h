@@ -8,7 +8,8 @@
  * record is damage if a mark or header behind it, in this segment or a later one, says that it was synced.
  *
  * A mark's checksum also covers the mark's offset in the segment. So the marks in a log that somebody has stored as a
- * value do not count.
+ * value do not count. A value that was made to fit its offset still passes for a mark, so a mark that a search has
+ * found is no proof that a frame begins there.
  */
 #ifndef KV_LOG_SEGMENT_H
 #define KV_LOG_SEGMENT_H

@@ -255,7 +255,7 @@ void members_reload_cut(struct members *members, unsigned nth)
     while (start == FEED_CUTS) {
         struct reload reload = {.prepare = cut};
         assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine), engine_log_end(primary),
-                                   &feed, &start, &reload.end),
+                                   NULL, &feed, &start, &reload.end),
                          0);
         if (start == FEED_CUTS)
             reload_now(members, nth, &reload);
@@ -288,7 +288,7 @@ void members_rejoin(struct members *members, unsigned nth)
         struct feed *feed;
         node_sim_turn(members_primary(members));
         assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine),
-                                   engine_log_end(members_engine(members, members->primary)), &feed, &start,
+                                   engine_log_end(members_engine(members, members->primary)), NULL, &feed, &start,
                                    &reload.end),
                          0);
         if (start == FEED_GOES_ON)

@@ -308,7 +308,7 @@ static void feed_member(unsigned nth)
     uint64_t index = 1;
     node_sim_settle(&f.nodes[f.primary]);
     assert_int_equal(
-        feed_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), &feed, &start, &common), 0);
+        feed_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &feed, &start, &common), 0);
     assert_int_equal(start, FEED_GOES_ON);
     while (index) {
         records.len = 0;

@@ -183,7 +183,7 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
         struct recovery recovery;
         assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
         story_expect_recovered(disk, CUT, CUT, &recovery);
-        const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced};
+        const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.hints};
         assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
         assert_int_equal(aof_append(aof, CUT + 1, story_record(CUT + 1)), 0);
         assert_int_equal(aof_close(aof), 0);
@@ -254,7 +254,7 @@ static void a_log_is_cut_until_it_leads_into_the_other(void **state)
         log_model_write(replica, theirs, &chance);
         while (start == FEED_CUTS) {
             struct log_end end;
-            assert_int_equal(feed_open(disk, end_on(replica), log_model_end(ours), &feed, &start, &end), 0);
+            assert_int_equal(feed_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
             if (start == FEED_CUTS && log_cut(replica, end, why, sizeof why) < 0)
                 fail_msg("%s", why);
             cuts += start == FEED_CUTS;

@@ -5,6 +5,7 @@
 #include "kvcore/log/epoch.h"
 #include "kvcore/log/feed.h"
 #include "kvcore/log/record.h"
+#include "kvcore/log/recovery.h"
 #include "tests/sim/disk_sim.h"
 #include "tests/sim/log_model.h"
 #include "tests/sim/story.h"
@@ -41,8 +42,20 @@ static enum feed_start ask(struct disk *disk, struct log_end theirs, struct log_
 {
     enum feed_start start;
     struct log_end common;
-    assert_int_equal(feed_open(disk, theirs, ours, ret_feed, &start, &common), 0);
+    assert_int_equal(feed_open(disk, theirs, ours, NULL, ret_feed, &start, &common), 0);
     return start;
+}
+
+/* `aof` may be NULL: then there is no hint. */
+static struct feed *go_on(struct disk *disk, const struct aof *aof, struct log_end theirs, struct log_end ours)
+{
+    const struct log_hint hint = log_hints_pick(aof ? aof_hints(aof) : NULL, theirs, ours);
+    struct feed *feed;
+    enum feed_start start;
+    struct log_end common;
+    assert_int_equal(feed_open(disk, theirs, ours, &hint, &feed, &start, &common), 0);
+    assert_int_equal(start, FEED_GOES_ON);
+    return feed;
 }
 
 /* Expects the story's records behind `before`, and nothing else. Returns the last one's index. */
@@ -178,12 +191,11 @@ static struct aof *long_log(struct disk *disk, bool syncs)
 }
 
 /* Returns how many reads it took. */
-static uint64_t expect_to_go_on(struct disk *disk, uint64_t had)
+static uint64_t expect_to_go_on(struct disk *disk, const struct aof *aof, uint64_t had)
 {
-    struct feed *feed;
     struct buf out = {0};
     uint64_t before = disk_sim_calls(disk, DISK_SIM_READ), index;
-    assert_int_equal(ask(disk, at(had), at(LONG_RECORDS), &feed), FEED_GOES_ON);
+    struct feed *feed = go_on(disk, aof, at(had), at(LONG_RECORDS));
     uint64_t reads = disk_sim_calls(disk, DISK_SIM_READ) - before;
     assert_int_equal(feed_read(feed, LONG_RECORDS, 1, &out, &index), 0);
     assert_int_equal(index, had < LONG_RECORDS ? had + 1 : 0);
@@ -199,7 +211,33 @@ static void a_replica_near_the_end_of_a_long_segment_costs_few_reads(void **stat
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = long_log(disk, true);
     for (uint64_t had = LONG_RECORDS - SYNC_EVERY - 2; had <= LONG_RECORDS; had++)
-        assert_in_range(expect_to_go_on(disk, had), 1, 12);
+        assert_in_range(expect_to_go_on(disk, aof, had), 1, 12);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static int apply_nothing(struct recovery_target *target, struct tree *tree, const struct record *record)
+{
+    (void)target, (void)tree, (void)record;
+    return 0;
+}
+
+static void a_log_that_was_loaded_again_costs_as_few_reads(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct recovery_target target = {.apply = apply_nothing};
+    struct recovery found;
+    struct aof *aof = long_log(disk, true);
+    char why[512];
+    assert_int_equal(aof_close(aof), 0);
+    assert_int_equal(
+        recovery_run(disk, &(struct recovery_options){.log = true}, NULL, &target, &found, why, sizeof why), 0);
+    const struct aof_end end = {found.index, found.segment, found.segment_bytes, found.synced, &found.hints};
+    assert_int_equal(aof_open(disk, &(struct aof_options){64 << 20, 1}, &end, &aof), 0);
+    for (uint64_t had = LONG_RECORDS; had > 0; had -= SYNC_EVERY)
+        assert_in_range(expect_to_go_on(disk, aof, had), 1, 12);
+    tree_free(found.tree);
     aof_close(aof);
     disk_free(disk);
 }
@@ -211,13 +249,62 @@ static void a_replica_goes_on_anywhere_in_a_long_segment(void **state)
     for (int syncs = 0; syncs <= 1; syncs++) {
         struct disk *disk = disk_sim_new(1);
         struct aof *aof = long_log(disk, syncs);
-        expect_to_go_on(disk, 1);
-        expect_to_go_on(disk, LONG_RECORDS);
+        expect_to_go_on(disk, aof, 1);
+        expect_to_go_on(disk, NULL, LONG_RECORDS);
         for (int i = 0; i < 20; i++)
-            expect_to_go_on(disk, 1 + chance_below(&chance, LONG_RECORDS));
+            expect_to_go_on(disk, i % 2 ? aof : NULL, 1 + chance_below(&chance, LONG_RECORDS));
         aof_close(aof);
         disk_free(disk);
     }
+}
+
+static void put_record(struct buf *out, uint64_t index, struct bytes body)
+{
+    const struct record_head head = {.epoch = 1, .index = index};
+    size_t start;
+    assert_int_equal(record_begin(out, &head, &start), 0);
+    assert_int_equal(record_end(out, start, body), 0);
+}
+
+/* Record 4 holds a mark that is right for its offset in the segment, and other records 2 and 3 behind it. */
+static void a_value_that_looks_like_the_log_is_not_fed(void **state)
+{
+    (void)state;
+    static const char padding[300000];
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = open_log_of(disk, 64 << 20);
+    struct buf records[5] = {0}, value = {0}, out = {0};
+    put_record(&records[1], 1, bytes_make(padding, sizeof padding));
+    put_record(&records[2], 2, bytes_make("real", 4));
+    put_record(&records[3], 3, bytes_make("real", 4));
+    assert_int_equal(buf_append(&value, padding, MARK_BYTES), 0);
+    put_record(&value, 2, bytes_make("fake", 4));
+    put_record(&value, 3, bytes_make("fake", 4));
+    put_record(&records[4], 4, buf_bytes(&value));
+    const char *place = memmem(records[4].data, records[4].len, value.data, value.len);
+    assert_non_null(place);
+    uint64_t offset = SEGMENT_HEADER_BYTES + records[1].len + records[2].len + records[3].len, index;
+    segment_mark_encode(offset + (uint64_t)(place - records[4].data), 1, value.data);
+    records[4].len = 0;
+    put_record(&records[4], 4, buf_bytes(&value));
+    for (uint64_t i = 1; i <= 4; i++)
+        assert_int_equal(aof_append(aof, i, buf_bytes(&records[i])), 0);
+    assert_int_equal(aof_write(aof), 0);
+
+    for (int hinted = 0; hinted <= 1; hinted++) {
+        struct feed *feed = go_on(disk, hinted ? aof : NULL, at(2), at(4));
+        out.len = 0;
+        assert_int_equal(feed_read(feed, 3, 1, &out, &index), 0);
+        assert_int_equal(out.len, records[3].len);
+        assert_memory_equal(out.data, records[3].data, out.len);
+        feed_close(feed);
+    }
+    for (size_t i = 1; i <= 4; i++)
+        buf_close(&records[i]);
+    buf_close(&value);
+    buf_close(&out);
+    aof_close(aof);
+    disk_free(disk);
 }
 
 /* Longer than what is read at once. */
@@ -275,7 +362,7 @@ static void each_call_that_fails_is_reported_and_leaves_the_feed_whole(void **st
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
         for (int rc = -1; rc < 0; failures += rc < 0) {
-            rc = feed_open(disk, at(had), at(STORY_RECORDS), &feed, &start, &common);
+            rc = feed_open(disk, at(had), at(STORY_RECORDS), NULL, &feed, &start, &common);
             assert_true(rc == 0 || rc == -EIO);
         }
         assert_int_equal(start, FEED_GOES_ON);
@@ -415,7 +502,7 @@ static void a_log_is_cut_where_a_snapshot_ends(void **state)
     enum feed_start start;
     struct log_end common;
     for (uint64_t index = 21; index < 40; index++) {
-        assert_int_equal(feed_open(disk, at(index), ours, &feed, &start, &common), 0);
+        assert_int_equal(feed_open(disk, at(index), ours, NULL, &feed, &start, &common), 0);
         assert_int_equal(start, FEED_CUTS);
         assert_true(log_end_equal(common, at(20)));
     }
@@ -572,7 +659,7 @@ static void a_log_that_went_another_way_is_cut_where_the_logs_part(void **state)
         while (start == FEED_CUTS) {
             struct log_end cut;
             size_t had = theirs->count;
-            assert_int_equal(feed_open(disk, log_model_end(theirs), log_model_end(ours), &feed, &start, &cut), 0);
+            assert_int_equal(feed_open(disk, log_model_end(theirs), log_model_end(ours), NULL, &feed, &start, &cut), 0);
             while (start == FEED_CUTS && theirs->count && !log_end_reaches(cut, log_model_end(theirs)))
                 theirs->count--;
             assert_true(start != FEED_CUTS || theirs->count < had);
@@ -598,8 +685,8 @@ static void a_replica_is_not_cut_without_a_later_epoch(void **state)
     struct log_end common;
     struct buf record = {0};
     append(aof, 1, 5);
-    assert_int_equal(feed_open(disk, at(6), at(5), &feed, &start, &common), -ESTALE);
-    assert_int_equal(feed_open(disk, (struct log_end){2, 3}, at(5), &feed, &start, &common), -ESTALE);
+    assert_int_equal(feed_open(disk, at(6), at(5), NULL, &feed, &start, &common), -ESTALE);
+    assert_int_equal(feed_open(disk, (struct log_end){2, 3}, at(5), NULL, &feed, &start, &common), -ESTALE);
     assert_int_equal(epoch_record(&record, 2, 6, 1, 5, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 6, buf_bytes(&record)), 0);
     assert_int_equal(ask(disk, (struct log_end){2, 3}, (struct log_end){2, 6}, &feed), FEED_COPIES);
@@ -632,7 +719,9 @@ int main(void)
         cmocka_unit_test(a_replica_gets_every_record_byte_for_byte),
         cmocka_unit_test(a_caught_up_replica_costs_one_read),
         cmocka_unit_test(a_replica_near_the_end_of_a_long_segment_costs_few_reads),
+        cmocka_unit_test(a_log_that_was_loaded_again_costs_as_few_reads),
         cmocka_unit_test(a_replica_goes_on_anywhere_in_a_long_segment),
+        cmocka_unit_test(a_value_that_looks_like_the_log_is_not_fed),
         cmocka_unit_test(long_records_come_whole),
         cmocka_unit_test(each_call_that_fails_is_reported_and_leaves_the_feed_whole),
         cmocka_unit_test(segments_that_a_replica_needs_stay_unless_there_is_no_room),

@@ -62,7 +62,7 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     assert_int_equal(uv_pipe_open(&conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&conn), 0);
     feeders_open(&feeders, &loop, disk, &roster, on_nothing, NULL);
-    assert_int_equal(feeders_add(&feeders, &conn, 1, &(struct joining){.node = 2}, 0), 0);
+    assert_int_equal(feeders_add(&feeders, &conn, 1, &(struct joining){.node = 2}, NULL, 0), 0);
 
     struct feeder *feeder = feeders.first;
     while (!feeder->sent) {

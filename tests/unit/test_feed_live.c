@@ -78,7 +78,7 @@ static void a_feed_reads_whole_records_while_they_are_written(void **state)
     make_record(&record, 1);
     assert_int_equal(aof_append(aof, 1, buf_bytes(&record)), 0);
     assert_int_equal(aof_write(aof), 0);
-    assert_int_equal(feed_open(disk, first, first, &feed, &start, &common), 0);
+    assert_int_equal(feed_open(disk, first, first, NULL, &feed, &start, &common), 0);
     assert_int_equal(start, FEED_GOES_ON);
     assert_int_equal(pthread_create(&writer, NULL, write_log, aof), 0);
     while (feed_index(feed) < RECORDS)
