@@ -306,10 +306,25 @@ static uint64_t synced_by_all(struct membership *membership)
     return synced;
 }
 
+/* Is a member that is not in sync unable to become the primary without a loss? Sentinels see to that. Without them it
+ * may not know that it has left the set (convene.h). */
+static bool is_set_binding(const struct membership *membership)
+{
+    return member_is_watched(membership) || member_count_in_sync(&membership->shard) == membership->shard.config.count;
+}
+
+/* With fewer members in sync than min_in_sync, only records that change covers count as committed (exec_cover.c). */
 static void let_answers_go(struct membership *membership)
 {
     uint64_t committed = membership->shard.committed, synced = synced_by_all(membership);
-    if (member_are_enough(membership) && member_leads(membership) && committed)
+    if (!member_are_enough(membership)) {
+        const struct store *store = &membership->engine->store;
+        uint64_t covers_end = store_covers_end(store);
+        committed = committed < covers_end ? committed : covers_end;
+        if (!is_set_binding(membership) || committed <= store->committed)
+            return;
+    }
+    if (member_leads(membership) && committed)
         journal_committed(member_journal(membership), committed, synced < committed ? synced : committed);
 }
 

@@ -9,11 +9,15 @@
  *
  *   first look below a name ──> the cover grows ──> record ──> committed ──> the answer leaves
  *   later looks                 the cover has it; the answer waits only if that record is not committed yet
- *   once a term                 the cover is replaced by what the session still has, if that differs
+ *   once a term                 the cover is replaced by the leases that the session still has, if those differ
  *
  * A cover may shrink without a wait: a lease counts until its recall is acknowledged, and a member that lacks the
- * record only waits for more. If the cover cannot grow (no room in the log, too few members in sync), the answer is
- * not leased, and a lock is refused.
+ * record only waits for more. If the cover cannot grow, the answer is not leased, and a lock is refused. So a review
+ * leaves `locked` as it is, unless it covers everything: a session can always lock again where it has locked before.
+ *
+ * FEWER MEMBERS IN SYNC THAN min-in-sync. A cover record needs only those that are, so readers go on locking. The log
+ * is committed in order, though: behind another record that waits for more members, no cover can grow. Neither can it
+ * when the log is broken, or has used up its reserve for deletes.
  *
  * THE PRIMARY FAILS, STANDS STILL OR HANDS OVER. All three are the same to the next one (role.c): it expects each
  * session for a term, by the covers in its log. The old primary cannot add to them, since it commits nothing more. A
@@ -42,10 +46,21 @@ static void add_lease(struct cover *cover, const struct tree *tree, uint64_t id)
         cover_add(cover, lease_area(tree, id));
 }
 
-/* While changes are refused, a record would not be committed. */
+uint64_t store_covers_end(const struct store *store)
+{
+    bool adjoins = store->cover_run.after <= store->committed && store->committed < store->cover_run.last;
+    return adjoins ? store->cover_run.last : store->committed;
+}
+
+/* Would an answer that waits for this record wait until more members are in sync? */
+static bool is_stalled(const struct store *store, uint64_t index)
+{
+    return store->refusal && index > store_covers_end(store);
+}
+
 static bool may_record(struct store *store)
 {
-    return !store->refusal && store_may_shrink(store, SESSION_COVERS_BYTES_MAX);
+    return !is_stalled(store, store->state.index) && store_may_shrink(store, SESSION_COVERS_BYTES_MAX);
 }
 
 /* Records that the session's covers have grown by these, or were replaced by them. */
@@ -53,12 +68,15 @@ static uint64_t record(struct store *store, const struct lasting *lasting, const
                        const struct cover *locked, bool replaces)
 {
     char event[SESSION_COVERS_BYTES_MAX];
+    if (store->cover_run.last != store->state.index)
+        store->cover_run.after = store->state.index;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
     store->note = (struct store_note){.session = lasting->session.id,
                                       .result = session_covers_encode(event, cached, locked, replaces)};
     exec.changed = true;
     exec_end(&exec);
+    store->cover_run.last = exec.index;
     return exec.index;
 }
 
@@ -74,12 +92,6 @@ static bool grow(struct store *store, struct lasting *lasting, struct cover *cov
     bool is_cached = cover == &lasting->cached;
     lasting->covered_index = record(store, lasting, is_cached ? told : &nothing, is_cached ? &nothing : told, false);
     return true;
-}
-
-/* Would an answer that waits for the session's covers wait until more members are in sync? */
-static bool is_stalled(const struct store *store, const struct lasting *lasting)
-{
-    return store->refusal && lasting->covered_index > store->committed;
 }
 
 static void await_covers(const struct store *store, const struct lasting *lasting, struct store_wait *wait)
@@ -102,7 +114,7 @@ void store_cover_leases(struct store *store, struct lasting *lasting, struct kv_
     }
     bool is_covered = (more.bounded && more.count == 0) || grow(store, lasting, &lasting->cached, &more);
     cover_close(&more);
-    if (is_covered && !is_stalled(store, lasting))
+    if (is_covered && !is_stalled(store, lasting->covered_index))
         await_covers(store, lasting, wait);
     else
         coherence_hide_leases(reply);
@@ -156,7 +168,8 @@ static size_t review_covers(struct store *store, struct lasting *lasting)
         cover_add_all(&review.cached, &lasting->cached);
     else if (session->member.joined)
         leases_each_node(&store->coherence->leases, &session->member.lessee, on_leased, &review);
-    if (locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks)) /* those are not in the table of locks yet */
+    /* Early locks are not in the table of locks yet. */
+    if (lasting->locked.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
         cover_add_all(&review.locked, &lasting->locked);
     else
         locker_each_node(&session->locker, on_locked, &review);

@@ -116,7 +116,10 @@ struct store {
     struct store_backing *backing; /* NULL: the store is only in memory; borrowed */
     bool shared; /* replicas repeat the log, so answers wait until they have what the answers tell of (journal.h) */
     uint64_t committed; /* while `shared`: the index up to which the replicas have the log */
-    bool loading;       /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
+    struct {
+        uint64_t after, last;
+    } cover_run;  /* the newest run of records that only change covers: behind `after`, up to `last` (exec_cover.c) */
+    bool loading; /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
     unsigned loaded_percent;
     /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
      * happens here changes the data (kvcore/engine/follow.h). */
@@ -177,6 +180,9 @@ static inline bool store_reads_wait(const struct store *store, enum durability l
 {
     return store->backing && !store->follows && (store->shared || level == DURABILITY_SYNCED);
 }
+
+/* The index up to which the log has, beyond what is committed, only records that change covers. */
+uint64_t store_covers_end(const struct store *store);
 
 /* Makes a store with an empty tree. -ENOMEM. */
 int store_init(struct store *store, const struct store_options *options);

@@ -372,11 +372,40 @@ static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks
     assert_true(cover_has(&known->locked, id_of("b/sub/x")));
 }
 
-static void while_changes_are_refused_nothing_new_is_leased_or_locked(void **state)
+static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **state)
+{
+    (void)state;
+    struct store *store = &f.primary->store;
+    struct session *mount = mount_of_a();
+    store->committed = store->state.index;
+    store->refusal = "too few members are in sync";
+    assert_true(look(mount, "b/sub/x"));
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(f.outcome.safe.index, store->committed + 2);
+    assert_int_equal(store_covers_end(store), store->committed + 2);
+    fail_over(WHOLE);
+    assert_int_equal(lock(NULL, "a/x"), 0);
+    assert_non_null(f.outcome.deferred);
+}
+
+static void a_lock_cover_outlasts_idle_terms(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_a();
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    f.now_ms += 2 * TERM_MS;
+    store_review_covers(&f.primary->store);
+    assert_true(cover_has(&mount->lasting->locked, id_of("a/x")));
+}
+
+static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked(void **state)
 {
     (void)state;
     struct session *mount = mount_of_a();
     f.primary->store.committed = f.primary->store.state.index;
+    set_waits(NULL, "b/sub/y");
+    assert_int_equal(store_covers_end(&f.primary->store), f.primary->store.committed);
     f.primary->store.refusal = "too few members are in sync";
     unsigned before = f.records;
     assert_true(look(mount, "a/x"));
@@ -456,7 +485,9 @@ int main(void)
         IN_SHARD(a_repeated_change_waits_only_if_it_concerns_the_dead_mount),
         IN_SHARD(only_locks_that_a_dead_mount_may_claim_wait),
         IN_SHARD(a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks),
-        IN_SHARD(while_changes_are_refused_nothing_new_is_leased_or_locked),
+        IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
+        IN_SHARD(a_lock_cover_outlasts_idle_terms),
+        IN_SHARD(behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked),
         IN_SHARD(whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
