@@ -326,9 +326,46 @@ static int name_kept(struct disk *disk, uint64_t index, char name[LOG_NAME_BYTES
     return rc < 0 ? rc : disk_sync_names(disk);
 }
 
-static int finish(struct disk *disk, uint64_t index, char *why, size_t why_bytes)
+/* 1: a record in the file of the cut has effects, or the file is damaged; 0: the records only tell of sessions and
+ * epochs. */
+static int has_changes(struct disk *disk, const char *name)
+{
+    struct segment_reader reader;
+    struct segment_header header;
+    struct segment_frame frame;
+    int rc = segment_reader_open(&reader, disk, name);
+    if (rc < 0)
+        return rc;
+    rc = segment_reader_header(&reader, &header);
+    while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0)
+        if (frame.kind != FRAME_MARK && frame.record.effect_count > 0)
+            break;
+    segment_reader_close(&reader);
+    return rc > 0 || rc == -EBADMSG || rc == -ENODATA ? 1 : rc;
+}
+
+/* Gives the file of the cut its last name, or removes it if it has no change. */
+static int settle_kept(struct disk *disk, uint64_t index)
 {
     char name[LOG_NAME_BYTES];
+    begun_name(index, name);
+    int rc = has_changes(disk, name);
+    if (rc < 0)
+        return rc;
+    if (rc == 0) {
+        rc = remove_file(disk, name);
+        return rc < 0 ? rc : disk_sync_names(disk);
+    }
+    rc = name_kept(disk, index, name);
+    if (rc == 0)
+        log_warning("the changes from index %" PRIu64 " on are given up, since the shard never had them for certain: "
+                    "%s in the data directory keeps them, and `kv check` shows them",
+                    index, name);
+    return rc;
+}
+
+static int finish(struct disk *disk, uint64_t index, char *why, size_t why_bytes)
+{
     struct nodeconf conf = {0};
     uint64_t segment;
     int rc = nodeconf_load(disk, &conf, why, why_bytes);
@@ -338,12 +375,8 @@ static int finish(struct disk *disk, uint64_t index, char *why, size_t why_bytes
     if (rc == 0)
         rc = settle_nodeconf(disk, &conf, index, segment);
     if (rc == 0)
-        rc = name_kept(disk, index, name);
-    if (rc == 0)
-        log_warning("the changes from index %" PRIu64 " on are given up, since the shard never had them for certain: "
-                    "%s in the data directory keeps them, and `kv check` shows them",
-                    index, name);
-    else
+        rc = settle_kept(disk, index);
+    if (rc < 0)
         snprintf(why, why_bytes, "cannot cut the log before record %" PRIu64 ": %s; start it again", index,
                  error_text(rc));
     return rc;

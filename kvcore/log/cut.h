@@ -4,7 +4,8 @@
  *   records behind the cut ──> cutting-<index>.aof ──> snapshots and log are cut ──> cut-<index>.aof
  *
  * The file is a segment (segment.h) that no store reads. `kv check` tells what its records have changed. Its name has
- * the index of the first one; a second one of the same index is called `cut-<index>-2.aof`.
+ * the index of the first one; a second one of the same index is called `cut-<index>-2.aof`. If no record has effects,
+ * as when a mount has only read, nothing is given up, and the file is removed at the end.
  *
  * WHAT A CRASH DOES. `cutting-<index>.aof` gets its name when it is complete and synced. Before that the log is whole.
  * From then on it counts as cut, since cut_finish ends what was begun, and each start calls that before it reads

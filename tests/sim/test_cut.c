@@ -200,6 +200,35 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
     disk_free(store);
 }
 
+static void records_without_effects_leave_no_file(void **state)
+{
+    (void)state;
+    const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
+    const struct record_head head = {.epoch = 1, .index = ALL + 1, .session = 1};
+    struct disk *store = make_store(), *disk = another(store);
+    struct recovery recovery;
+    struct buf record = {0};
+    struct aof *aof;
+    char name[LOG_NAME_BYTES] = "";
+    size_t start;
+    story_expect_recovered(disk, ALL, ALL, &recovery);
+    const struct aof_end end = {ALL, recovery.segment, recovery.segment_bytes, recovery.synced, NULL};
+    assert_int_equal(record_begin(&record, &head, &start), 0);
+    assert_int_equal(record_end(&record, start, bytes_of("event")), 0);
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    assert_int_equal(aof_append(aof, ALL + 1, buf_bytes(&record)), 0);
+    assert_int_equal(aof_close(aof), 0);
+
+    assert_int_equal(log_cut(disk, at(ALL), why, sizeof why), 0);
+
+    assert_int_equal(disk_list(disk, note_cut, name), 0);
+    assert_string_equal(name, "");
+    story_expect_recovered(disk, ALL, ALL, &recovery);
+    buf_close(&record);
+    disk_free(disk);
+    disk_free(store);
+}
+
 static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
 {
     (void)state;
@@ -275,6 +304,7 @@ int main(void)
         cmocka_unit_test(a_loss_of_power_leaves_the_log_whole_or_cut),
         cmocka_unit_test(a_call_that_fails_leaves_the_log_whole_or_cut),
         cmocka_unit_test(a_second_file_of_the_same_index_gets_a_name_of_its_own),
+        cmocka_unit_test(records_without_effects_leave_no_file),
         cmocka_unit_test(what_does_not_lead_up_to_the_place_needs_a_copy),
         cmocka_unit_test(a_log_is_cut_until_it_leads_into_the_other),
     };
