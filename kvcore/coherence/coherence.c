@@ -246,14 +246,19 @@ static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, u
            (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, false));
 }
 
+static void take_back_entry(struct coherence *coherence, struct lessee *lessee, const struct kv_ref *ref)
+{
+    struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
+    if (ref->kind == KV_REF_NAME)
+        on_tell(coherence, lessee, &entry, lessee->ticket);
+}
+
 /* Grants the entry of a renamed node, which the client's kernel keeps whatever the answer says. If there is no memory
  * for the lease, the client is told to forget the entry again. */
 static void grant_moved(struct coherence *coherence, const struct kv_ref *ref)
 {
-    struct lessee *lessee = &coherence->current->lessee;
-    struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
     if (ref->kind == KV_REF_NAME && !grant_entry(coherence, ref, true))
-        on_tell(coherence, lessee, &entry, lessee->ticket);
+        take_back_entry(coherence, &coherence->current->lessee, ref);
 }
 
 /* Grants a node's attributes. A file is always leased, since a kernel caches its bytes by these attributes. `plain` is
@@ -336,6 +341,13 @@ void coherence_hide_leases(struct kv_reply *reply)
     else if (reply->shape != KV_ENTRY_NAME)
         for (size_t i = 0; i < reply->count; i++)
             entries[i].attr.leased = false;
+}
+
+void coherence_take_back_moved(struct coherence *coherence, struct member *member, const struct kv_request *rename)
+{
+    take_back_entry(coherence, &member->lessee, &rename->target);
+    if (rename->options & KV_OPT_EXCHANGE)
+        take_back_entry(coherence, &member->lessee, &rename->node);
 }
 
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)

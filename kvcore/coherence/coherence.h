@@ -127,6 +127,8 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
 /* The answer to a read will leave later, perhaps behind recalls of what it says. So it must not say that it is leased.
  * The leases stay, and cost at most a recall in vain. */
 void coherence_hide_leases(struct kv_reply *reply);
+/* Tells the member to forget the entries that its rename has made. Its kernel keeps them whatever the answer says. */
+void coherence_take_back_moved(struct coherence *coherence, struct member *member, const struct kv_request *rename);
 
 /* For a repeated answer: returns a wait for all recalls that any answer waits for now, and for the expected members
  * that the request's change concerns. Call it after coherence_begin, instead of coherence_end. */

@@ -101,7 +101,8 @@ static void await_covers(const struct store *store, const struct lasting *lastin
     *wait = store_wait_least(store, *wait);
 }
 
-void store_cover_leases(struct store *store, struct lasting *lasting, struct kv_reply *reply, struct store_wait *wait)
+void store_cover_leases(struct store *store, struct lasting *lasting, const struct kv_request *request,
+                        struct kv_reply *reply, struct store_wait *wait)
 {
     const struct grants *grants = &store->coherence->grants;
     if (!lasting->cached.bounded && !lasting->covered_index)
@@ -114,10 +115,13 @@ void store_cover_leases(struct store *store, struct lasting *lasting, struct kv_
     }
     bool is_covered = (more.bounded && more.count == 0) || grow(store, lasting, &lasting->cached, &more);
     cover_close(&more);
-    if (is_covered && !is_stalled(store, lasting->covered_index))
+    if (is_covered && !is_stalled(store, lasting->covered_index)) {
         await_covers(store, lasting, wait);
-    else
-        coherence_hide_leases(reply);
+        return;
+    }
+    coherence_hide_leases(reply);
+    if (request->op == KV_OP_RENAME && !reply->error)
+        coherence_take_back_moved(store->coherence, &lasting->session.member, request);
 }
 
 int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)

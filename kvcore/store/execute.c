@@ -201,7 +201,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, request, reply);
     if (store->coherence && store->coherence->grants.any)
-        store_cover_leases(store, session->lasting, reply, &outcome.safe);
+        store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
     return outcome;
 }
 

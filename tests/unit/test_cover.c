@@ -414,6 +414,27 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     assert_int_equal(f.records, before);
 }
 
+static int admit_requests_only(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+{
+    (void)backing, (void)need;
+    return reply ? 0 : -ENOSPC;
+}
+
+static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
+{
+    struct buf messages;
+    (void)state;
+    struct session *mount = mount_of_a();
+    uint64_t dir = id_of("b/sub");
+    const struct kv_request rename = {
+        .op = KV_OP_RENAME, .node = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
+    f.backing.admit = admit_requests_only;
+    assert_int_equal(run(mount, rename), 0);
+    assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
+    assert_non_null(memmem(messages.data, messages.len, "moved", 5));
+    buf_close(&messages);
+}
+
 static const char *any_key(char *text)
 {
     static const char *const below[] = {"", "/d", "/d/x", "/x", "/y"};
@@ -488,6 +509,7 @@ int main(void)
         IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
         IN_SHARD(a_lock_cover_outlasts_idle_terms),
         IN_SHARD(behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked),
+        IN_SHARD(a_renamed_entry_that_cannot_be_covered_is_taken_back),
         IN_SHARD(whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
