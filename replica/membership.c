@@ -60,6 +60,7 @@ void member_name_all(struct membership *membership)
                                       len ? " " : "", roster->addresses[i]);
     membership->engine->store.members = membership->members;
     membership->engine->store.shard_id = roster->shard;
+    membership->engine->store.shard_epoch = roster->config.epoch;
     if (membership->engine->store.follows)
         engine_follow(membership->engine, member_primary(membership));
 }

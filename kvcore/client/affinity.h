@@ -19,6 +19,7 @@ struct identity {
     bool is_replica;
     uint64_t shard; /* the shard's id; 0: it is in none, or too old to tell */
     uint64_t node;  /* the id of its data directory; 0: it does not tell */
+    uint64_t epoch; /* the shard's, as the node knows it; 0: it does not tell */
 };
 
 enum affinity {

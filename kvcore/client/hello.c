@@ -98,6 +98,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .is_replica = bytes_equal(text_of(&reply, "role"), bytes_of("replica")),
             .shard = number_of(&reply, "shard", UINT64_MAX),
             .node = number_of(&reply, "node", UINT64_MAX),
+            .epoch = number_of(&reply, "epoch", UINT64_MAX),
         };
         welcome.lease_ms = (int64_t)number_of(&reply, "lease_ms", LEASE_TERM_MS_MAX);
         welcome.session = number_of(&reply, "session", UINT64_MAX);

@@ -232,13 +232,19 @@ static void pick(struct uplink *uplink)
         uplink->settle_ms = uplink_now_ms(uplink) + patience_ms(best);
 }
 
+/* A deposed primary may still call itself one. Without both epochs the node that answers is believed. */
+static bool succeeds(const struct identity *other, const struct identity *chosen)
+{
+    return !other->is_replica && other->node != chosen->node && (!other->epoch || other->epoch > chosen->epoch);
+}
+
 /* Gives the chosen node up if another one has become the primary while it is silent. */
 static void reconsider(struct uplink *uplink)
 {
     const struct line *line;
     TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER && !line->welcome.identity.is_replica &&
-            line->welcome.identity.node != uplink->chosen->welcome.identity.node) {
+        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER &&
+            succeeds(&line->welcome.identity, &uplink->chosen->welcome.identity)) {
             attempt_fail(uplink->chosen, -ETIMEDOUT, false, "it is silent, and another node is the primary now");
             return;
         }

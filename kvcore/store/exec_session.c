@@ -239,6 +239,7 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
     if (!store->members)
         return;
     fields_number(fields, "shard", store->shard_id);
+    fields_number(fields, "epoch", store->shard_epoch);
     fields_text(fields, "role", "%s", store->follows ? "replica" : "primary");
     fields_bytes(fields, "members", bytes_of(store->members));
     if (store->hindrance)

@@ -128,9 +128,10 @@ struct store {
     const char *refusal;   /* why clients' changes are refused now; NULL: they are not; borrowed */
     const char *hindrance; /* why the shard serves nobody, and what to do; NULL: nothing is known; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* while it follows: HOST:PORT of the primary; "": none is known */
-    const char *members; /* HOST:PORT of each member of the node's shard, separated by spaces; NULL: none; borrowed */
-    uint64_t shard_id;   /* counts while there are `members` */
-    uint64_t node_id;    /* of the data directory; 0: there is none, or it is not known yet */
+    const char *members;  /* HOST:PORT of each member of the node's shard, separated by spaces; NULL: none; borrowed */
+    uint64_t shard_id;    /* counts while there are `members` */
+    uint64_t shard_epoch; /* likewise: by the newest roster that the node knows */
+    uint64_t node_id;     /* of the data directory; 0: there is none, or it is not known yet */
     struct coherence *coherence; /* NULL: no leases are granted; borrowed */
     struct deferred_queue deferred;
     struct locks locks;

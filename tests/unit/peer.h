@@ -43,6 +43,7 @@ struct peer {
     const char *moved;               /* it is not the primary, and names this one; "": none; NULL: it is the primary */
     const char *members;             /* of its shard; NULL: it is in none */
     uint64_t shard, node;            /* the ids that it tells; 0: none */
+    uint64_t epoch;                  /* that it tells; 0: none */
     unsigned hellos, sessions;       /* how many it was greeted by, and how many of them asked for a session */
     char password[PEER_VALUE_BYTES]; /* of the last hello */
     char name[PEER_VALUE_BYTES];
@@ -87,6 +88,8 @@ static inline size_t peer_introduce(const struct peer *peer, const struct kv_req
         fields[count++] = (struct kv_field){.name = "node", .number = peer->node};
     if (peer->members && peer->shard)
         fields[count++] = (struct kv_field){.name = "shard", .number = peer->shard};
+    if (peer->epoch)
+        fields[count++] = (struct kv_field){.name = "epoch", .number = peer->epoch};
     if (peer->members) {
         fields[count++] = (struct kv_field){.name = "role", .text = bytes_of(peer->moved ? "replica" : "primary")};
         fields[count++] = (struct kv_field){.name = "members", .text = bytes_of(peer->members)};
@@ -100,7 +103,7 @@ static inline size_t peer_introduce(const struct peer *peer, const struct kv_req
 
 static inline void peer_greet(struct peer *peer, struct conn *conn, const struct message *message)
 {
-    struct kv_field fields[6];
+    struct kv_field fields[7];
     struct kv_reply reply = {.kind = KV_REPLY_MAP, .fields = fields};
     reply.count = peer_introduce(peer, &message->request, fields);
     peer->hellos++;

@@ -691,6 +691,32 @@ static void a_primary_that_falls_silent_before_the_session_begins_is_left(void *
     assert_int_equal(node(1)->sessions, 1);
 }
 
+/* Is a primary of epoch 5 that is slow to begin the session left at once for one of this epoch? */
+static bool is_left_for(uint64_t epoch)
+{
+    node(0)->epoch = 5;
+    node(1)->epoch = epoch;
+    begin_at_sentinels();
+    while (!node(0)->hellos)
+        uv_run(&shard->f.loop, UV_RUN_ONCE);
+    node(0)->hello_silent = true;
+    run_until(&shard->f, node(0)->sessions == 1);
+    lead(1);
+    return connect_ms() < CLIENT_CONNECT_MS / 2;
+}
+
+static void a_slow_primary_is_left_for_a_later_one(void **state)
+{
+    (void)state;
+    assert_true(is_left_for(6));
+}
+
+static void a_slow_primary_is_not_left_for_a_deposed_one(void **state)
+{
+    (void)state;
+    assert_false(is_left_for(4));
+}
+
 static void a_name_that_one_sentinel_does_not_know_is_no_refusal(void **state)
 {
     (void)state;
@@ -735,6 +761,8 @@ int main(void)
         TEST_SHARD(a_shard_without_a_primary_is_waited_for),
         TEST_SHARD(a_silent_primary_does_not_hold_up_the_one_that_sentinels_name_next),
         TEST_SHARD(a_primary_that_falls_silent_before_the_session_begins_is_left),
+        TEST_SHARD(a_slow_primary_is_left_for_a_later_one),
+        TEST_SHARD(a_slow_primary_is_not_left_for_a_deposed_one),
         TEST_SHARD(a_name_that_one_sentinel_does_not_know_is_no_refusal),
     };
     return cmocka_run_group_tests_name("client_shard", tests, NULL, NULL);
