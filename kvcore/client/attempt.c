@@ -325,8 +325,9 @@ static bool is_cut_off(const struct line *line)
            getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &bytes) == 0 && info.tcpi_retransmits >= RETRANSMITS_MAX;
 }
 
-/* The node that serves us is silent, and may still be the primary. If it is only slow, a second connection gains nothing.
- * A new one is made if the node has moved, or if the way was cut: TCP would notice too late that it is open again. */
+/* The node that serves us is silent, and may still be the primary. If it is only slow, a second connection gains
+ * nothing. A new one is made if the node has moved, or if the way was cut: TCP would notice too late that it is open
+ * again. */
 static void node_recheck(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
 {
     node_rest(uplink, node);

@@ -124,7 +124,7 @@ static int put_answer(struct sessions *sessions, struct lasting *lasting, uint64
     answered->index = index;
     answered->held = held;
     if (changed)
-        answered->changed = *changed;
+        answered->footprint = *changed;
     return rc;
 }
 

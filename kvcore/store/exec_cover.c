@@ -80,7 +80,9 @@ static uint64_t record(struct store *store, const struct lasting *lasting, const
     return exec.index;
 }
 
-/* Adds to one of the session's covers. False: that cannot be recorded now, and nothing has changed. */
+/* Adds to one of the session's covers. False: that cannot be recorded now, and nothing has changed.
+ * It does not ask for store->shared: without replicas hello has reset the covers to everything, so they lack nothing.
+ * A session from a time with replicas still records, which does no harm. */
 static bool grow(struct store *store, struct lasting *lasting, struct cover *cover, const struct cover *more)
 {
     const struct cover nothing = COVER_NOTHING;

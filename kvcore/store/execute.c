@@ -85,7 +85,7 @@ static void repeat(struct store *store, const struct answered *answered, enum du
     if (store->backing)
         outcome->safe = store_wait_least(store, (struct store_wait){answered->index, level, false});
     if (store->coherence)
-        outcome->recalls = coherence_fence(store->coherence, &answered->changed);
+        outcome->recalls = coherence_fence(store->coherence, &answered->footprint);
 }
 
 /* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a
@@ -99,7 +99,7 @@ static void remember(struct exec *exec)
     answered->message = session->message;
     answered->index = exec->index;
     answered->held = exec->held;
-    answered->changed = exec->footprint;
+    answered->footprint = exec->footprint;
     exec->store->note.result = buf_bytes(&answered->answer);
 }
 

@@ -261,7 +261,7 @@ int lasting_prepare(struct sessions *sessions, struct lasting *lasting, uint64_t
         return -ENOMEM;
     answered->answer.len = 0;
     answered->held = 0;
-    answered->changed = (struct footprint){0};
+    answered->footprint = (struct footprint){0};
     return buf_reserve(&answered->answer, ANSWERED_BYTES);
 }
 

@@ -73,7 +73,7 @@ struct answered {
     uint64_t index;    /* the change's index */
     struct buf answer; /* the whole encoded message */
     uint64_t held;     /* the node that lost its last name by this change; 0: none, or a snapshot had the answer */
-    struct footprint changed; /* what the change has changed */
+    struct footprint footprint; /* a repetition waits for absent sessions whose covers meet it */
 };
 
 TAILQ_HEAD(session_list, session);
