@@ -314,15 +314,16 @@ static bool is_set_binding(const struct membership *membership)
     return member_is_watched(membership) || member_count_in_sync(&membership->shard) == membership->shard.config.count;
 }
 
-/* With fewer members in sync than min_in_sync, only records that change covers count as committed (exec_cover.c). */
+/* With fewer members in sync than min_in_sync, only minor records count as committed (store_minor_end). That begins
+ * when changes are refused, so that a session which has waited to begin makes no change that would wait in turn. */
 static void let_answers_go(struct membership *membership)
 {
     uint64_t committed = membership->shard.committed, synced = synced_by_all(membership);
     if (!member_are_enough(membership)) {
         const struct store *store = &membership->engine->store;
-        uint64_t covers_end = store_covers_end(store);
-        committed = committed < covers_end ? committed : covers_end;
-        if (!is_set_binding(membership) || committed <= store->committed)
+        uint64_t minor_end = store_minor_end(store);
+        committed = committed < minor_end ? committed : minor_end;
+        if (!store->refusal || !is_set_binding(membership) || committed <= store->committed)
             return;
     }
     if (member_leads(membership) && committed)

@@ -20,9 +20,23 @@ void exec_stamp(struct exec *exec)
     exec->timeline_ns = timeline_now_ns(&store->timeline, mono_ms);
 }
 
+/* Does the record need only the members that are in sync, however few? Not the beginning of a session with leases: even
+ * a primary that takes over with a loss should know whom to wait for. */
+static bool is_minor(const struct exec *exec)
+{
+    const struct store_note *note = &exec->store->note;
+    bool begins_lessee = note->lasting && note->event == SESSION_BEGINS && note->lasting->lease_ms;
+    return !exec->has_effects && !note->message && !begins_lessee;
+}
+
 void exec_end(struct exec *exec)
 {
     struct store *store = exec->store;
+    if (exec->changed && is_minor(exec)) {
+        if (store->minor_run.last != store->state.index)
+            store->minor_run.after = store->state.index;
+        store->minor_run.last = exec->index;
+    }
     if (exec->changed)
         state_end(&store->state, exec->index, exec->now_ns);
     for (struct store_sink *sink = store->sinks; exec->changed && sink; sink = sink->next)
@@ -48,7 +62,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     int rc = exec->store->follows ? KV_READONLY : state_apply(&exec->store->state, effect);
     if (rc < 0)
         return rc;
-    exec->changed = true;
+    exec->changed = exec->has_effects = true;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->found = NULL; /* the effect may have moved or freed the node */
     if (exec->tells_touched && exec->session)

@@ -21,6 +21,7 @@ struct exec {
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
     struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
     bool changed;
+    bool has_effects;   /* it has changed the tree, not only sessions */
     bool tells_touched; /* changed nodes are noted in store->touched */
 };
 

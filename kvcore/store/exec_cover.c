@@ -15,8 +15,8 @@
  * record only waits for more. If the cover cannot grow, the answer is not leased, and a lock is refused. So a review
  * leaves `locked` as it is, unless it covers everything: a session can always lock again where it has locked before.
  *
- * FEWER MEMBERS IN SYNC THAN min-in-sync. A cover record needs only those that are, so readers go on locking. The log
- * is committed in order, though: behind another record that waits for more members, no cover can grow. Neither can it
+ * FEWER MEMBERS IN SYNC THAN min-in-sync. A cover record is minor (exec.c): it needs only those that are, so readers go
+ * on locking. But the log is committed in order: behind a record that waits for more members no cover can grow, nor
  * when the log is broken, or has used up its reserve for deletes.
  *
  * THE PRIMARY FAILS, STANDS STILL OR HANDS OVER. All three are the same to the next one (role.c): it expects each
@@ -46,16 +46,16 @@ static void add_lease(struct cover *cover, const struct tree *tree, uint64_t id)
         cover_add(cover, lease_area(tree, id));
 }
 
-uint64_t store_covers_end(const struct store *store)
+uint64_t store_minor_end(const struct store *store)
 {
-    bool adjoins = store->cover_run.after <= store->committed && store->committed < store->cover_run.last;
-    return adjoins ? store->cover_run.last : store->committed;
+    bool adjoins = store->minor_run.after <= store->committed && store->committed < store->minor_run.last;
+    return adjoins ? store->minor_run.last : store->committed;
 }
 
 /* Would an answer that waits for this record wait until more members are in sync? */
 static bool is_stalled(const struct store *store, uint64_t index)
 {
-    return store->refusal && index > store_covers_end(store);
+    return store->refusal && index > store_minor_end(store);
 }
 
 static bool may_record(struct store *store)
@@ -68,15 +68,12 @@ static uint64_t record(struct store *store, const struct lasting *lasting, const
                        const struct cover *locked, bool replaces)
 {
     char event[SESSION_COVERS_BYTES_MAX];
-    if (store->cover_run.last != store->state.index)
-        store->cover_run.after = store->state.index;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
     store->note = (struct store_note){.session = lasting->session.id,
                                       .result = session_covers_encode(event, cached, locked, replaces)};
     exec.changed = true;
     exec_end(&exec);
-    store->cover_run.last = exec.index;
     return exec.index;
 }
 

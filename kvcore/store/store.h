@@ -118,7 +118,7 @@ struct store {
     uint64_t committed; /* while `shared`: the index up to which the replicas have the log */
     struct {
         uint64_t after, last;
-    } cover_run;  /* the newest run of records that only change covers: behind `after`, up to `last` (exec_cover.c) */
+    } minor_run;  /* the newest run of minor records: behind `after`, up to `last` */
     bool loading; /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
     unsigned loaded_percent;
     /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
@@ -182,8 +182,9 @@ static inline bool store_reads_wait(const struct store *store, enum durability l
     return store->backing && !store->follows && (store->shared || level == DURABILITY_SYNCED);
 }
 
-/* The index up to which the log has, beyond what is committed, only records that change covers. */
-uint64_t store_covers_end(const struct store *store);
+/* The index up to which the log has, beyond what is committed, only minor records. These tell of nothing but
+ * sessions and their covers, and need only the members that are in sync (exec_cover.c). */
+uint64_t store_minor_end(const struct store *store);
 
 /* Makes a store with an empty tree. -ENOMEM. */
 int store_init(struct store *store, const struct store_options *options);

@@ -13,7 +13,7 @@ teardown() {
     teardown_nodes
 }
 
-# Asks without a change, which would wait in the log if it came too early.
+# Asks without a change, which would wait in the log if it came too early. The record of its session does wait.
 refuses_changes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
 
 @test "a reader gets its first lock below a name while changes are refused" {

@@ -382,7 +382,7 @@ static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **
     assert_true(look(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(f.outcome.safe.index, store->committed + 2);
-    assert_int_equal(store_covers_end(store), store->committed + 2);
+    assert_int_equal(store_minor_end(store), store->committed + 2);
     fail_over(WHOLE);
     assert_int_equal(lock(NULL, "a/x"), 0);
     assert_non_null(f.outcome.deferred);
@@ -405,7 +405,7 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     struct session *mount = mount_of_a();
     f.primary->store.committed = f.primary->store.state.index;
     set_waits(NULL, "b/sub/y");
-    assert_int_equal(store_covers_end(&f.primary->store), f.primary->store.committed);
+    assert_int_equal(store_minor_end(&f.primary->store), f.primary->store.committed);
     f.primary->store.refusal = "too few members are in sync";
     unsigned before = f.records;
     assert_true(look(mount, "a/x"));
