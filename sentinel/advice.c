@@ -40,10 +40,21 @@ static void check_clock(struct advice *advice, const char *address, int64_t ahea
 
 /* --- sentinels ---------------------------------------------------------------------------------------------------- */
 
-/* Does it help? With a name: to fail that shard over; without: to keep the registers. */
-static bool helps(const struct fellow *fellow, const char *name)
+const struct fellow *fellowship_twin(const struct fellowship *all, const struct fellow *fellow)
 {
-    return !fellow->failure[0] && (name ? opinion_has_name(&fellow->opinion, name) : !fellow->opinion.trouble[0]);
+    for (const struct fellow *other = all->fellows; !fellow->failure[0] && other < fellow; other++)
+        if (!other->failure[0] && other->opinion.sentinel && other->opinion.sentinel == fellow->opinion.sentinel)
+            return other;
+    return NULL;
+}
+
+/* Does it help? With a name: to fail that shard over; without: to keep the registers. */
+static bool helps(const struct fellowship *all, uint32_t i, const char *name)
+{
+    const struct fellow *fellow = &all->fellows[i];
+    if (fellow->failure[0] || fellowship_twin(all, fellow))
+        return false;
+    return name ? opinion_has_name(&fellow->opinion, name) : !fellow->opinion.trouble[0];
 }
 
 /* The sentinels that help, and the most of them on one machine. */
@@ -58,11 +69,11 @@ static struct crowd crowd_of(const struct fellowship *all, const char *name)
     for (uint32_t i = 0; i < all->count; i++) {
         uint64_t host = all->fellows[i].opinion.host;
         struct sentinel_list together = {0};
-        if (!helps(&all->fellows[i], name))
+        if (!helps(all, i, name))
             continue;
         crowd.helpers++;
         for (uint32_t j = i; j < all->count; j++)
-            if (j == i || (host && all->fellows[j].opinion.host == host && helps(&all->fellows[j], name)))
+            if (j == i || (host && all->fellows[j].opinion.host == host && helps(all, j, name)))
                 memcpy(together.addresses[together.count++], all->fellows[j].address, ROSTER_ADDRESS_BYTES);
         if (together.count <= crowd.together)
             continue;
@@ -72,8 +83,14 @@ static struct crowd crowd_of(const struct fellowship *all, const char *name)
     return crowd;
 }
 
-static void check_fellow(struct advice *advice, const struct fellow *fellow)
+static void check_fellow(struct advice *advice, const struct fellowship *all, const struct fellow *fellow)
 {
+    const struct fellow *twin = fellowship_twin(all, fellow);
+    if (twin) { /* which of the two entries has the vote is not known here; `add` keeps that one */
+        say(advice, LEVEL_WARNING, "%s and %s are one sentinel, which counts once: run `kv sentinel %s %s`",
+            twin->address, fellow->address, all->keeps_registers ? "add" : "remove", fellow->address);
+        return;
+    }
     if (fellow->failure[0])
         say(advice, LEVEL_WARNING,
             "the sentinel %s does not answer (%s): start it, or if it is gone for good, `kv sentinel remove` it",
@@ -90,7 +107,7 @@ bool advise_on_sentinels(const struct fellowship *all, struct kv_fields *fields)
     struct crowd crowd = crowd_of(all, NULL);
     uint32_t needed = all->keeps_registers ? all->count / 2 + 1 : 1;
     for (uint32_t i = 0; i < all->count; i++)
-        check_fellow(&advice, &all->fellows[i]);
+        check_fellow(&advice, all, &all->fellows[i]);
     if (crowd.helpers <= needed)
         say(&advice, LEVEL_DANGER, "%u of %u sentinels are at work, and %u must be: %s; %s", crowd.helpers, all->count,
             needed, crowd.helpers < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
@@ -115,7 +132,7 @@ static void check_quorum(struct advice *advice, const struct monitor *monitor, c
     struct crowd crowd = crowd_of(all, advice->name);
     uint32_t quorum = monitor_quorum(monitor);
     for (uint32_t i = 0; i < all->count; i++)
-        if (!all->fellows[i].failure[0] && !helps(&all->fellows[i], advice->name))
+        if (!all->fellows[i].failure[0] && !opinion_has_name(&all->fellows[i].opinion, advice->name))
             say(advice, LEVEL_WARNING, "the sentinel %s does not watch this shard: add it to its configuration",
                 all->fellows[i].address);
     if (crowd.helpers < quorum || (sentinels_are_safe && crowd.helpers - crowd.together < quorum))

@@ -14,6 +14,9 @@ struct fellowship {
     bool keeps_registers; /* they are the acceptors, so a majority of them is needed */
 };
 
+/* An earlier one of `all` at whose address the same sentinel answers as at that of `fellow`; NULL: there is none. */
+const struct fellow *fellowship_twin(const struct fellowship *all, const struct fellow *fellow);
+
 /* Each adds rows. True: none of them is a danger. */
 bool advise_on_sentinels(const struct fellowship *all, struct kv_fields *fields);
 bool advise_on_shard(const struct monitor *monitor, const struct fellowship *all, bool sentinels_are_safe,

@@ -186,6 +186,16 @@ static void on_roll_call(uv_timer_t *timer)
     }
 }
 
+void fellows_follow_list(struct sentinel *sentinel)
+{
+    const struct sentinel_list *list = &sentinel->registers->sentinels;
+    bool is_same = list->count == sentinel->fellowship.count;
+    for (uint32_t i = 0; is_same && i < list->count; i++)
+        is_same = find_fellow(&sentinel->fellowship, list->addresses[i]);
+    if (!is_same && !sentinel->closing)
+        on_roll_call(&sentinel->roll_call);
+}
+
 void fellows_start(struct sentinel *sentinel)
 {
     sentinel->fellowship.keeps_registers = sentinel->registers->ops->serve;

@@ -34,9 +34,10 @@ struct paxos_change {
     struct paxos_poll poll;
     uint64_t newcomer; /* the acceptor that has answered at `address`; 0: none */
     bool newcomer_is_foreign;
-    struct paxos_members next; /* the planned step; the present list if none is left */
-    bool has_planned_step;     /* ever */
-    struct buf names;          /* to rewrite, REGISTER_NAME_BYTES each */
+    uint64_t answerers[SENTINELS_MAX]; /* who has answered this survey at each member's address; 0: nobody */
+    struct paxos_members next;         /* the planned step; the present list if none is left */
+    bool has_planned_step;             /* ever */
+    struct buf names;                  /* to rewrite, REGISTER_NAME_BYTES each */
     bool is_calling;
 };
 
@@ -128,9 +129,18 @@ static int plan_removal(const struct paxos_change *change, struct paxos_members 
     return 0;
 }
 
+/* The member at whose address the newcomer answers, however that is spelt; another one goes before itself. -1: none. */
+static int place_of_newcomer(const struct paxos_change *change, const struct paxos_members *members)
+{
+    for (unsigned i = 0; i < members->list.count; i++)
+        if (change->answerers[i] == change->newcomer && members->ids[i] != change->newcomer)
+            return (int)i;
+    return paxos_address_find(&members->list, change->address);
+}
+
 static int plan_addition(const struct paxos_change *change, struct paxos_members *next, char *why)
 {
-    int place = paxos_address_find(&next->list, change->address);
+    int place = place_of_newcomer(change, next);
     if (change->newcomer_is_foreign) {
         paxos_words_append(why,
                            "%s belongs to other registers: stop it, empty its directory, name these sentinels in its "
@@ -197,8 +207,21 @@ static void note_progress(struct paxos *paxos)
 static void enter(struct paxos *paxos, enum stage stage)
 {
     paxos->change->stage = stage;
+    memset(paxos->change->answerers, 0, sizeof paxos->change->answerers);
     paxos_poll_begin(paxos, &paxos->change->poll);
     note_progress(paxos);
+}
+
+/* The address of a member that has not answered yet may lead to the newcomer, which would then be listed twice. */
+static bool awaits_members(struct paxos *paxos)
+{
+    const struct paxos_change *change = paxos->change;
+    if (!change->adds || (change->has_planned_step && paxos_members_find(paxos->members, change->newcomer) >= 0))
+        return false;
+    for (unsigned i = 0; i < paxos->members->list.count; i++)
+        if (!change->answerers[i])
+            return !paxos_is_due(paxos, change->progress_ms + SURVEY_MS);
+    return false;
 }
 
 static void survey(struct paxos *paxos)
@@ -210,7 +233,11 @@ static void survey(struct paxos *paxos)
     bool is_complete = paxos->members->registers_id && !awaits_newcomer &&
                        change->poll.granted == (1u << paxos->members->list.count) - 1;
     int rc = plan(paxos, &change->next, why);
-    if (rc == 0) {
+    if (rc == 0 && awaits_members(paxos)) {
+        paxos_poll_send(paxos, &change->poll, &hello);
+    } else if (rc == 0) {
+        if (!change->adds && change->has_planned_step) /* the members greet only each other */
+            paxos_send(paxos, change->address, 0, &hello);
         change->has_planned_step |= change->next.version != paxos->members->version;
         change->names.len = 0;
         enter(paxos, COLLECTING);
@@ -346,6 +373,9 @@ void paxos_change_take(struct paxos *paxos, const struct paxos_message *answer)
         change->newcomer_is_foreign = answer->verdict == PAXOS_FOREIGN;
         change->newcomer = change->newcomer_is_foreign ? 0 : answer->acceptor;
     }
+    int place = paxos_members_find(paxos->members, answer->addressee);
+    if (answer->kind == PAXOS_HELLO && place >= 0 && change->poll.version == paxos->members->version)
+        change->answerers[place] = answer->acceptor;
     bool brings_names = change->stage == COLLECTING && paxos_poll_is_grant(paxos, &change->poll, answer);
     if (brings_names && note_names(&change->names, answer->value.bytes) < 0)
         return;

@@ -189,6 +189,8 @@ static void on_register(struct caller *caller, const struct message *message)
 static void on_changed(void *user, int rc, const char *text)
 {
     struct pending *pending = user;
+    if (pending->caller && rc == 0)
+        fellows_follow_list(pending->caller->sentinel);
     if (pending->caller && rc < 0)
         send_error(pending->caller, pending->id, rc == -EINVAL || rc == -ENOENT ? rc : -EBUSY, text);
     else if (pending->caller)
@@ -223,6 +225,7 @@ static void on_acceptor(struct caller *caller, const struct message *message)
         send_bytes(caller, message->id, registers->ops->serve(registers, message->request.value, &bytes), &bytes);
     else
         send_error(caller, message->id, -ENOTSUP, "this sentinel keeps its registers in etcd");
+    fellows_follow_list(caller->sentinel);
 }
 
 /* --- what it knows ------------------------------------------------------------------------------------------------ */
@@ -247,6 +250,7 @@ static void on_sight(struct caller *caller, const struct message *message)
     struct kv_fields fields = begin_fields(caller->sentinel);
     if (name.len && !only)
         return;
+    fellows_follow_list(caller->sentinel);
     sight_add_rows(caller->sentinel, &message->request, only, &fields);
     send_fields(caller, message, &fields);
 }

@@ -74,6 +74,8 @@ void watching_wake(struct watching *watching);
 /* --- fellows.c --- */
 
 void fellows_start(struct sentinel *sentinel);
+/* Calls the roll at once if the registers list other sentinels than at the last call. */
+void fellows_follow_list(struct sentinel *sentinel);
 /* Asks the others whether they miss this shard's primary. */
 void fellows_poll(struct watching *watching);
 void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, struct opinion *ret_opinion);

@@ -1,6 +1,8 @@
 /* What a sentinel knows, as rows. docs/protocol.md names their fields. */
 #include "sentinel/sentinel_parts.h"
 
+#include <stdio.h>
+
 static uint32_t count_in_sync(const struct shard_config *config)
 {
     uint32_t count = 0;
@@ -64,21 +66,40 @@ static void add_nodes(const struct monitor *monitor, struct kv_fields *fields)
     }
 }
 
-static void add_sentinels(const struct fellowship *all, struct kv_fields *fields)
+static void add_sentinel(struct kv_fields *fields, const char *address, const char *state, const char *note)
 {
+    fields_row(fields);
+    fields_text(fields, "address", "%s", address);
+    fields_text(fields, "state", "%s", state);
+    fields_text(fields, "note", "%s", note);
+}
+
+static void add_sentinels(const struct sentinel *sentinel, struct kv_fields *fields)
+{
+    const struct fellowship *all = &sentinel->fellowship;
+    bool is_listed = false;
     for (const struct fellow *fellow = all->fellows; fellow < all->fellows + all->count; fellow++) {
-        fields_row(fields);
-        fields_text(fields, "address", "%s", fellow->address);
-        fields_text(fields, "state", "%s", fellow->is_self ? "this" : fellow->failure[0] ? "silent" : "up");
-        fields_text(fields, "note", "%s", fellow->failure[0] ? fellow->failure : fellow->opinion.trouble);
+        const struct fellow *twin = fellowship_twin(all, fellow);
+        char note[ERROR_TEXT_BYTES];
+        is_listed |= fellow->is_self;
+        if (twin) {
+            snprintf(note, sizeof note, "the same sentinel as %s; see `kv sentinel check`", twin->address);
+            add_sentinel(fields, fellow->address, "duplicate", note);
+        } else if (fellow->failure[0]) {
+            add_sentinel(fields, fellow->address, "silent", fellow->failure);
+        } else {
+            add_sentinel(fields, fellow->address, fellow->is_self ? "this" : "up", fellow->opinion.trouble);
+        }
     }
+    if (!is_listed && sentinel->registers->id && sentinel->registers->trouble[0])
+        add_sentinel(fields, "", "this", sentinel->registers->trouble);
 }
 
 void sight_add_rows(struct sentinel *sentinel, const struct kv_request *request, const struct watching *only,
                     struct kv_fields *fields)
 {
     if (request->op == KV_OP_SENTINELS)
-        add_sentinels(&sentinel->fellowship, fields);
+        add_sentinels(sentinel, fields);
     if (request->op == KV_OP_EVENTS)
         chronicle_tell(&sentinel->chronicle, request->name, request->options & KV_OPT_SINCE ? request->offset : 0,
                        fields);

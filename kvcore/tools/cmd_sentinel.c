@@ -60,8 +60,9 @@ static void print_notes(const json_t *list, const char *subject, unsigned *count
 {
     for (size_t i = 0; i < json_array_size(list); i++) {
         const json_t *row = json_array_get(list, i);
-        if (sentinels_text(row, "note")[0])
-            printf("%s%s: %s\n", (*count)++ ? "" : "\n", sentinels_text(row, subject), sentinels_text(row, "note"));
+        const char *about = sentinels_text(row, subject), *note = sentinels_text(row, "note");
+        if (note[0])
+            printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
     }
 }
 

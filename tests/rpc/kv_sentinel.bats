@@ -132,6 +132,36 @@ answers() {
     wait_until counts 3
 }
 
+# Another spelling of a sentinel's address: its first number in octal.
+alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
+
+@test "a sentinel that has lost its disk replaces the member at its address, however that is spelt" {
+    start_watched
+    kv -s "$WATCHED" sentinel add "$(alias_of s3)"
+    kill_node s3
+    rm -r "$T/s3"
+    start_sentinel s3
+    kv -s "kv://$(address_of s1)" sentinel add "$(address_of s3)"
+    [ "$(ask s1 sentinels "" address | sort)" = "$(tr , '\n' <<<"$SENTINELS" | sort)" ]
+}
+
+@test "a sentinel that answers at two addresses is told of, and counts once" {
+    start_node a
+    SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1
+    configure_sentinel s2
+    start_sentinel s1 s2
+    wait_until answers 0 "^$(alias_of s2) +duplicate" -s "kv://$(address_of s1)" sentinel
+    answers 1 "are one sentinel" -s "kv://$(address_of s1)" sentinel check
+    [ "$(kv -s "kv://$(address_of s1)" sentinel check | grep -c "the sentinel $(alias_of s2):")" = 0 ]
+}
+
+@test "status shows a removal at once, and the removed sentinel says that it is no member" {
+    start_watched
+    kv -s "$WATCHED" sentinel remove "$(address_of s1)"
+    [ "$(ask s2 sentinels "" address | wc -l)" = 2 ]
+    answers 0 "^this sentinel is no member" -s "kv://$(address_of s1)" sentinel
+}
+
 @test "release frees a shard only when its sentinels are gone" {
     start_watched
     answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
