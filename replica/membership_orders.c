@@ -390,6 +390,32 @@ void membership_hand_over(struct membership *membership, void (*on_handed)(void 
     }
 }
 
+/* Says why no hand-over to this name, which may be empty, has begun. */
+static void refuse_heir(const struct membership *membership, struct conn *conn, uint32_t id, struct bytes name)
+{
+    const struct roster *roster = &membership->file.roster;
+    char members[ERROR_TEXT_BYTES] = "";
+    if (!name.len) {
+        member_refuse(conn, id, -ENOENT,
+                      "failover: no replica is in sync that has a priority above 0; `kv replicas` lists them");
+        return;
+    }
+    for (uint32_t i = 0; i < roster->config.count; i++) {
+        const struct shard_member *member = &roster->config.members[i];
+        size_t len = strlen(members);
+        if (is_named(name, member->node, roster->addresses[i])) {
+            member_refuse(conn, id, -ENOENT, "failover: %s %s", roster->addresses[i],
+                          member->node == membership->file.node
+                              ? "is the primary already; name a replica, or none"
+                              : "is not in sync, so it cannot take over now; `kv replicas` shows how it gets on");
+            return;
+        }
+        snprintf(members + len, sizeof members - len, "%s%s", i ? ", " : "", roster->addresses[i]);
+    }
+    member_refuse(conn, id, -ENOENT, "failover: %.*s is no member; the members are %s",
+                  name.len < ROSTER_ADDRESS_BYTES ? (int)name.len : ROSTER_ADDRESS_BYTES, name.data, members);
+}
+
 static void failover(struct membership *membership, struct conn *conn, const struct message *message)
 {
     if (!member_leads(membership))
@@ -399,10 +425,7 @@ static void failover(struct membership *membership, struct conn *conn, const str
     else if (membership->order.conn || membership->heir)
         member_refuse(conn, message->id, KV_BUSY, "failover: another operator's request is under way; try again");
     else if (!begin_hand_over(membership, message->request.name))
-        member_refuse(conn, message->id, -ENOENT, "failover: %s",
-                      message->request.name.len
-                          ? "no such replica is in sync; `kv replicas` lists them"
-                          : "no replica is in sync that has a priority above 0; `kv replicas` lists them");
+        refuse_heir(membership, conn, message->id, message->request.name);
     else
         membership->order = (struct pending_order){conn, message->id, KV_OP_FAILOVER};
 }
@@ -431,24 +454,30 @@ static void forget(struct membership *membership, struct conn *conn, const struc
     }
 }
 
-/* Why this node cannot be promoted, or take its shard away from the sentinels; NULL: it may try. */
-static const char *promotion_refusal(const struct membership *membership, bool releases)
+/* Why this node cannot be promoted, or take its shard away from the sentinels; NULL: it may try. The text may be
+ * written to `room`. */
+static const char *promotion_refusal(const struct membership *membership, bool releases, char room[ERROR_TEXT_BYTES])
 {
-    int64_t offered_ms = membership->consulting.offered_ms;
+    int64_t offered_ms = membership->consulting.offered_ms, ago_ms = member_now_ms() - offered_ms;
     if (membership->file.is_sub)
         return "a sub-replica never takes over; `kv replicaof none` lets it serve by itself what it has";
     if (membership->file.is_foreign)
         return "this node has nothing of the shard yet";
-    if (releases && offered_ms && member_now_ms() - offered_ms < WATCHED_MS && !member_misses_register(membership))
-        return "the sentinels still watch this shard; first take it out of their configuration";
-    return NULL;
+    if (!releases || !offered_ms || ago_ms >= WATCHED_MS || member_misses_register(membership))
+        return NULL;
+    snprintf(room, ERROR_TEXT_BYTES,
+             "a sentinel was heard %.1f s ago, so they may still watch this shard; once all are stopped, or run "
+             "without its `monitor`, try again in %d s",
+             (double)ago_ms / 1000, WATCHED_MS / 1000);
+    return room;
 }
 
 /* `promote`; and `unmonitor`, which is a promotion that leaves the sentinels behind. */
 static void promote(struct membership *membership, struct conn *conn, const struct message *message)
 {
     enum kv_op op = message->request.op;
-    const char *name = kv_op_info(op)->name, *refusal = promotion_refusal(membership, op == KV_OP_UNMONITOR);
+    char room[ERROR_TEXT_BYTES];
+    const char *name = kv_op_info(op)->name, *refusal = promotion_refusal(membership, op == KV_OP_UNMONITOR, room);
     if (!membership->is_member) {
         member_refuse(conn, message->id, -ENOENT, "%s: this node is no replica", name);
     } else if (op == KV_OP_PROMOTE && member_serves(membership)) {

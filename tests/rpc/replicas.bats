@@ -308,7 +308,15 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
     start_node c
     says 1 'no replica' on c promote
     says 1 'no replicas' on c failover
-    says 1 'no such replica' on a failover "$(address_of c)"
+}
+
+@test "a failover says why the node that is named cannot take over" {
+    start_shard a b
+    says 1 'is the primary already' on a failover "$(address_of a)"
+    says 1 "nowhere:1 is no member; the members are .*$(address_of b)" on a failover nowhere:1
+    kill_node b
+    on a set key other
+    says 1 "$(address_of b) is not in sync" on a failover "$(address_of b)"
 }
 
 @test "a node is no replica of itself" {
