@@ -175,7 +175,7 @@ static const struct command commands[] = {
      "  status [NAME]              the shards, their nodes and the sentinels; the default\n"
      "  events [--follow] [NAME]   what happened, when and why; with -f, --follow also what happens from now on\n"
      "  check [NAME]               whether the next failure would be survived; exit code 1 if not\n"
-     "  failover NAME [NODE]       have the primary hand over to a replica, as kv failover does\n"
+     "  failover [NAME [NODE]]     have the primary hand over to a replica, as kv failover does\n"
      "  add ADDRESS                take in a sentinel that has been started\n"
      "  remove ADDRESS             drop a sentinel\n"
      "  release [--force]          free a shard whose sentinels are gone for good, and make the node that -s names\n"
