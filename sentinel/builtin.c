@@ -36,6 +36,12 @@ struct builtin {
     void *user;
 };
 
+/* A request to another sentinel. */
+struct errand {
+    struct builtin *builtin;
+    char address[ROSTER_ADDRESS_BYTES];
+};
+
 /* --- the directory ------------------------------------------------------------------------------------------------ */
 
 /* A new directory is on disk when its parent has been synced. */
@@ -65,11 +71,21 @@ static int make_directory(const char *path)
     return rc;
 }
 
+/* A node leaves its file LOCK for good (datadir.h). A sentinel that has its votes there already keeps them. */
+static bool is_of_node(int dir_fd)
+{
+    return faccessat(dir_fd, "LOCK", F_OK, 0) == 0 && faccessat(dir_fd, "acceptor", F_OK, 0) < 0;
+}
+
 static int open_directory(struct builtin *builtin, const char *path, char *why, size_t why_bytes)
 {
     int rc = make_directory(path);
     if (rc == 0 && (builtin->lock_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0)
         rc = -errno;
+    if (rc == 0 && is_of_node(builtin->lock_fd)) {
+        snprintf(why, why_bytes, "'%s' is the data directory of a node: give the sentinel a `dir` of its own", path);
+        return -EEXIST;
+    }
     if (rc == 0 && flock(builtin->lock_fd, LOCK_EX | LOCK_NB) < 0)
         rc = errno == EWOULDBLOCK ? -EBUSY : -errno;
     if (rc == 0)
@@ -101,10 +117,9 @@ static void on_idle(uv_idle_t *idle)
 }
 
 /* To the core each failure is a lost message. A sentinel that runs and refuses would pass for one that is down, so the
- * log tells of it. */
-static void on_reply(void *user, const struct kv_reply *reply)
+ * core and the log are told why. */
+static void take_reply(struct builtin *builtin, const char *address, const struct kv_reply *reply)
 {
-    struct builtin *builtin = user;
     struct buf answer = {0};
     int rc = reply->error;
     if (builtin->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
@@ -114,18 +129,36 @@ static void on_reply(void *user, const struct kv_reply *reply)
     if (rc == 0)
         rc = answer.len ? paxos_deliver(builtin->paxos, buf_bytes(&answer)) : -EPROTO;
     buf_close(&answer);
-    if (rc == 0 || uv_now(builtin->peers.loop) < builtin->complaint_ms)
+    if (rc == 0)
+        return;
+    const char *why = reply->error && reply->text[0] ? reply->text : error_text(rc);
+    if (strncmp(why, "acceptor: ", 10) == 0) /* the operation's name tells people nothing */
+        why += 10;
+    paxos_refused(builtin->paxos, address, why);
+    if (uv_now(builtin->peers.loop) < builtin->complaint_ms)
         return;
     builtin->complaint_ms = uv_now(builtin->peers.loop) + COMPLAINT_MS;
-    log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`",
-                reply->error && reply->text[0] ? reply->text : error_text(rc));
+    log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`", why);
+}
+
+static void on_reply(void *user, const struct kv_reply *reply)
+{
+    struct errand *errand = user;
+    take_reply(errand->builtin, errand->address, reply);
+    free(errand);
 }
 
 static void host_send(struct paxos_host *host, const char *address, struct bytes request)
 {
     struct builtin *builtin = (struct builtin *)host;
     const struct kv_request call = {.op = KV_OP_ACCEPTOR, .value = request};
-    (void)peers_call(&builtin->peers, address, &call, REGISTER_PATIENCE_MS, on_reply, builtin);
+    struct errand *errand = malloc(sizeof *errand);
+    if (!errand)
+        return;
+    errand->builtin = builtin;
+    snprintf(errand->address, sizeof errand->address, "%s", address);
+    if (peers_call(&builtin->peers, address, &call, REGISTER_PATIENCE_MS, on_reply, errand) < 0)
+        free(errand);
 }
 
 /* --- start and end ------------------------------------------------------------------------------------------------ */

@@ -134,6 +134,14 @@ int paxos_deliver(struct paxos *paxos, struct bytes bytes)
     return rc;
 }
 
+void paxos_refused(struct paxos *paxos, const char *address, const char *why)
+{
+    int place = paxos_address_find(&paxos->configured, address);
+    if (place >= 0)
+        snprintf(paxos->founding.refusals[place], PAXOS_REFUSAL_BYTES, "%s", why);
+    paxos_change_refused(paxos, address, why);
+}
+
 static void answer_own_requests(struct paxos *paxos)
 {
     struct paxos_message answer;

@@ -48,6 +48,9 @@ struct registers *paxos_registers(struct paxos *paxos);
 /* Takes the answer to a request that was sent. -EPROTO. */
 int paxos_deliver(struct paxos *paxos, struct bytes answer);
 
+/* What runs at this address has refused a request, for this reason. That is kept for messages to people only. */
+void paxos_refused(struct paxos *paxos, const char *address, const char *why);
+
 /* Does what is due. Returns when the next tick is due, which may be `now_ms`. */
 int64_t paxos_tick(struct paxos *paxos, int64_t now_ms);
 

@@ -34,6 +34,7 @@ struct paxos_change {
     struct paxos_poll poll;
     uint64_t newcomer; /* the acceptor that has answered at `address`; 0: none */
     bool newcomer_is_foreign;
+    char refusal[PAXOS_REFUSAL_BYTES]; /* by what runs at `address`; "": none */
     uint64_t answerers[SENTINELS_MAX]; /* who has answered this survey at each member's address; 0: nobody */
     struct paxos_members next;         /* the planned step; the present list if none is left */
     bool has_planned_step;             /* ever */
@@ -147,6 +148,11 @@ static int plan_addition(const struct paxos_change *change, struct paxos_members
                            "`sentinels`, and start it",
                            change->address);
         return -EINVAL;
+    }
+    if (!change->newcomer && change->refusal[0]) {
+        paxos_words_append(why, "%s refuses: %s; it must be a sentinel with the same password", change->address,
+                           change->refusal);
+        return -ETIMEDOUT;
     }
     if (!change->newcomer) {
         paxos_words_append(why, "no sentinel answers at %s: start it first, with the same password", change->address);
@@ -362,6 +368,12 @@ static int note_names(struct buf *names, struct bytes packed)
             rc = buf_append(names, name, sizeof name);
     }
     return rc;
+}
+
+void paxos_change_refused(struct paxos *paxos, const char *address, const char *why)
+{
+    if (paxos->change && strcmp(address, paxos->change->address) == 0)
+        snprintf(paxos->change->refusal, sizeof paxos->change->refusal, "%s", why);
 }
 
 void paxos_change_take(struct paxos *paxos, const struct paxos_message *answer)

@@ -33,9 +33,12 @@ static bool may_found(const struct paxos *paxos, char *ret_obstacle)
     const struct paxos_founding *founding = &paxos->founding;
     const struct sentinel_list *list = &paxos->configured;
     unsigned silent = 0, different = 0, twins = 0, own = 0;
+    int refuser = -1;
     uint64_t configured = paxos_addresses_hash(list);
     for (unsigned i = 0; i < list->count; i++) {
         silent |= (unsigned)!founding->ids[i] << i;
+        if (!founding->ids[i] && founding->refusals[i][0])
+            refuser = (int)i;
         different |= (unsigned)(founding->ids[i] && founding->configured[i] != configured) << i;
         own |= founding->ids[i] == paxos->acceptor.id;
         for (unsigned other = 0; other < i; other++)
@@ -50,6 +53,9 @@ static bool may_found(const struct paxos *paxos, char *ret_obstacle)
     } else if (twins) {
         paxos_words_list(ret_obstacle, list, twins, " and ");
         paxos_words_append(ret_obstacle, " are the same sentinel: name it once in `sentinels`");
+    } else if (refuser >= 0) {
+        paxos_words_append(ret_obstacle, "%s refuses: %s; compare `password` and `sentinels`", list->addresses[refuser],
+                           founding->refusals[refuser]);
     } else if (silent) {
         paxos_words_append(ret_obstacle, "the first start needs all sentinels: start ");
         paxos_words_list(ret_obstacle, list, silent, " and ");
@@ -84,6 +90,7 @@ static void begin_greeting(struct paxos *paxos)
     founding->begin_ms = paxos->now_ms + PAXOS_GREETING_MS;
     founding->repeat_ms = paxos->now_ms + REPEAT_MS;
     memset(founding->ids, 0, sizeof founding->ids);
+    memset(founding->refusals, 0, sizeof founding->refusals);
     paxos_acceptor_retry(&paxos->acceptor);
     greet_all(paxos);
 }

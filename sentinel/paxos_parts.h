@@ -6,7 +6,7 @@
 #include "sentinel/paxos.h"
 #include "sentinel/paxos_acceptor.h"
 
-enum { PAXOS_CALLS_MAX = 4096 /* gets and swaps that wait */ };
+enum { PAXOS_CALLS_MAX = 4096 /* gets and swaps that wait */, PAXOS_REFUSAL_BYTES = 128 };
 
 /* One request to all members, which is repeated to those who have not decided on it. */
 struct paxos_poll {
@@ -27,8 +27,9 @@ struct paxos_founding {
     int64_t begin_ms, repeat_ms; /* of the next greeting, and of the next repetition of this one */
     /* The answers of those without a list, by their place in the configuration. */
     uint64_t ids[SENTINELS_MAX], configured[SENTINELS_MAX];
-    char obstacle[ERROR_TEXT_BYTES];        /* to the founding */
-    char own_address[ROSTER_ADDRESS_BYTES]; /* "": not known */
+    char refusals[SENTINELS_MAX][PAXOS_REFUSAL_BYTES]; /* of this greeting, by the same places; "": none */
+    char obstacle[ERROR_TEXT_BYTES];                   /* to the founding */
+    char own_address[ROSTER_ADDRESS_BYTES];            /* "": not known */
 };
 
 struct paxos_watch {
@@ -97,6 +98,7 @@ int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, regi
 /* Where the member at this place is reached: while it is being moved, at its new address. */
 const char *paxos_change_route(const struct paxos *paxos, unsigned place);
 void paxos_change_take(struct paxos *paxos, const struct paxos_message *answer);
+void paxos_change_refused(struct paxos *paxos, const char *address, const char *why);
 void paxos_change_tick(struct paxos *paxos);
 void paxos_change_close(struct paxos *paxos);
 
