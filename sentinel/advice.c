@@ -109,8 +109,9 @@ bool advise_on_sentinels(const struct fellowship *all, struct kv_fields *fields)
     for (uint32_t i = 0; i < all->count; i++)
         check_fellow(&advice, all, &all->fellows[i]);
     if (crowd.helpers <= needed)
-        say(&advice, LEVEL_DANGER, "%u of %u sentinels are at work, and %u must be: %s; %s", crowd.helpers, all->count,
-            needed, crowd.helpers < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
+        say(&advice, LEVEL_DANGER, "%u of %u %s at work, and %u must be: %s; %s", crowd.helpers, all->count,
+            all->count == 1 ? "sentinel is" : "sentinels are", needed,
+            crowd.helpers < needed ? "no shard can fail over now" : "the loss of one would stop failovers",
             crowd.helpers < all->count ? "bring the others back" : "run three or more (`kv sentinel add`)");
     else if (crowd.helpers - crowd.together < needed)
         say(&advice, LEVEL_DANGER,
@@ -135,11 +136,16 @@ static void check_quorum(struct advice *advice, const struct monitor *monitor, c
         if (!all->fellows[i].failure[0] && !opinion_has_name(&all->fellows[i].opinion, advice->name))
             say(advice, LEVEL_WARNING, "the sentinel %s does not watch this shard: add it to its configuration",
                 all->fellows[i].address);
-    if (crowd.helpers < quorum || (sentinels_are_safe && crowd.helpers - crowd.together < quorum))
+    const char *watch = crowd.helpers == 1 ? "sentinel watches" : "sentinels watch";
+    if (crowd.helpers < quorum)
         say(advice, LEVEL_DANGER,
-            "%u sentinels watch this shard, and the quorum is %u: that leaves none to spare; lower the quorum, or "
+            "%u %s this shard, and the quorum is %u: no failover is possible now; start sentinels that watch it",
+            crowd.helpers, watch, quorum);
+    else if (sentinels_are_safe && crowd.helpers - crowd.together < quorum)
+        say(advice, LEVEL_DANGER,
+            "%u %s this shard, and the quorum is %u: that leaves none to spare; lower the quorum, or "
             "have more of them watch",
-            crowd.helpers, quorum);
+            crowd.helpers, watch, quorum);
 }
 
 /* True: this replica could take over. */
@@ -148,7 +154,12 @@ static bool check_replica(struct advice *advice, const struct monitor *monitor, 
 {
     const struct monitor_node *node = &monitor->nodes[i];
     uint64_t end = primary->last.tail.index, index = node->last.tail.index;
-    if (!monitor_hears(monitor, i, now_ms))
+    if (node->heard_ms && !node->failure[0] && node->last.node != monitor->roster.config.members[i].node)
+        say(advice, LEVEL_WARNING,
+            "another or an empty store answers at %s, not the replica: start it with `replica-of = \"%s\"`, or if the "
+            "replica is gone for good, `kv forget` it",
+            node->address, primary->address);
+    else if (!monitor_hears(monitor, i, now_ms))
         say(advice, LEVEL_WARNING,
             "the replica %s does not answer: start it, or if it is gone for good, `kv forget` it", node->address);
     else if (!monitor->roster.config.members[i].in_sync)

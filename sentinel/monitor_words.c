@@ -1,4 +1,5 @@
-/* What a monitor tells people: events, and a note on what the shard waits for. */
+/* What a monitor tells people: events, and a note on what the shard waits for. A note is kept to about 100 bytes: in a
+ * client's error it stands behind the addresses of all sentinels. */
 #include "sentinel/monitor_parts.h"
 
 #include <stdarg.h>
@@ -83,8 +84,7 @@ static const char *fault_of(const struct monitor *monitor, const struct monitor_
     if (!node->heard_ms)
         return "no answer";
     if (node->last.is_foreign)
-        return "other sentinels watch it, or these under another name; if those are gone, `kv sentinel release` frees "
-               "it";
+        return "other sentinels watch it, or another `monitor`; if gone, `kv sentinel release`";
     if (!node->last.shard)
         return monitor_has_roster(monitor) ? "it is loading its data, has lost them, or has left the shard"
                                            : "it has no replica and is none, or is loading its data";
@@ -121,7 +121,8 @@ static void note_seeking(const struct monitor *monitor, char note[ERROR_TEXT_BYT
         if (node->heard_ms && !node->failure[0] && (telling->failure[0] || !telling->heard_ms || node->last.is_foreign))
             telling = node;
     }
-    add(note, "no primary with a replica was found yet; %s: %s", telling->address, fault_of(monitor, telling));
+    add(note, "%s%s: %s", telling->last.is_foreign ? "" : "no shard found yet; ", telling->address,
+        fault_of(monitor, telling));
 }
 
 /* Why nobody can be named. */
@@ -133,18 +134,16 @@ static void note_stalled(const struct monitor *monitor, char note[ERROR_TEXT_BYT
         const struct monitor_node *node = &monitor->nodes[i];
         if (config->members[i].in_sync && i != primary && monitor_hears(monitor, i, now_ms) &&
             node->last.promised <= config->epoch) {
-            add(note,
-                "%s promises no new epoch: it still hears the primary %s, or cannot write to its disk; this "
-                "sentinel says of the primary: %s",
-                node->address, monitor->nodes[primary].address, fault_of(monitor, &monitor->nodes[primary]));
+            add(note, "%s still hears the primary, or cannot write to its disk; the primary, seen from here: %s",
+                node->address, fault_of(monitor, &monitor->nodes[primary]));
             return;
         }
     }
-    add(note, "no member can take over that has every acknowledged change and a priority above 0: ");
+    add(note, "no member can take over: ");
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync && !monitor_hears(monitor, i, now_ms))
             add(note, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
-    add(note, "%spromote one by `kv -s kv://NODE promote`", missing ? ", or " : "");
+    add(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "none in sync has its log and a priority above 0; ");
 }
 
 static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_ms, char note[ERROR_TEXT_BYTES])
@@ -152,8 +151,7 @@ static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_m
     if (monitor->refusal[0])
         add(note, "%s", monitor->refusal);
     else if (monitor->is_behind)
-        add(note, "the register has lost the shard's latest roster; `kv sentinel release`, asked of the primary, lets "
-                  "it be stored anew");
+        add(note, "the register has lost the shard's latest roster: run `kv sentinel release` at the primary");
     else if (!monitor_has_roster(monitor) && now_ms - monitor->phase_ms >= NOTE_AFTER_MS)
         note_seeking(monitor, note);
     else if (monitor->phase == MONITOR_WATCHES || now_ms - monitor->suspected_ms < NOTE_AFTER_MS)

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 static const char no_store[] = "this is a sentinel, which has no keys; name the store as kv+sentinel://HOST:PORT/NAME";
+static const char no_feed[] = "this is a sentinel; `replica-of` needs the port of a node, 7400 by default";
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
@@ -281,7 +282,7 @@ static void dispatch(struct caller *caller, const struct message *message)
         if (kv_op_info(message->request.op)->flags & KV_OP_S)
             on_sight(caller, message);
         else
-            send_error(caller, message->id, -ENOTSUP, no_store);
+            send_error(caller, message->id, -ENOTSUP, message->request.op == KV_OP_FOLLOW ? no_feed : no_store);
     }
 }
 

@@ -24,11 +24,14 @@ struct follower {
     struct address_node sentinel; /* the one that has answered last */
     uint64_t since;               /* the number of its last event */
     json_t *recent;               /* the last events that were printed */
+    int name_width;               /* of the longest name of a shard so far */
 };
 
 static int64_t time_ns_of(const json_t *event) { return json_integer_value(json_object_get(event, "time_ns")); }
 
-static void print_event(const json_t *event)
+static int wider(int width, const char *text) { return (int)strlen(text) > width ? (int)strlen(text) : width; }
+
+static void print_event(const json_t *event, int name_width)
 {
     const char *name = sentinels_text(event, "name");
     time_t seconds = (time_t)(time_ns_of(event) / 1000000000);
@@ -36,8 +39,8 @@ static void print_event(const json_t *event)
     char when[32] = "";
     if (localtime_r(&seconds, &local))
         strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", &local);
-    printf("%s.%03d  %s  %-10s  %s\n", when, (int)(time_ns_of(event) / 1000000 % 1000), name[0] ? name : "-",
-           sentinels_text(event, "event"), sentinels_text(event, "text"));
+    printf("%s.%03d  %-*s  %-11s  %s\n", when, (int)(time_ns_of(event) / 1000000 % 1000), name_width,
+           name[0] ? name : "-", sentinels_text(event, "event"), sentinels_text(event, "text"));
 }
 
 static bool is_equal(const json_t *a, const json_t *b, const char *field)
@@ -61,6 +64,9 @@ static bool is_covered(const json_t *recent, const json_t *event)
 static void take_events(struct follower *follower, const struct kv_reply *reply)
 {
     json_t *events = rows_json(reply), *before = follower->since ? NULL : json_copy(follower->recent);
+    follower->name_width = wider(follower->name_width, follower->tool->address.monitor);
+    for (size_t i = 0; i < json_array_size(events); i++)
+        follower->name_width = wider(follower->name_width, sentinels_text(json_array_get(events, i), "name"));
     for (size_t i = 0; i < json_array_size(events); i++) {
         json_t *event = json_array_get(events, i);
         follower->since = (uint64_t)json_integer_value(json_object_get(event, "number"));
@@ -69,7 +75,7 @@ static void take_events(struct follower *follower, const struct kv_reply *reply)
         if (follower->tool->json)
             output_json(json_incref(event));
         else
-            print_event(event);
+            print_event(event, follower->name_width);
         json_array_append(follower->recent, event);
         if (json_array_size(follower->recent) > RECENT_MAX)
             json_array_remove(follower->recent, 0);

@@ -29,8 +29,9 @@ int tool_locate(struct tool *tool, const char *store, const char *source)
     }
     if (tool->address.kind == ADDRESS_TCP && tool->address.path[0]) {
         tool_complain(tool,
-                      "%s %s: keys are named from the store's root: leave '%s' out here, and write it before each",
-                      source, tool->address.text, tool->address.path);
+                      "%s %s: keys are named from the store's root: leave '%s' out here, and write it before each%s",
+                      source, tool->address.text, tool->address.path,
+                      tool->address.by_sentinels ? "" : "; if these are sentinels, write kv+sentinel:// for kv://");
         return EXIT_USAGE;
     }
     if (tool->address.kind != ADDRESS_DIRECTORY)

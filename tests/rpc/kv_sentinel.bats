@@ -147,12 +147,12 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
 @test "a sentinel that answers at two addresses is told of, and counts once" {
     start_node a
-    SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1
+    SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1 'quorum = 3'
     configure_sentinel s2
     start_sentinel s1 s2
     wait_until answers 0 "^$(alias_of s2) +duplicate" -s "kv://$(address_of s1)" sentinel
     answers 1 "are one sentinel" -s "kv://$(address_of s1)" sentinel check
-    [ "$(kv -s "kv://$(address_of s1)" sentinel check | grep -c "the sentinel $(alias_of s2):")" = 0 ]
+    answers 1 "cache: 2 sentinels watch" -s "kv://$(address_of s1)" sentinel check
 }
 
 @test "status shows a removal at once, and the removed sentinel says that it is no member" {
@@ -160,6 +160,39 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     kv -s "$WATCHED" sentinel remove "$(address_of s1)"
     [ "$(ask s2 sentinels "" address | wc -l)" = 2 ]
     answers 0 "^this sentinel is no member" -s "kv://$(address_of s1)" sentinel
+}
+
+@test "what is no fit sentinel, or is taken for a node, is told why" {
+    start_watched
+    answers 4 'refuses: this is a store node' -s "$WATCHED" sentinel add "$(address_of a)"
+    configure_sentinel s4
+    echo 'password = other' >>"$T/s4.conf"
+    start_sentinel s4
+    answers 4 'refuses: .*password' -s "$WATCHED" sentinel add "$(address_of s4)"
+    answers 2 'write kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
+    start_node d --replica-of "$(address_of s1)"
+    wait_until grep -q 'needs the port of a node' "$T/d.log"
+    configure_sentinel s5
+    sed -i "s|$T/s5|$T/a|" "$T/s5.conf"
+    says 1 'data directory of a node' timeout 5 kvsentinel -c "$T/s5.conf"
+}
+
+@test "a founding that fails on a password says so" {
+    start_node a
+    for name in s1 s2; do configure_sentinel $name; done
+    echo 'password = other' >>"$T/s2.conf"
+    start_sentinel s1 s2
+    wait_until answers 0 "not founded yet: $(address_of s2) refuses: .*password" -s "kv://$(address_of s1)" sentinel
+}
+
+@test "check tells of an empty store in a replica's place, and of too few sentinels" {
+    start_watched
+    kill_node c
+    rm -r "$T/c"
+    start_node c
+    wait_until answers 1 "empty store answers at $(address_of c).*replica-of" -s "$WATCHED" sentinel check
+    for name in s2 s3; do kill_node $name; done
+    wait_until answers 1 "1 sentinel watches .*no failover is possible now" -s "$WATCHED" sentinel check
 }
 
 @test "release frees a shard only when its sentinels are gone" {
