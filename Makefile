@@ -152,7 +152,7 @@ failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
 		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
-		cat '$(BUILD)'/failover/*/said
+		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # Whole shards under virtual time; SEED=n begins with that one.
 SEEDS ?= 10000

@@ -302,7 +302,7 @@ CONF
 
 @test "what the configuration shows behind a # counts without it, as it stands" {
     sed -E 's/^# ([a-z-]+ = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
-        grep -vE '^(listen|unix|dir|password-file) = ' >"$T/conf"
+        grep -vE '^(listen|unix|dir|password-file|sentinel) = ' >"$T/conf"
     grep -q '^persistence = log+snapshots$' "$T/conf"
     start_server --config "$T/conf"
     export KV_PASSWORD='a secret'
