@@ -114,7 +114,7 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
 static int put_answer(struct sessions *sessions, struct lasting *lasting, uint64_t message, uint64_t index,
                       struct bytes answer, uint64_t held, const struct footprint *changed)
 {
-    (void)lasting_repeats(sessions, lasting, message); /* clears the slot */
+    lasting_clear(sessions, lasting, message); /* also of the same number: the log does not show reads in between */
     int rc = lasting_prepare(sessions, lasting, message);
     if (rc < 0)
         return rc == KV_BUSY ? 0 : rc;

@@ -65,11 +65,11 @@ static struct store_wait wait_of(const struct exec *exec, enum durability level)
 /* --- exactly once --- */
 
 /* The answer that the session has been given to this request before; NULL: the request is new. */
-static const struct answered *find_answer(struct store *store, struct session *session, bool changes)
+static const struct answered *find_answer(struct store *store, struct session *session, enum kv_op op)
 {
-    if (!exec_can_repeat(session))
+    if (!exec_can_repeat(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
         return NULL;
-    if (changes)
+    if (kv_op_info(op)->flags & KV_OP_W)
         return lasting_repeats(&store->state.sessions, session->lasting, session->message);
     lasting_clear(&store->state.sessions, session->lasting, session->message);
     return NULL;
@@ -186,7 +186,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
         return outcome;
     }
-    const struct answered *answered = find_answer(store, session, info->flags & KV_OP_W);
+    const struct answered *answered = find_answer(store, session, request->op);
     if (answered) {
         repeat(store, answered, level, &outcome);
         return outcome;

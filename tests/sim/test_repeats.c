@@ -108,6 +108,28 @@ static void a_new_change_under_an_old_id_is_carried_out(void **state)
     assert_int_equal(count(FIRST, 2), 3);
 }
 
+/* Both are sent beside changes that have no answer yet, by clients that give them small ids. */
+static void ping_and_claim_do_not_say_that_an_answer_has_come(void **state)
+{
+    (void)state;
+    assert_int_equal(count(FIRST, 0), 1);
+    assert_int_equal(ask(SLOT, &(struct kv_request){.op = KV_OP_PING}), 0);
+    assert_int_equal(count(FIRST, 0), 1);
+    assert_int_equal(ask(SLOT, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_int_equal(count(FIRST, 0), 1);
+}
+
+static void a_log_with_two_changes_under_one_id_is_loaded(void **state)
+{
+    (void)state;
+    const struct kv_request get = request_get("n");
+    assert_int_equal(count(FIRST, 0), 1);
+    assert_int_equal(ask(SECOND, &get), 0);
+    assert_int_equal(count(FIRST, 0), 2);
+    start_anew();
+    assert_int_equal(count(FIRST, 0), 2);
+}
+
 static void a_read_is_never_answered_as_an_old_change(void **state)
 {
     (void)state;
@@ -151,6 +173,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(a_request_that_comes_again_is_carried_out_once, begin, end),
         cmocka_unit_test_setup_teardown(a_new_change_under_an_old_id_is_carried_out, begin, end),
+        cmocka_unit_test_setup_teardown(ping_and_claim_do_not_say_that_an_answer_has_come, begin, end),
+        cmocka_unit_test_setup_teardown(a_log_with_two_changes_under_one_id_is_loaded, begin, end),
         cmocka_unit_test_setup_teardown(a_read_is_never_answered_as_an_old_change, begin, end),
         cmocka_unit_test(the_client_counts_rounds),
     };
