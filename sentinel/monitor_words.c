@@ -139,11 +139,11 @@ static void note_stalled(const struct monitor *monitor, char note[ERROR_TEXT_BYT
             return;
         }
     }
-    add(note, "no member can take over: ");
+    add(note, "no member can take over (in sync, priority above 0): ");
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync && !monitor_hears(monitor, i, now_ms))
             add(note, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
-    add(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "none in sync has its log and a priority above 0; ");
+    add(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
 }
 
 static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_ms, char note[ERROR_TEXT_BYTES])

@@ -87,7 +87,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     on a set key new
     kill_node a
     start_node b
-    wait_until tells s1 shards "start $(address_of a), or promote"
+    wait_until tells s1 shards "start $(address_of a), or .*promote"
     says 4 'some may be lost' on b promote
     says 0 'may be missing' on b promote --force
     is old on b get key
