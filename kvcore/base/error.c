@@ -87,6 +87,7 @@ int error_to_errno(int code)
 {
     switch (code) {
     case KV_CROSSSLOT:
+    case KV_DETOUR:
         return EXDEV;
     case KV_READONLY:
         return EROFS;

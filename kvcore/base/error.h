@@ -11,9 +11,9 @@
 
 /* X(symbol, meaning) for every error that is not an errno. */
 #define KV_ERROR_LIST(X)                                                                                               \
-    X(MOVED, "another node is the primary")                                                                            \
-    X(ASK, "the slot is on its way to another node")                                                                   \
-    X(CROSSSLOT, "the keys lie in different slots")                                                                    \
+    X(MOVED, "another node serves that")                                                                               \
+    X(DETOUR, "a symlink leads to a key of another shard")                                                             \
+    X(CROSSSLOT, "the keys lie on different shards")                                                                   \
     X(READONLY, "this node takes no writes")                                                                           \
     X(FENCED, "this node's term as primary is over")                                                                   \
     X(NOAUTH, "a password is required first")                                                                          \

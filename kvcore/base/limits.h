@@ -92,6 +92,14 @@
 /* Shards */
 #define MEMBERS_MAX 16 /* a primary and its replicas; largest value of the option `min-in-sync` */
 
+/* Clusters */
+#define SHARDS_MAX             1024         /* in one map */
+#define SHARD_NUMBER_MAX       65535        /* shards that a cluster has in its whole life */
+#define MOVE_BACKLOG_BYTES_MAX (256u << 20) /* changes of moving slots that wait to be sent; beyond: the move ends */
+#define TRANSFERS_MAX          64           /* files that one shard is renaming to others at a time */
+#define TRANSFER_BYTES_MAX     (64u << 20)  /* such a file, without its holes; a longer one gives EXDEV */
+#define PARKED_BYTES_MAX       (256u << 20) /* requests of all clients that wait for a slot or a file on its way */
+
 /* Sentinels */
 #define SENTINELS_MAX            7  /* that share registers */
 #define MONITORS_MAX             64 /* shards that one sentinel watches */

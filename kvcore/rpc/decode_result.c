@@ -188,7 +188,7 @@ static int read_rows(struct decoder *decoder, const msgpack_object *result, stru
 static int read_error(const msgpack_object *error, struct kv_reply *reply)
 {
     struct bytes code, text;
-    if (error->type != MSGPACK_OBJECT_ARRAY || error->via.array.size != 3 ||
+    if (error->type != MSGPACK_OBJECT_ARRAY || error->via.array.size < 3 || error->via.array.size > 4 ||
         !object_str(&error->via.array.ptr[0], &code) || !object_str(&error->via.array.ptr[1], &text))
         return -EPROTO;
     size_t len = text.len < sizeof reply->text - 1 ? text.len : sizeof reply->text - 1;
@@ -197,9 +197,12 @@ static int read_error(const msgpack_object *error, struct kv_reply *reply)
     reply->error = error_from_name(code.data, code.len);
     struct bytes detail = {0};
     bool has_detail = object_str(&error->via.array.ptr[2], &detail);
-    reply->leased = has_detail && bytes_equal(detail, bytes_of("leased"));
+    reply->leased = reply->error != KV_DETOUR && has_detail && bytes_equal(detail, bytes_of("leased"));
     reply->primary = reply->error == KV_MOVED && has_detail ? detail : (struct bytes){0};
-    return 0;
+    reply->stamp = 0;
+    if (reply->error == KV_DETOUR && !object_bytes(&error->via.array.ptr[2], &reply->primary))
+        return -EPROTO;
+    return error->via.array.size == 3 || object_uint(&error->via.array.ptr[3], &reply->stamp) ? 0 : -EPROTO;
 }
 
 static bool read_piece(struct decoder *decoder, const msgpack_object *result, struct kv_reply *reply)

@@ -40,19 +40,23 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
     struct bytes text = printable(reply->text, room), code = bytes_of(error_name(reply->error));
     struct writer writer;
     int rc =
-        writer_begin(&writer, out, ENVELOPE_BYTES + 5 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len);
+        writer_begin(&writer, out, ENVELOPE_BYTES + 6 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len);
     if (rc < 0)
         return rc;
     begin(&writer, id);
-    writer_array(&writer, 3);
+    writer_array(&writer, reply->stamp ? 4 : 3);
     writer_text(&writer, code);
     writer_text(&writer, text);
     if (reply->leased)
         writer_text(&writer, bytes_of("leased"));
     else if (reply->error == KV_MOVED && reply->primary.len)
         writer_text(&writer, reply->primary);
+    else if (reply->error == KV_DETOUR)
+        writer_name(&writer, reply->primary);
     else
         writer_nil(&writer);
+    if (reply->stamp)
+        writer_uint64(&writer, reply->stamp);
     writer_nil(&writer);
     writer_end(&writer, out);
     return 0;

@@ -69,6 +69,7 @@ int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...)
 {
     CHECK(code < 0);
     reply->error = code;
+    reply->stamp = 0;
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;
     reply->bytes = 0;

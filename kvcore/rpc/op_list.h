@@ -35,7 +35,8 @@
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
     X(HELLO, "hello", "",                                                                                              \
-      KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_LEASE | KV_OPT_SESSION | KV_OPT_HOST | KV_OPT_REPLICA | KV_OPT_MONITOR, \
+      KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_LEASE | KV_OPT_SESSION | KV_OPT_HOST | KV_OPT_REPLICA |                 \
+          KV_OPT_MONITOR | KV_OPT_SHARD,                                                                               \
       KV_OP_I | KV_OP_A | KV_OP_L, MAP)                                                                                \
     X(BYE, "bye", "", 0, KV_OP_I | KV_OP_L, NIL)                                                                       \
     X(CLAIM, "claim", "?N", 0, KV_OP_I, NIL)                                                                           \
@@ -46,7 +47,8 @@
     X(CLIENTS, "clients", "", KV_OPT_SINCE | KV_OPT_LIMIT, KV_OP_I, ROWS)                                              \
     X(KILL, "kill", "k", 0, 0, NIL)                                                                                    \
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \
-    X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT, KV_OP_I | KV_OP_T, ROWS)                     \
+    X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR,                 \
+      KV_OP_I | KV_OP_T, ROWS)                                                                                         \
     /* the node as a member of a shard */                                                                              \
     X(MEMBER, "member", "?v", 0, KV_OP_I | KV_OP_L | KV_OP_M, BYTES)                                                   \
     X(FOLLOW, "follow", "v", 0, KV_OP_L | KV_OP_M, BYTES)                                                              \
@@ -80,24 +82,26 @@
     X(GETRANGE, "getrange", "nbe", 0, KV_OP_I | KV_OP_F, BYTES)                                                        \
     X(SETRANGE, "setrange", "nov", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_I | KV_OP_F, UINT)                                \
     X(MGET, "mget", "N", 0, KV_OP_I | KV_OP_F, VALUES)                                                                 \
-    X(MSET, "mset", "P", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                                           \
-    X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG, KV_OP_I | KV_OP_F, ENTRIES)                           \
+    X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                            \
+    X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG | KV_OPT_MAP, KV_OP_I | KV_OP_F, ENTRIES)              \
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
     /* names */                                                                                                        \
-    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE, KV_OP_I, ATTR)                                  \
+    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_I, ATTR)                     \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
     X(MKNOD, "mknod", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_RDEV | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(MKDIR, "mkdir", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_PARENTS | KV_OPT_LEASE, KV_OP_W, ATTR)             \
     X(SYMLINK, "symlink", "nv", KV_OPT_UID | KV_OPT_GID | KV_OPT_LEASE, KV_OP_W, ATTR)                                 \
     X(READLINK, "readlink", "n", 0, KV_OP_I, BYTES)                                                                    \
-    X(LINK, "link", "nt", KV_OPT_LEASE, KV_OP_W, ATTR)                                                                 \
+    X(LINK, "link", "nt", KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, ATTR)                                                  \
     X(UNLINK, "unlink", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                \
     X(RMDIR, "rmdir", "n", KV_OPT_HOLD | KV_OPT_LEASE, KV_OP_W, UINT)                                                  \
-    X(RENAME, "rename", "nt", KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_LEASE, KV_OP_W, UINT)          \
-    X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT, KV_OP_I, ENTRIES)            \
+    X(RENAME, "rename", "nt", KV_OPT_HOLD | KV_OPT_NOREPLACE | KV_OPT_EXCHANGE | KV_OPT_LEASE | KV_OPT_SHARD, KV_OP_W, \
+      UINT)                                                                                                            \
+    X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_MAP, KV_OP_I,        \
+      ENTRIES)                                                                                                         \
     /* nodes */                                                                                                        \
     X(SETATTR, "setattr", "n",                                                                                         \
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
@@ -122,7 +126,13 @@
       NIL)                                                                                                             \
     X(LISTXATTR, "listxattr", "n", 0, KV_OP_I, ENTRIES)                                                                \
     X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE, KV_OP_W, NIL)                                  \
-    X(STATFS, "statfs", "", 0, KV_OP_I, MAP)
+    X(STATFS, "statfs", "", 0, KV_OP_I, MAP)                                                                           \
+    /* the shard as a part of a cluster */                                                                             \
+    X(SLOT_MAP, "map", "", 0, KV_OP_I | KV_OP_L, BYTES)                                                                \
+    X(SLOT_LIST, "slots", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                              \
+    X(TIES, "ties", "c", 0, KV_OP_I, ROWS)                                                                             \
+    X(JOIN, "join", "v", KV_OPT_SHARD, KV_OP_W | KV_OP_I, NIL)                                                         \
+    X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)
 
 /* X(SYMBOL, "name", TYPE, field of struct kv_request): the options that the map may hold. A BOOL option has no field:
  * true sets its bit in request->options, false is the same as leaving the option out. */
@@ -176,6 +186,10 @@
     X(REPLICA, "replica", BOOL, op)                                                                                    \
     X(FORCE, "force", BOOL, op)                                                                                        \
     X(SUB, "sub", BOOL, op)                                                                                            \
-    X(MONITOR, "monitor", BYTES, after)
+    X(MONITOR, "monitor", BYTES, after)                                                                                \
+    X(MAP, "map", UINT, map_version)                                                                                   \
+    X(SHARD, "shard", UINT32, shard)                                                                                   \
+    X(CURSOR, "cursor", BYTES, after)                                                                                  \
+    X(SPLIT, "split", BOOL, op)
 
 #endif

@@ -101,6 +101,8 @@ struct kv_request {
     uint64_t owner;      /* the owner of a lock */
     uint32_t pid;        /* the process that asks for a lock */
     uint32_t round;      /* how often the client's message ids have come round: the upper half of the change's number */
+    uint32_t shard;      /* the number of a shard in its cluster (slot_map.h) */
+    uint64_t map_version;    /* of the slot map by which the client has chosen this node */
     struct bytes durability; /* "written", "replicated" or "synced": a higher level than the node's for this answer */
 };
 
@@ -167,10 +169,14 @@ struct kv_field {
 };
 
 struct kv_reply {
-    int error;                   /* 0, or a negative error; after an error only the next three fields are valid */
+    int error;                   /* 0, or a negative error; after an error only the next four fields are valid */
     char text[ERROR_TEXT_BYTES]; /* the reason, for people; "" if the error's name says everything */
     bool leased;                 /* the session may cache this error (ENOENT) until a recall */
-    struct bytes primary;        /* with KV_MOVED: HOST:PORT of the node to ask instead; empty: none is known */
+    /* With KV_MOVED: HOST:PORT of the node to ask instead; empty: none is known. With KV_DETOUR: the key. */
+    struct bytes primary;
+    /* Not 0: another shard of the cluster may know better (docs/protocol.md, "Clusters"). With -ESTALE it is the shard's
+     * count of arrivals, else the version of its slot map. */
+    uint64_t stamp;
     enum kv_reply_kind kind;
     enum kv_entry_shape shape;
     union {

@@ -60,9 +60,6 @@ int exec_clear(struct exec *exec, struct tree_place *place);
 /* Makes the missing parent directories of the place, as mkdir -p does. */
 int exec_make_parents(struct exec *exec, struct tree_place *place);
 
-/* The slot of a key, or of the node that an id or a name leads to. */
-unsigned exec_slot(struct exec *exec, const struct kv_ref *ref);
-
 /* -ENOENT if a parent directory of the place is missing, else 0. */
 int exec_need_parent(const struct tree_place *place);
 

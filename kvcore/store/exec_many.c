@@ -58,20 +58,6 @@ int exec_EXISTS(struct exec *exec)
     return 0;
 }
 
-/* Operations on many keys work within one slot, so that they behave alike on one node and in a cluster. */
-static int check_one_slot(struct exec *exec)
-{
-    const struct kv_request *request = exec->request;
-    unsigned slot = request->node_count ? exec_slot(exec, &request->nodes[0]) : 0;
-    for (size_t i = 1; i < request->node_count; i++)
-        if (exec_slot(exec, &request->nodes[i]) != slot)
-            return kv_reply_fail(exec->reply, KV_CROSSSLOT,
-                                 "%s: the keys lie in different slots; keys of one slot have the same first component, "
-                                 "or the same {tag} in it",
-                                 kv_op_info(request->op)->name);
-    return 0;
-}
-
 /* The file that a key leads to. NULL: mget answers nil, because there is no node or one without a value. Only an
  * invalid key is an error. */
 static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
@@ -106,7 +92,7 @@ int exec_MGET(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct buf *text = &exec->store->scratch[1];
     struct kv_entry *entries = exec_entries(exec, request->node_count);
-    int rc = entries ? check_one_slot(exec) : -ENOMEM;
+    int rc = entries ? 0 : -ENOMEM;
     text->len = 0;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
         struct node *node;
@@ -177,7 +163,7 @@ int exec_MSET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     uint64_t more_bytes = 0;
-    int rc = check_one_slot(exec);
+    int rc = 0;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++)
         rc = check_settable(exec, &request->nodes[i], request->values[i], &more_bytes);
     if (rc == 0)

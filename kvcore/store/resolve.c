@@ -142,17 +142,6 @@ int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_nod
     return node_is_file(*ret_node) ? 0 : -EINVAL;
 }
 
-unsigned exec_slot(struct exec *exec, const struct kv_ref *ref)
-{
-    struct node *node;
-    if (ref->kind == KV_REF_KEY)
-        return key_slot(ref->name);
-    if (ref->kind == KV_REF_NAME && ref->id == ROOT_ID)
-        return key_slot(ref->name);
-    node = tree_find(exec->tree, ref->id);
-    return node ? tree_slot_of(exec->tree, node) : id_slot(ref->id);
-}
-
 int exec_need_parent(const struct tree_place *place) { return place->rest.len ? -ENOENT : 0; }
 
 int exec_check_key(struct exec *exec, const struct tree_place *place)

@@ -57,35 +57,3 @@ bool key_next(struct bytes *rest, struct bytes *ret_component)
     *rest = bytes_make(rest->data + cut, rest->len - cut);
     return true;
 }
-
-/* CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. The shifts apply the polynomial to a whole byte at
- * once, without a table. */
-static uint16_t crc16(struct bytes bytes)
-{
-    uint16_t crc = 0;
-    for (size_t i = 0; i < bytes.len; i++) {
-        unsigned carry = (unsigned)(crc >> 8) ^ (unsigned char)bytes.data[i];
-        carry ^= carry >> 4;
-        crc = (uint16_t)(crc << 8 ^ carry << 12 ^ carry << 5 ^ carry);
-    }
-    return crc;
-}
-
-/* The part between the first '{' and the next '}', or the whole component. */
-static struct bytes hash_tag(struct bytes component)
-{
-    const char *open = memchr(component.data, '{', component.len);
-    if (!open)
-        return component;
-    const char *tag = open + 1, *end = component.data + component.len;
-    const char *close = memchr(tag, '}', (size_t)(end - tag));
-    return close && close > tag ? bytes_make(tag, (size_t)(close - tag)) : component;
-}
-
-unsigned key_slot(struct bytes key)
-{
-    struct bytes component;
-    if (!key_next(&key, &component))
-        return 0;
-    return crc16(hash_tag(component)) % SLOTS;
-}

@@ -3,7 +3,7 @@
 #ifndef KV_TREE_KEY_H
 #define KV_TREE_KEY_H
 
-#include "kvcore/base/bytes.h"
+#include "kvcore/base/slot.h"
 
 /* 0, -EINVAL or -ENAMETOOLONG. After an error *ret_why (may be NULL) is a static fragment for people: "has an empty
  * component". */
@@ -14,9 +14,5 @@ int name_check(struct bytes name, const char **ret_why);
 
 /* Cuts the first component off *rest. False: *rest is empty. */
 bool key_next(struct bytes *rest, struct bytes *ret_component);
-
-/* The slot of a key, 0..SLOTS-1: CRC-16/XMODEM of its first component. If that has a non-empty part between its first
- * '{' and the next '}', only this part counts (Redis cluster specification, "hash tags"). The root is in slot 0. */
-unsigned key_slot(struct bytes key);
 
 #endif

@@ -189,10 +189,9 @@ example_of_manual() {
     says 2 'no value' kv mset d/a 1 d/b
 }
 
-@test "keys of different slots are CROSSSLOT, and nothing is set" {
-    says 4 CROSSSLOT kv mset one 1 two 2
-    says 1 ENOENT kv get one
-    says 4 CROSSSLOT kv mget one two
+@test "mset and mget take keys of any slots on one node" {
+    kv mset user:1 Ada user:2 Grace
+    [ "$(kv mget user:1 user:2)" = $'Ada\nGrace' ]
 }
 
 @test "mset sets all or nothing" {

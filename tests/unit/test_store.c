@@ -300,10 +300,10 @@ static int mset(struct fixture *fixture, const char *key_a, const char *key_b)
     return run(fixture, &request);
 }
 
-static void mset_changes_all_or_nothing_within_one_slot(void **state)
+static void mset_changes_all_or_nothing(void **state)
 {
     struct fixture *fixture = *state;
-    assert_int_equal(mset(fixture, "a", "b"), KV_CROSSSLOT);
+    assert_int_equal(mset(fixture, "a", "b"), 0);
     assert_int_equal(mset(fixture, "{t}a", "{t}b"), 0);
     expect_contents(fixture, "{t}b", "2");
     assert_int_equal(set(fixture, "d/dir/x", "v", 0), 0);
@@ -674,7 +674,7 @@ int main(void)
         TEST(the_timers_slice_removes_no_more_than_it_may),
         TEST(incr_counts_and_refuses_what_is_no_number),
         TEST(getrange_counts_as_redis_does),
-        TEST(mset_changes_all_or_nothing_within_one_slot),
+        TEST(mset_changes_all_or_nothing),
         TEST(a_full_store_refuses_growth_and_still_deletes),
         TEST(with_a_policy_a_full_store_gives_up_what_was_not_used),
         TEST(a_held_node_outlives_its_name_until_the_session_lets_go),
