@@ -1,0 +1,139 @@
+/* Every order of events while a client seeks a file by its id (docs/protocol.md, "Clusters"), and renames and moves
+ * take the file from shard to shard. It is never called gone, unless a rule is left out. KV_TELL=1 prints the histories.
+ *
+ * There are two maps. The second has one more shard, and the client begins with the first.
+ */
+#include "tests/sim/search.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+enum { SHARDS = 3, NEW_SHARD = 2, GIVING_SHARD = 1, HOPS = 4 };
+
+#define FLAW_LIST(X)                                                                                                   \
+    X(ONE_ROUND, "one round is enough")                                                                                \
+    X(ANY_STAMP, "the stamps are not compared")                                                                        \
+    X(COUNT_IN_MEMORY, "a new primary counts arrivals from 0")                                                         \
+    X(DENIES_WAITING, "a shard denies a file that is frozen or not yet open")                                          \
+    X(OWN_SLOTS_ONLY, "only a shard that has gained or lost slots tells of a newer map")
+
+#define X(symbol, text) symbol,
+static enum flaw { SOUND, FLAW_LIST(X) FLAWS } flaw;
+#undef X
+#define X(symbol, text) text,
+static const char *const flaw_texts[] = {"", FLAW_LIST(X)};
+#undef X
+
+enum presence { ABSENT, OPEN, LEAVING, ARRIVED };
+
+struct world {
+    struct {
+        uint8_t file, arrivals, map;
+    } shards[SHARDS];
+    uint8_t hops;
+    struct {
+        uint8_t map, round, denials, stamps[SHARDS]; /* a bit for each shard that has said ESTALE in this round */
+    } client;
+};
+
+/* A rename opens the file at once, a move when the target has read the map; both are covered. */
+static void hop(struct search *search, struct world next, unsigned from, unsigned to)
+{
+    if (next.shards[from].file != OPEN || next.shards[to].file != ABSENT || next.hops++ == HOPS)
+        return;
+    if (to == NEW_SHARD && !next.shards[from].map)
+        return;
+    next.shards[from].file = LEAVING;
+    next.shards[to].file = ARRIVED;
+    next.shards[to].arrivals++;
+    search_step(search, &next, to, "gets the file");
+}
+
+static void settle(struct search *search, struct world next, unsigned who)
+{
+    uint8_t *file = &next.shards[who].file;
+    *file = *file == LEAVING ? ABSENT : *file == ARRIVED ? OPEN : *file;
+    search_step(search, &next, who, *file == OPEN ? "opens the file" : "removes its copy");
+}
+
+static void ask(struct search *search, struct world next, unsigned who)
+{
+    unsigned file = next.shards[who].file, all = next.client.map ? 7 : 3;
+    if (!((all & ~next.client.denials) >> who & 1))
+        return;
+    if (next.shards[who].map > next.client.map && (flaw != OWN_SLOTS_ONLY || who == GIVING_SHARD)) {
+        memset(&next.client, 0, sizeof next.client);
+        next.client.map = 1;
+        search_step(search, &next, who, "answers MOVED");
+        return;
+    }
+    if (file == OPEN || (file != ABSENT && flaw != DENIES_WAITING))
+        return;
+    if (next.client.round && next.client.stamps[who] != next.shards[who].arrivals && flaw != ANY_STAMP)
+        next.client.round = 0; /* this round counts as the first */
+    next.client.stamps[who] = next.shards[who].arrivals;
+    next.client.denials |= 1 << who;
+    if (next.client.denials == all) {
+        next.client.round++;
+        next.client.denials = 0;
+    }
+    search_step(search, &next, who, "answers ESTALE");
+}
+
+static void expand(struct search *search, const void *state)
+{
+    const struct world *world = state;
+    if (world->client.round == (flaw == ONE_ROUND ? 1 : 2))
+        search_fail(search, "a living file is called gone");
+    for (unsigned who = 0; who < SHARDS; who++) {
+        struct world next = *world;
+        next.shards[who].map = 1;
+        search_step(search, &next, who, "adopts the second map");
+        next = *world;
+        if (flaw == COUNT_IN_MEMORY)
+            next.shards[who].arrivals = 0;
+        search_step(search, &next, who, "fails over");
+        for (unsigned to = 0; to < SHARDS; to++)
+            hop(search, *world, who, to);
+        settle(search, *world, who);
+        ask(search, *world, who);
+    }
+}
+
+static struct search_result search_with(enum flaw planted)
+{
+    const struct world first = {.shards[0].file = OPEN, .shards[NEW_SHARD].map = 1};
+    flaw = planted;
+    return search_run(&first, sizeof first, expand, !planted || getenv("KV_TELL"));
+}
+
+static void a_living_file_is_never_called_gone(void **state)
+{
+    struct search_result result = search_with(SOUND);
+    (void)state;
+    if (result.violation)
+        fail_msg("%s", result.violation);
+    print_message("# %zu states\n", result.states);
+}
+
+static void each_rule_that_is_left_out_is_missed(void **state)
+{
+    (void)state;
+    for (enum flaw planted = SOUND + 1; planted < FLAWS; planted++)
+        if (!search_with(planted).violation)
+            fail_msg("no harm is found if %s", flaw_texts[planted]);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_living_file_is_never_called_gone),
+        cmocka_unit_test(each_rule_that_is_left_out_is_missed),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
