@@ -673,3 +673,28 @@ const struct kv_reply *client_call(struct client *client, const struct kv_reques
         uv_run(client->loop, UV_RUN_ONCE);
     return &client->answer.reply;
 }
+
+const struct slot_map *client_map(const struct client *client)
+{
+    (void)client;
+    return NULL;
+}
+
+void client_refresh_map(struct client *client, uint64_t version)
+{
+    (void)client;
+    (void)version;
+}
+
+const struct kv_reply *client_submit_to(struct client *client, uint32_t shard, const struct kv_request *request,
+                                        struct kv_call *call)
+{
+    (void)shard;
+    return submit(&client->backend, request, call);
+}
+
+const struct kv_reply *client_call_at(struct client *client, uint32_t shard, const struct kv_request *request)
+{
+    (void)shard;
+    return client_call(client, request);
+}

@@ -33,6 +33,7 @@
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/backend.h"
 #include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/slot_map.h"
 
 #include <uv.h>
 
@@ -78,6 +79,8 @@ struct client_options {
     /* The answer to a change has come after its call had ended (deadline, cancel). Borrowed for the call. May be
      * NULL. */
     void (*on_late)(void *user, enum kv_op op, const struct kv_reply *reply);
+    /* The client goes by another map now (client_map). May be NULL. */
+    void (*on_map)(void *user);
     void *user;
 };
 
@@ -104,6 +107,18 @@ void client_check_lease(struct client *client);
 
 struct backend *client_backend(struct client *client);
 
+/* The map by which the client spreads its requests; its cluster id is 0 for kv+hash://. NULL: the store is one shard, or
+ * the map has not been read yet; client_await waits for it. Borrowed until the loop runs again. */
+const struct slot_map *client_map(const struct client *client);
+
+/* Reads the map again soon, unless the client has `version` or a later one. 0: in any case. */
+void client_refresh_map(struct client *client, uint64_t version);
+
+/* Sends a request to one shard of the map, and nowhere else (router_submit_to). It is cancelled or withdrawn at
+ * client_backend. A client of one shard ignores the number. */
+const struct kv_reply *client_submit_to(struct client *client, uint32_t shard, const struct kv_request *request,
+                                        struct kv_call *call);
+
 /* The node that the client is connected to. False: it is not, or by a Unix socket. */
 bool client_node(const struct client *client, struct address_node *ret_node);
 
@@ -123,5 +138,7 @@ int client_await(struct client *client, uint32_t timeout_ms, char *ret_why, size
 /* Runs the loop until this one request is answered. The reply is borrowed until the client's next use. For tools; must
  * not be called inside a callback. */
 const struct kv_reply *client_call(struct client *client, const struct kv_request *request);
+/* The same at one shard, as client_submit_to. */
+const struct kv_reply *client_call_at(struct client *client, uint32_t shard, const struct kv_request *request);
 
 #endif

@@ -166,7 +166,7 @@ static int add_node(struct address *address, const char *host, int port, struct 
 
 static const char *scheme_of(const struct address *address)
 {
-    return address->by_sentinels ? "kv+sentinel://" : "kv://";
+    return address->by_sentinels ? "kv+sentinel://" : address->by_hash ? "kv+hash://" : "kv://";
 }
 
 /* Parses one HOST[:PORT] of a list and appends it to the address's text. */
@@ -274,6 +274,8 @@ static int check_slashes(const char *text, struct why why)
         return wrong(why, "a Unix socket is written kv+unix://%.256s", *rest ? rest : "PATH");
     if (strncmp(text, "kv+sentinel:", 12) == 0 && strncmp(rest, "//", 2) != 0)
         return wrong(why, "sentinels are written kv+sentinel://HOST,HOST,HOST/NAME");
+    if (strncmp(text, "kv+hash:", 8) == 0 && strncmp(rest, "//", 2) != 0)
+        return wrong(why, "independent nodes are written kv+hash://HOST:PORT,HOST:PORT");
     if (strncmp(text, "kv:", 3) != 0 || strncmp(rest, "//", 2) == 0)
         return 0;
     const char *at = strrchr(rest, '@');
@@ -294,13 +296,15 @@ static int parse(const char *text, struct address *address, struct why why)
     int scheme_len = (int)(mark - text);
     const char *rest = mark + 3;
     address->by_sentinels = scheme_len == 11 && strncasecmp(text, "kv+sentinel", 11) == 0;
-    if (address->by_sentinels || (scheme_len == 2 && strncasecmp(text, "kv", 2) == 0))
+    address->by_hash = scheme_len == 7 && strncasecmp(text, "kv+hash", 7) == 0;
+    if (address->by_sentinels || address->by_hash || (scheme_len == 2 && strncasecmp(text, "kv", 2) == 0))
         return parse_tcp(rest, address, why);
     if (scheme_len == 7 && strncasecmp(text, "kv+unix", 7) == 0)
         return parse_path(ADDRESS_UNIX, rest, text, address, why);
-    return wrong(
-        why, "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are",
-        scheme_len < 32 ? scheme_len : 32, text);
+    return wrong(why,
+                 "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+hash://, kv+unix:// or a "
+                 "directory are",
+                 scheme_len < 32 ? scheme_len : 32, text);
 }
 
 int address_parse(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)

@@ -7,10 +7,15 @@
  *   kv+sentinel://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
  *                                   TCP, too; the hosts are sentinels, which watch the shard under NAME; the port
  *                                   defaults to 27400
+ *   kv+hash://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
+ *                                   TCP, too; the hosts are independent nodes, over which the client spreads the
+ *                                   keys (kvcore/client/ring.h)
  *   kv+unix://PATH                  a Unix socket
  *   anything without "://"          a directory: the embedded store's data; but not "kv:..." and the like,
  *                                   which lack their slashes
  *   other schemes                   refused by name
+ *
+ * An address that leads to a node of a cluster names the whole cluster.
  *
  * As in other URLs (RFC 3986) the scheme may be in upper case, and %XX stands for a byte of the password or the
  * directory. A '%' without two hexadecimal digits behind it stands for itself. A password may contain '/' and '@': the
@@ -40,6 +45,7 @@ struct address {
     int port;
     struct address_node others[ADDRESS_NODES_MAX - 1];
     int other_count;
+    bool by_hash;                      /* TCP: the hosts are independent nodes */
     bool by_sentinels;                 /* TCP: the hosts are sentinels */
     char monitor[REGISTER_NAME_BYTES]; /* with by_sentinels: the shard's name */
     /* The path of the Unix socket or data directory. For TCP: the key of DIRECTORY, "" for the whole store. */
