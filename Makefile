@@ -61,14 +61,15 @@ LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 # --- what there is -----------------------------------------------------------------------------------
 
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard $1))
-MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c sentinel/main.c fsd/main.c)
-CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc coherence store engine server client tools,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
+MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c kvcore/proxy/main.c sentinel/main.c fsd/main.c)
+CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
 FSD := $(filter-out $(MAINS),$(call objects,fsd/*.c))
 LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a
 
 PROGRAMS := $(if $(wildcard kvcore/server/main.c),$(BIN)/kvcored) \
 	$(if $(wildcard sentinel/main.c),$(BIN)/kvsentinel) \
+	$(if $(wildcard kvcore/proxy/main.c),$(BIN)/kvproxy) \
 	$(if $(wildcard kvcore/tools/kv.c),$(BIN)/kv $(LIBEXEC)/kv-copy) \
 	$(if $(wildcard fsd/main.c),$(BIN)/kvfs $(BIN)/mount.kvfs)
 # What several tests of a folder share (a model, say) lies beside them, under a name without test_ or fuzz_.
@@ -226,12 +227,13 @@ $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
 
 $(BIN)/kvcored: $(BUILD)/obj/kvcore/server/main.o $(LIBKVCORE)
 $(BIN)/kvsentinel: $(BUILD)/obj/sentinel/main.o $(LIBKVCORE)
+$(BIN)/kvproxy: $(BUILD)/obj/kvcore/proxy/main.o $(LIBKVCORE)
 $(BIN)/kv: $(BUILD)/obj/kvcore/tools/kv.o $(BUILD)/obj/kvcore/tools/elsewhere.o $(LIBKVCORE)
 $(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/tools/kv.o $(LIBKVCORE)
 $(BIN)/kvfs: $(BUILD)/obj/fsd/main.o $(LIBKVFS) $(LIBKVCORE)
-$(BIN)/kvcored: EXTRA_LIBS = $(MALLOC_LIBS)
+$(BIN)/kvcored $(BIN)/kvproxy: EXTRA_LIBS = $(MALLOC_LIBS)
 $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
-$(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
+$(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kvproxy $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
 	@mkdir -p $(@D)
 	$(if $(V),,@echo 'link $@')
 	$(Q)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
@@ -266,13 +268,13 @@ BASH_COMPLETIONS := $(PREFIX)/share/bash-completion/completions
 # Only of a system prefix: systemd looks nowhere else, and gives the service /var/lib/kvfs, which kvcored.conf names.
 UNITS := $(PREFIX)/lib/systemd/system
 CONFIG_DIR := $(DESTDIR)$(SYSCONFDIR)/kvfs
-CONFIGS := kvcored.conf kvsentinel.conf
+CONFIGS := kvcored.conf kvsentinel.conf kvproxy.conf
 CONFIG_TEXT = sed 's|/var/lib/kvfs|$(LOCALSTATEDIR)/lib/kvfs|; s|/etc/kvfs|$(SYSCONFDIR)/kvfs|' scripts/$$name
 MAN := $(PREFIX)/share/man
 
 install: all
 	install -d $(DESTDIR)$(PREFIX)/bin $(DESTDIR)$(PREFIX)/libexec/kvfs $(DESTDIR)$(SBINDIR)
-	for program in kvcored kvsentinel kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
+	for program in kvcored kvsentinel kvproxy kv kvfs; do install -m 755 $(BIN)/$$program $(DESTDIR)$(PREFIX)/bin/ || exit; done
 	install -m 755 $(LIBEXEC)/kv-copy $(DESTDIR)$(PREFIX)/libexec/kvfs/
 	ln -sf $(PREFIX)/bin/kvfs $(DESTDIR)$(SBINDIR)/mount.kvfs
 	for page in $(wildcard docs/man/*.[158]); do \
@@ -289,7 +291,7 @@ install: all
 
 # What is stored stays, and so does a configuration that somebody has changed.
 uninstall:
-	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
+	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kvproxy kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
 	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs
 	rm -f $(foreach section,1 5 8,$(patsubst docs/man/%,$(DESTDIR)$(MAN)/man$(section)/%,$(wildcard docs/man/*.$(section))))
 	rm -f $(patsubst scripts/completion/%.bash,$(DESTDIR)$(BASH_COMPLETIONS)/%,$(wildcard scripts/completion/*.bash))

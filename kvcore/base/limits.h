@@ -100,6 +100,11 @@
 #define TRANSFER_BYTES_MAX     (64u << 20)  /* such a file, without its holes; a longer one gives EXDEV */
 #define PARKED_BYTES_MAX       (256u << 20) /* requests of all clients that wait for a slot or a file on its way */
 
+/* kvproxy */
+#define PROXY_WINDOW_BYTES       (4u << 20) /* one connection's requests under way, with the answers that they may bring */
+#define PROXY_REQUEST_BYTES_MAX  (1ull << 30) /* requests under way, of all connections together */
+#define PROXY_TIMEOUT_MS_DEFAULT 30000
+
 /* Sentinels */
 #define SENTINELS_MAX            7  /* that share registers */
 #define MONITORS_MAX             64 /* shards that one sentinel watches */

@@ -4,6 +4,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 
+#include <fcntl.h>
 #include <signal.h>
 #include <stdlib.h>
 
@@ -139,7 +140,10 @@ void conn_flush_soon(struct conn *conn)
 
 static bool is_corked(const struct conn *conn) { return conn->hub->corked && !conn->apart; }
 
-static bool is_resting(const struct conn *conn) { return conn->hub->resting && !conn->apart && !conn->reads_always; }
+static bool is_resting(const struct conn *conn)
+{
+    return conn->held || (conn->hub->resting && !conn->apart && !conn->reads_always);
+}
 
 static bool may_resume(const struct conn *conn)
 {
@@ -300,7 +304,32 @@ void conn_flush(struct conn *conn)
         dirty_add(conn);
 }
 
+void conn_hold(struct conn *conn, bool held)
+{
+    conn->held = held;
+    if (held) {
+        conn->paused = true;
+        conn_read_stop(conn);
+    } else {
+        conn_flush_soon(conn);
+    }
+}
+
 /* --- end --- */
+
+int conn_hand_over(struct conn *conn, struct buf *unread)
+{
+    uv_os_fd_t fd;
+    CHECK(conn->held && !conn->in_batch);
+    conn_flush(conn);
+    int rc = conn->closing ? -ECONNRESET : conn_output_bytes(conn) ? KV_BUSY : uv_fileno(&conn->handle, &fd);
+    if (rc == 0)
+        rc = buf_append(unread, conn->in.data, conn->in.len);
+    if (rc == 0 && (rc = fcntl(fd, F_DUPFD_CLOEXEC, 0)) < 0)
+        rc = -errno;
+    conn_close(conn, rc < 0 ? rc : 0);
+    return rc;
+}
 
 static void on_closed(uv_handle_t *handle)
 {

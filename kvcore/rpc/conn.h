@@ -119,7 +119,7 @@ struct conn {
     struct conn *dirty_next, **dirty_link; /* links in one of the hub's lists; dirty_link is NULL while in none */
     uint64_t owed_bytes;                   /* this connection's part of hub->output_bytes */
     int error;
-    bool started, reading, paused, writing, closing, in_batch;
+    bool started, reading, paused, held, writing, closing, in_batch;
 };
 
 /* Prepares a zeroed conn and its libuv handle, TCP or Unix socket. The caller then accepts or connects on conn->stream,
@@ -136,6 +136,14 @@ void conn_flush(struct conn *conn);
 
 /* Flushes `out` before the loop next waits: for answers that are made outside a batch. Cheap to call often. */
 void conn_flush_soon(struct conn *conn);
+
+/* While a connection is held, no further message from it is handled; its output leaves as always. */
+void conn_hold(struct conn *conn, bool held);
+
+/* Gives up a held connection without ending it. Returns a new descriptor of its socket, and appends to `unread` what
+ * has come and was not handled. on_close follows, also after an error: KV_BUSY: output still waits for the peer;
+ * -ECONNRESET; -ENOMEM; -EMFILE. Not while a message from this connection is handled. */
+int conn_hand_over(struct conn *conn, struct buf *unread);
 
 /* Closes the connection; on_close follows after this call. May be called more than once: the first error counts. With
  * error 0, first flushes as much of `out` as the socket takes now. */

@@ -1,0 +1,95 @@
+/* A guest: the connection of one client to the proxy, until it ends or becomes a tunnel. guest.c takes its messages,
+ * relay.c passes them on, answers.c has what the proxy answers itself, and seekers.c makes tunnels.
+ *
+ * SESSIONS. A guest's requests go through the pool, whose session all guests share. At its first request that belongs
+ * to a session (triage.h) it gets a client of its own, which carries all its further requests and ends with it. That
+ * request is put aside until the earlier ones are answered, or it might overtake them. So is a hello with `shard`.
+ *
+ * If the own client loses its connection, the store may give the guest's locks to others, and nothing in the protocol
+ * could tell a thin client so. A guest that has asked for a lock or a nameless file is therefore closed then, as it
+ * would be by the node itself.
+ *
+ * BACK-PRESSURE. A guest is not read from while its requests under way fill PROXY_WINDOW_BYTES. Each counts with its own
+ * bytes and with those of the guest's longest recent answer, so a client that fetches long values and does not read
+ * them has few under way. Requests that wait for other clients do not count: the guest must be able to cancel them.
+ */
+#ifndef KV_PROXY_GUEST_H
+#define KV_PROXY_GUEST_H
+
+#include "kvcore/proxy/proxy.h"
+
+struct guest {
+    struct conn conn;
+    struct proxy *proxy;
+    LIST_ENTRY(guest) list;
+    uint64_t number;
+    char address[64];
+    struct client *own;        /* NULL: its requests go through the pool */
+    LIST_HEAD(, relay) relays; /* its requests under way */
+    uint64_t window_bytes;     /* what they count */
+    uint64_t answer_bytes;     /* what the next answer is expected to take */
+    struct buf aside;          /* the message that was put aside, encoded; of a seeker its hello for the node */
+    bool authenticated;
+    bool holds;  /* it has asked for a lock, or for a file without a name */
+    bool closed; /* the connection is; the guest stays until its requests are answered */
+    /* While it is a seeker: */
+    bool seeks;
+    TAILQ_ENTRY(guest) seekers;
+    uint32_t shard, hello_id;
+    uint64_t seek_until_ms;
+};
+
+/* Whom an answer goes to. */
+struct asker {
+    struct guest *guest;
+    uint32_t id;
+    bool listens; /* false: the message was a notification */
+};
+
+/* --- guest.c --- */
+
+/* NULL: out of memory. The caller accepts on guest->conn.stream, and then starts the guest or closes its connection. */
+struct guest *guest_new(struct proxy *proxy, bool unix_socket);
+int guest_start(struct guest *guest, uint64_t number);
+
+/* The proxy closes: so does the guest, without waiting for the store. */
+void guest_dismiss(struct guest *guest);
+
+/* Each sends an answer, if anybody waits for it. guest_answer returns its length. */
+size_t guest_answer(struct asker asker, const struct kv_reply *reply);
+void guest_refuse(struct asker asker, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
+
+/* A request has been answered, or the guest is no seeker any more: it goes on, if it can. May free the guest. */
+void guest_go_on(struct guest *guest);
+
+/* --- relay.c --- */
+
+/* Passes a request on to the store, and later its answer back. */
+void relay_begin(struct asker asker, const struct kv_request *request);
+
+/* Takes back the guest's request with this id, if it waits for other clients. */
+void relay_withdraw(struct guest *guest, uint64_t id);
+
+/* The connection has ended: gives up the requests that wait for other clients. The rest is still carried out. */
+void relays_abandon(struct guest *guest);
+
+void relays_free_spare(struct proxy *proxy);
+
+/* --- answers.c --- */
+
+/* Checks the password and the options of a hello. False: it has been refused. */
+bool answers_admit(struct asker asker, const struct kv_request *hello);
+
+/* Answers a request of TRIAGE_HERE. */
+void answers_give(struct asker asker, const struct kv_request *request);
+
+/* --- seekers.c --- */
+
+/* Makes the guest's connection a tunnel as soon as the shard's primary is known, or refuses the hello after a while. */
+void seeker_begin(struct asker asker, const struct kv_request *hello);
+void seeker_end(struct guest *guest);
+
+/* The scouts have news. */
+void seekers_review(struct proxy *proxy);
+
+#endif

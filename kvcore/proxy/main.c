@@ -1,0 +1,119 @@
+/* kvproxy. Reads its settings, connects to the store, listens, says that it is ready, and runs the loop until SIGTERM,
+ * SIGINT or SIGHUP.
+ *
+ * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/base/standard.h"
+#include "kvcore/base/version.h"
+#include "kvcore/proxy/proxy.h"
+#include "kvcore/rpc/daemon.h"
+#include "kvcore/rpc/endpoint.h"
+
+#include <argp.h>
+#include <stdio.h>
+
+const char *argp_program_version = "kvproxy " KVFS_VERSION;
+
+enum { FIRST_ATTEMPT_MS = 1000 };
+
+struct daemon {
+    uv_loop_t loop;
+    struct proxy_settings settings;
+    struct proxy proxy;
+    struct end_signals signals;
+    bool stopping;
+};
+
+static void stop(void *user)
+{
+    struct daemon *daemon = user;
+    if (!daemon->stopping)
+        proxy_stop(&daemon->proxy);
+    daemon->stopping = true;
+}
+
+static void raise_file_limit(uint32_t connections)
+{
+    uint64_t limit = daemon_raise_file_limit();
+    if (limit < connections + 64ull)
+        log_warning("only %llu files may be open, fewer than max-connections (%u) needs; raise `ulimit -n`",
+                    (unsigned long long)limit, connections);
+}
+
+/* A store that is away may come; one that refuses the proxy needs the operator. */
+static int meet_store(struct daemon *daemon, char *why, size_t why_bytes)
+{
+    int rc = client_await(daemon->proxy.pool, FIRST_ATTEMPT_MS, why, why_bytes);
+    if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT)
+        return rc;
+    why[0] = '\0';
+    return 0;
+}
+
+/* Listens on all addresses, and writes them to `ready` as a client would name them. */
+static int listen_everywhere(struct daemon *daemon, struct buf *ready, char *why, size_t why_bytes)
+{
+    const struct proxy_settings *settings = &daemon->settings;
+    char named[sizeof settings->unix_path];
+    int rc = 0;
+    for (unsigned i = 0; rc == 0 && i < settings->listen_count; i++) {
+        int port;
+        const char *host = settings->listen[i].host;
+        rc = listeners_add_tcp(&daemon->proxy.listeners, &settings->listen[i], &port, why, why_bytes);
+        if (rc == 0)
+            rc = buf_printf(ready, strchr(host, ':') ? " kv://[%s]:%d" : " kv://%s:%d", host, port);
+    }
+    if (rc < 0 || !settings->unix_path[0])
+        return rc;
+    rc = listeners_add_unix(&daemon->proxy.listeners, settings->unix_path, why, why_bytes);
+    if (rc == 0)
+        rc = endpoint_absolute(settings->unix_path, named, sizeof named);
+    return rc < 0 ? rc : buf_printf(ready, " kv+unix://%s", named);
+}
+
+/* After a failure, everything that was opened is closed when the loop has run. */
+static int start(struct daemon *daemon, char *why, size_t why_bytes)
+{
+    struct buf ready = {0};
+    int rc = proxy_start(&daemon->proxy, &daemon->loop, &daemon->settings);
+    if (rc < 0)
+        return rc;
+    rc = meet_store(daemon, why, why_bytes);
+    if (rc == 0)
+        rc = listen_everywhere(daemon, &ready, why, why_bytes);
+    if (rc == 0)
+        rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+    for (int i = 0; i < daemon->signals.count; i++)
+        uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not cut the stop short */
+    if (rc == 0) {
+        printf("kvproxy %s ready:%.*s\n", KVFS_VERSION, (int)ready.len, ready.data);
+        fflush(stdout);
+    } else {
+        stop(daemon);
+    }
+    buf_close(&ready);
+    return rc;
+}
+
+int main(int argc, char **argv)
+{
+    static struct daemon daemon;
+    char why[ERROR_TEXT_BYTES + 256] = "";
+    standard_open();
+    proxy_settings_read(argc, argv, &daemon.settings);
+    log_open("kvproxy", daemon.settings.log_level);
+    raise_file_limit(daemon.settings.connections_max);
+    uv_loop_init(&daemon.loop);
+    int started = start(&daemon, why, sizeof why);
+    if (started < 0)
+        fprintf(stderr, "kvproxy: %s\n", why[0] ? why : error_text(started));
+    uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    end_signals_close(&daemon.signals);
+    uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    int rc = uv_loop_close(&daemon.loop);
+    if (started < 0)
+        return 1;
+    log_info(rc == 0 ? "stopped" : "stopped with work left over; please report this");
+    return 0;
+}

@@ -1,0 +1,120 @@
+#include "kvcore/proxy/proxy.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/proxy/guest.h"
+
+enum { REFUSED_LOG_MS = 10000, STOP_MS = 2000, STOP_LOOK_MS = 5 };
+
+#define PROXY_OF(pointer, member) ((struct proxy *)((char *)(pointer)-offsetof(struct proxy, member)))
+
+/* Refused clients try again and again, so one log line covers all refusals since the last. */
+static void log_refused(struct proxy *proxy)
+{
+    uint64_t now_ms = uv_now(proxy->loop);
+    if (proxy->refused_logged_ms && now_ms - proxy->refused_logged_ms < REFUSED_LOG_MS)
+        return;
+    log_warning("connections refused, as max-connections (%u) has been reached: %llu since the last line like this",
+                proxy->settings->connections_max, (unsigned long long)(proxy->refused - proxy->refused_logged));
+    proxy->refused_logged = proxy->refused;
+    proxy->refused_logged_ms = now_ms;
+}
+
+static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
+{
+    struct proxy *proxy = PROXY_OF(listeners, listeners);
+    struct guest *guest = guest_new(proxy, unix_socket);
+    if (!guest)
+        return -ENOMEM;
+    int rc = uv_accept(listener, &guest->conn.stream);
+    if (rc == 0 && proxy->connections + proxy->tunnels.count > proxy->settings->connections_max) {
+        proxy->refused++;
+        log_refused(proxy);
+        rc = KV_BUSY;
+    }
+    if (rc == 0)
+        rc = guest_start(guest, ++proxy->accepted);
+    if (rc < 0)
+        conn_close(&guest->conn, rc);
+    return 0;
+}
+
+static void on_listener_closed(struct listeners *listeners) { (void)listeners; }
+
+static void on_state(void *user, bool connected, const char *why)
+{
+    (void)user;
+    log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", why);
+}
+
+static void on_news(struct scouts *scouts) { seekers_review(PROXY_OF(scouts, scouts)); }
+
+static void on_lost(struct scouts *scouts, uint32_t shard, const char *why)
+{
+    unsigned count = tunnels_close(&PROXY_OF(scouts, scouts)->tunnels, shard);
+    if (count)
+        log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, why);
+}
+
+struct client_options proxy_client_options(const struct proxy *proxy)
+{
+    return (struct client_options){.name = "kvproxy", .timeout_ms = proxy->settings->timeout_ms, .lasting = true};
+}
+
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings)
+{
+    proxy->loop = proxy->tunnels.loop = loop;
+    proxy->settings = settings;
+    struct client_options options = proxy_client_options(proxy);
+    options.on_state = on_state;
+    int rc = conn_hub_init(&proxy->hub, loop);
+    if (rc == 0)
+        rc = client_new(loop, &settings->store, &options, &proxy->pool);
+    if (rc < 0) {
+        conn_hub_close(&proxy->hub);
+        return rc;
+    }
+    proxy->listeners =
+        (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
+    TAILQ_INIT(&proxy->seekers);
+    uv_timer_init(loop, &proxy->seek_timer);
+    uv_timer_init(loop, &proxy->stop_timer);
+    proxy->seek_timer.data = proxy->stop_timer.data = proxy;
+    proxy->started_ms = uv_now(loop);
+    proxy->scouts = (struct scouts){
+        .store = &settings->store, .backend = client_backend(proxy->pool), .on_news = on_news, .on_lost = on_lost};
+    scouts_start(&proxy->scouts, loop);
+    return 0;
+}
+
+void proxy_guest_left(struct proxy *proxy)
+{
+    if (!proxy->closing || !LIST_EMPTY(&proxy->guests))
+        return;
+    relays_free_spare(proxy);
+    conn_hub_close(&proxy->hub);
+}
+
+static void on_stop_timer(uv_timer_t *timer)
+{
+    struct proxy *proxy = timer->data;
+    struct guest *guest;
+    if (proxy->passing && uv_now(proxy->loop) < proxy->stop_by_ms)
+        return;
+    proxy->closing = true;
+    LIST_FOREACH(guest, &proxy->guests, list)
+        guest_dismiss(guest);
+    tunnels_close(&proxy->tunnels, 0);
+    scouts_close(&proxy->scouts);
+    client_free(proxy->pool, NULL, NULL);
+    uv_close((uv_handle_t *)&proxy->seek_timer, NULL);
+    uv_close((uv_handle_t *)&proxy->stop_timer, NULL);
+    proxy_guest_left(proxy);
+}
+
+void proxy_stop(struct proxy *proxy)
+{
+    listeners_close(&proxy->listeners);
+    proxy->hub.resting = true;
+    proxy->stop_by_ms = uv_now(proxy->loop) + STOP_MS;
+    uv_timer_start(&proxy->stop_timer, on_stop_timer, 0, STOP_LOOK_MS);
+}

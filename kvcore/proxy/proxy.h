@@ -1,0 +1,67 @@
+/* kvproxy: a server for clients that know of one node only, and a client of all nodes of a store.
+ *
+ *   thin clients ===> guests ---+--- the pool: one client of the store, a connection to each shard ---> shards
+ *                               +--- a guest's own client, once it locks, holds or watches ----------->
+ *   mounts =========> tunnels: one for each mount and shard, byte for byte ---------------------------->
+ *
+ * The client library routes, splits and repeats (kvcore/client/client.h). Its sessions last, so a change that is passed
+ * on happens once, also across a failover. All that the guests have sent in one turn of the loop leaves in one write
+ * for each shard, and the answers in one for each guest.
+ *
+ * A client with a session of its own says `hello` with `shard`, and its connection becomes a tunnel to that shard's
+ * primary. Its session, leases and locks are then the node's business alone, and it can go on through any other proxy.
+ * Rejected: to pass such a client's requests on. The proxy would have to keep its stored answers and answer for its
+ * leases, and could not be replaced.
+ */
+#ifndef KV_PROXY_PROXY_H
+#define KV_PROXY_PROXY_H
+
+#include "kvcore/client/client.h"
+#include "kvcore/proxy/scouts.h"
+#include "kvcore/proxy/settings.h"
+#include "kvcore/rpc/conn.h"
+#include "kvcore/rpc/listeners.h"
+
+struct guest;
+struct relay;
+
+struct proxy {
+    struct client *pool;
+    struct listeners listeners;
+    /* The fields below are for the files of this folder. */
+    uv_loop_t *loop;
+    const struct proxy_settings *settings;
+    struct conn_hub hub;
+    struct scouts scouts;
+    LIST_HEAD(, guest) guests;
+    TAILQ_HEAD(, guest) seekers; /* guests that wait for a tunnel, in the order of their deadlines */
+    uv_timer_t seek_timer;
+    uv_timer_t stop_timer;
+    LIST_HEAD(, relay) spare_relays;
+    uint32_t spare_count;
+    uint32_t connections; /* of guests */
+    uint32_t own_clients;
+    uint64_t passing;       /* requests under way that wait for nothing but the store */
+    uint64_t waiting;       /* the others */
+    uint64_t request_bytes; /* of both */
+    uint64_t requests, passed, unanswered, accepted, refused; /* so far */
+    uint64_t refused_logged, refused_logged_ms;
+    uint64_t started_ms, stop_by_ms;
+    bool closing;
+    struct tunnels tunnels;
+};
+
+/* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed, and
+ * both must stay until the loop has ended. -ENOMEM, or libuv's error. */
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings);
+
+/* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */
+void proxy_stop(struct proxy *proxy);
+
+/* For guests: the options of every client of the store. */
+struct client_options proxy_client_options(const struct proxy *proxy);
+
+/* For guests: one has been freed. */
+void proxy_guest_left(struct proxy *proxy);
+
+#endif

@@ -1,0 +1,227 @@
+#include "kvcore/proxy/scouts.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/client/uplink.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { SINGLE_SHARD = 1 };
+
+struct scout {
+    struct uplink uplink;
+    LIST_ENTRY(scout) list;
+    struct scouts *scouts;
+    uint32_t shard;
+    char addresses[]; /* as the map had them when the scout began */
+};
+
+/* --- one scout --- */
+
+static void on_up(struct uplink *uplink)
+{
+    struct scout *scout = uplink->owner;
+    uplink_proved(uplink);
+    uplink_expect(uplink);
+    scout->scouts->on_news(scout->scouts);
+}
+
+static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
+{
+    (void)code, (void)refused;
+    struct scout *scout = uplink->owner;
+    if (was_up)
+        scout->scouts->on_lost(scout->scouts, scout->shard, uplink->why);
+}
+
+static void on_message(struct uplink *uplink, const struct message *message)
+{
+    (void)message;
+    uplink_break(uplink, -EPROTO, "it sent what nobody has asked for");
+}
+
+static bool awaits(const struct uplink *uplink)
+{
+    (void)uplink;
+    return true;
+}
+
+static void on_closed(struct uplink *uplink) { free(uplink->owner); }
+
+static const struct uplink_events scout_events = {
+    .on_up = on_up, .on_down = on_down, .on_message = on_message, .awaits = awaits, .on_closed = on_closed};
+
+static int address_of(const struct scouts *scouts, const struct map_shard *shard, struct address *ret_address)
+{
+    char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
+    if (scouts->is_single) {
+        *ret_address = *scouts->store;
+        return 0;
+    }
+    snprintf(text, sizeof text, "kv://%s", shard->addresses);
+    for (char *space; (space = strchr(text, ' '));)
+        *space = ',';
+    int rc = address_parse(text, ret_address, why, sizeof why);
+    return rc < 0 ? rc : address_set_password(ret_address, scouts->store->password);
+}
+
+static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
+{
+    struct address address;
+    struct scout *scout = calloc(1, sizeof *scout + strlen(shard->addresses) + 1);
+    int rc = scout ? address_of(scouts, shard, &address) : -ENOMEM;
+    if (rc == 0)
+        rc = uplink_start(&scout->uplink, scouts->timer.loop, &address, "kvproxy scout", &scout_events, scout);
+    if (rc < 0) {
+        free(scout);
+        return rc;
+    }
+    scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
+    scout->scouts = scouts;
+    scout->shard = shard->number;
+    strcpy(scout->addresses, shard->addresses);
+    LIST_INSERT_HEAD(&scouts->list, scout, list);
+    return 0;
+}
+
+static void scout_end(struct scout *scout)
+{
+    LIST_REMOVE(scout, list);
+    uplink_close(&scout->uplink);
+}
+
+static struct scout *scout_of(const struct scouts *scouts, uint32_t shard)
+{
+    struct scout *scout;
+    LIST_FOREACH(scout, &scouts->list, list)
+        if (scout->shard == shard)
+            return scout;
+    return NULL;
+}
+
+/* --- the map --- */
+
+static struct slot_map *single_new(void)
+{
+    struct slot_map *map = slot_map_new(0);
+    if (map && slot_map_add(map, "") == SINGLE_SHARD)
+        return map;
+    slot_map_free(map);
+    return NULL;
+}
+
+int scouts_encode_single(struct buf *out)
+{
+    struct slot_map *map = single_new();
+    int rc = map ? slot_map_encode(out, map) : -ENOMEM;
+    slot_map_free(map);
+    return rc;
+}
+
+bool scouts_means_single(const struct kv_reply *reply)
+{
+    return reply->error ? reply->error == -ENOSYS : reply->bytes == 0; /* an older node does not know `map` */
+}
+
+/* Ends the scouts that a new map has overtaken. One that has its primary knows the members better than the map does. */
+static void dismiss(struct scouts *scouts, const struct slot_map *map)
+{
+    for (struct scout *scout = LIST_FIRST(&scouts->list), *next; scout; scout = next) {
+        const struct map_shard *shard = slot_map_shard(map, scout->shard);
+        next = LIST_NEXT(scout, list);
+        if (!shard || map->cluster != scouts->map->cluster) {
+            scouts->on_lost(scouts, scout->shard, "the store has other shards now");
+            scout_end(scout);
+        } else if (!uplink_is_up(&scout->uplink) && strcmp(shard->addresses, scout->addresses) != 0) {
+            scout_end(scout);
+        }
+    }
+}
+
+static void on_map(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct scouts *scouts = (struct scouts *)((char *)call - offsetof(struct scouts, reading));
+    struct slot_map *map = NULL;
+    bool is_single = scouts_means_single(reply);
+    scouts->reads = false;
+    if (scouts->closing)
+        return;
+    if (is_single)
+        map = single_new();
+    else if (reply->error || slot_map_decode(kv_reply_bytes(reply), &map) < 0)
+        return;
+    if (!map || (scouts->map && map->cluster == scouts->map->cluster && map->version < scouts->map->version)) {
+        slot_map_free(map);
+        return;
+    }
+    dismiss(scouts, map);
+    slot_map_free(scouts->map);
+    scouts->map = map;
+    scouts->is_single = is_single;
+    if (is_single && LIST_EMPTY(&scouts->list))
+        scout_begin(scouts, &map->shards[0]); /* after a failure scouts_find tries again, and tells */
+    scouts->on_news(scouts);
+}
+
+static void read_map(struct scouts *scouts)
+{
+    const struct kv_request request = {.op = KV_OP_SLOT_MAP};
+    if (scouts->reads)
+        return;
+    scouts->reads = true;
+    scouts->reading = (struct kv_call){.on_reply = on_map};
+    const struct kv_reply *reply = backend_submit(scouts->backend, &request, &scouts->reading);
+    if (reply)
+        on_map(&scouts->reading, reply);
+}
+
+static void on_timer(uv_timer_t *timer) { read_map(timer->data); }
+
+/* --- public --- */
+
+void scouts_start(struct scouts *scouts, uv_loop_t *loop)
+{
+    uv_timer_init(loop, &scouts->timer);
+    scouts->timer.data = scouts;
+    uv_timer_start(&scouts->timer, on_timer, 0, CLIENT_MEMBERS_MS);
+}
+
+void scouts_close(struct scouts *scouts)
+{
+    scouts->closing = true;
+    while (!LIST_EMPTY(&scouts->list))
+        scout_end(LIST_FIRST(&scouts->list));
+    slot_map_free(scouts->map);
+    scouts->map = NULL;
+    uv_close((uv_handle_t *)&scouts->timer, NULL);
+}
+
+static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
+{
+    const struct conn *conn = uplink_conn(&scout->uplink);
+    int bytes = sizeof ret_end->socket;
+    ret_end->path = conn->handle.type == UV_TCP ? NULL : scout->scouts->store->path;
+    return ret_end->path || uv_tcp_getpeername(&conn->tcp, (struct sockaddr *)&ret_end->socket, &bytes) == 0;
+}
+
+bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, char *why, size_t why_bytes)
+{
+    enum { SOON_MS = 50 };
+    const struct map_shard *shard = scouts->map ? slot_map_shard(scouts->map, number) : NULL;
+    struct scout *scout = scout_of(scouts, number);
+    if (scout && uplink_is_up(&scout->uplink) && end_of(scout, ret_end))
+        return true;
+    int rc = shard && !scout ? scout_begin(scouts, shard) : 0;
+    if (!scouts->map)
+        snprintf(why, why_bytes, "the proxy has not reached its store yet; its log says why");
+    else if (!shard)
+        snprintf(why, why_bytes, "the proxy's store has no shard %u", number);
+    else
+        snprintf(why, why_bytes, "the proxy reaches no primary of shard %u: %.240s", number,
+                 rc < 0                          ? error_text(rc)
+                 : scout && scout->uplink.why[0] ? scout->uplink.why
+                                                 : "no answer yet");
+    if (uv_timer_get_due_in(&scouts->timer) > SOON_MS)
+        uv_timer_start(&scouts->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
+    return false;
+}

@@ -1,0 +1,47 @@
+#include "kvcore/proxy/triage.h"
+
+enum { REQUEST_BYTES = 256, REF_BYTES = 16 };
+
+enum triage triage_of(const struct kv_request *request)
+{
+    switch (request->op) {
+    case KV_OP_HELLO:
+    case KV_OP_BYE:
+    case KV_OP_CLAIM:
+    case KV_OP_RECALLED:
+    case KV_OP_CANCEL:
+    case KV_OP_INFO:
+    case KV_OP_SLOT_LIST:
+        return TRIAGE_HERE;
+    case KV_OP_KILL:
+    case KV_OP_TIES:
+    case KV_OP_JOIN:
+    case KV_OP_CARRY:
+        return TRIAGE_NODE;
+    case KV_OP_LOCK:
+    case KV_OP_TMPFILE:
+        return TRIAGE_HOLD;
+    case KV_OP_WATCH:
+        return triage_waits(request) ? TRIAGE_WATCH : TRIAGE_PASS;
+    default:
+        break;
+    }
+    uint32_t flags = kv_op_info(request->op)->flags;
+    if (flags & (KV_OP_M | KV_OP_S))
+        return flags & KV_OP_S ? TRIAGE_SENTINEL : TRIAGE_NODE;
+    return request->options & KV_OPT_HOLD ? TRIAGE_HOLD : TRIAGE_PASS;
+}
+
+bool triage_waits(const struct kv_request *request)
+{
+    return request->options & (request->op == KV_OP_WATCH ? KV_OPT_SINCE | KV_OPT_CURSOR : KV_OPT_WAIT);
+}
+
+uint64_t triage_bytes(const struct kv_request *request)
+{
+    uint64_t bytes = REQUEST_BYTES + request->node.name.len + request->target.name.len + request->value.len +
+                     request->name.len + request->after.len + request->groups.len + request->durability.len;
+    for (size_t i = 0; i < request->node_count; i++)
+        bytes += REF_BYTES + request->nodes[i].name.len + (request->values ? request->values[i].len : 0);
+    return bytes;
+}

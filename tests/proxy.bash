@@ -1,0 +1,63 @@
+# Proxies and a load balancer: `load ../proxy` in the .bats file, behind `load ../shard`.
+#
+#     start_node a
+#     start_proxy p "kv://$(address_of a)"
+#     on p set key value
+#
+# Each is named by a word, as nodes are, and on, address_of, stop_node, kill_node and teardown_nodes work for them.
+
+# start_proxy NAME ARGUMENT...: ready when this returns. It keeps its port when it is started again.
+start_proxy() {
+    local name=$1
+    shift
+    : >"$T/$name.out"
+    "$KV_BIN/kvproxy" --listen "127.0.0.1:${NODE_PORT[$name]:-0}" "$@" >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
+    NODE_PID[$name]=$!
+    wait_until node_ready_or_gone "$name" || return 1
+    if ! node_is_ready "$name"; then
+        echo "the proxy $name did not start:"
+        cat "$T/$name.log"
+        return 1
+    fi
+    NODE_PORT[$name]=$(sed -nE 's!.* kv://127\.0\.0\.1:([0-9]+).*!\1!p' "$T/$name.out")
+    echo "127.0.0.1:${NODE_PORT[$name]}" >"$T/$name.address"
+}
+
+# hash_of NODE...: the address that spreads keys over them.
+hash_of() {
+    local name list=
+    for name; do list+=,$(address_of "$name"); done
+    echo "kv+hash://${list#,}"
+}
+
+# figure NAME SECTION FIELD: of `info`.
+figure() { on "$1" --json info "$2" | jq -r ".$2.$3"; }
+
+# figure_is NAME SECTION FIELD VALUE
+figure_is() { [ "$(figure "$1" "$2" "$3")" = "$4" ]; }
+
+# start_balancer NAME FIRST SECOND: haproxy, which takes the second proxy only while the first is gone.
+start_balancer() {
+    local name=$1 haproxy
+    haproxy=$(PATH=$PATH:/usr/sbin command -v haproxy) || skip "there is no haproxy: run scripts/install"
+    cat >"$T/$name.cfg" <<CFG
+listen kvfs
+    bind fd@9
+    mode tcp
+    timeout connect 1s
+    timeout client 1h
+    timeout server 1h
+    server first $(address_of "$2") check inter 50ms fall 1 rise 1
+    server second $(address_of "$3") backup
+CFG
+    # haproxy takes no port 0, so it is given a socket that listens already.
+    /usr/bin/python3 -c 'import os, socket, sys
+listener = socket.create_server(("127.0.0.1", 0))
+os.dup2(listener.fileno(), 9)
+print("127.0.0.1:%d" % listener.getsockname()[1], flush=True)
+os.dup2(2, 1)
+os.execv(sys.argv[1], sys.argv[1:])' "$haproxy" -db -n 100 -f "$T/$name.cfg" >"$T/$name.address" 2>"$T/$name.log" </dev/null 3>&- &
+    NODE_PID[$name]=$!
+    wait_until test -s "$T/$name.address"
+    NODE_PORT[$name]=$(cut -d: -f2 "$T/$name.address")
+}

@@ -1,0 +1,237 @@
+"""A stranger talks to kvproxy. As stranger.py, whose checks can be named here, too.
+
+    proxied.py ADDRESS CHECK [ARGUMENT...]
+
+ADDRESS is the proxy's; NODE among the arguments is that of a node behind it.
+"""
+import os
+import select
+import signal
+import sys
+import time
+
+import msgpack
+
+import stranger
+from stranger import NOTIFICATION, Stranger, resident_bytes
+
+
+def until(condition):
+    give_up = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < give_up, "waited in vain"
+        time.sleep(0.005)
+
+
+def figure(s, name):
+    return s.call("info", "proxy")["proxy"][name]
+
+
+def answers(s, count):
+    """(error, result) by message id."""
+    return {id: (error, result) for _, id, error, result in (s.answer() for _ in range(count))}
+
+
+def check_one_node(address):
+    """Without hello, and with no sign of what is behind the proxy."""
+    s = Stranger(address)
+    assert s.call("ping") == "pong"
+    assert s.call("set", "dir/n", "1") > 0
+    assert s.call("incr", "dir/n") == 2
+    assert s.call("incr", "dir/n", 1, {"round": 7}) == 3
+    assert s.call("get", "dir/n") == b"3"
+    assert s.call("slots") == []
+    assert s.call("bye") is None
+    assert s.call("info")["server"]["mode"] == "proxy"
+    assert s.call("info", "keyspace")["keyspace"]["nodes"] >= 3
+    s.refused("EINVAL", "no section", "info", "nonsense")
+    assert s.call("hello")["server"] == "kvproxy"
+    assert set(s.call("hello", {"session": 0, "lease": True})) == {"server", "version", "protocol"}
+    assert s.call("map")
+    for method, *params in ("failover",), ("replicas",), ("kill", 1), ("join", b""), ("carry", b""), ("promote",):
+        s.refused("ENOTSUP", "send that to a node of its store, kv", method, *params)
+    s.refused("ENOTSUP", "send that to a sentinel", "shards")
+
+
+def check_sessions(address):
+    """Locks and nameless files belong to one connection, and end with it."""
+    one, two, other = Stranger(address), Stranger(address), Stranger(address)
+    # The lock must not overtake the requests before it.
+    one.send(b"".join(one.request("set", f"job{i}", "") for i in range(500)) + one.request("lock", "job499"))
+    assert not any(error for error, _ in answers(one, 501).values())
+    assert other.call("getlock", "job499")["mode"] == "exclusive"
+    other.call("unlock", "job499")
+    two.refused("EAGAIN", "", "lock", "job499")
+    two.send(two.request("lock", "job499", {"wait": True}))
+    waiting = two.id
+    assert two.call("ping") == "pong"
+    two.send(msgpack.packb([NOTIFICATION, "cancel", [waiting]]))
+    assert answers(two, 1)[waiting][0][0] == "EINTR"
+    nameless = [one.call("tmpfile", "")[0], one.call("unlink", "job1", {"hold": True})]
+    other.call("release", *nameless)
+    assert other.call("exists", *nameless) == 2
+    two.send(two.request("lock", "job499", {"wait": True}))
+    until(lambda: figure(other, "waiting") == 1)
+    assert figure(other, "own_sessions") == 2
+    one.socket.close()
+    assert answers(two, 1) == {two.id: (None, None)}
+    until(lambda: other.call("exists", *nameless) == 0)
+    two.socket.close()
+    until(lambda: figure(other, "own_sessions") == 0 and other.call("locks") == [])
+
+
+def check_watch(address):
+    s, other = Stranger(address), Stranger(address)
+    start = s.call("watch", "news")[-1]
+    onward = {"cursor": start["cursor"]} if "cursor" in start else {"since": start["index"], "history": start["history"]}
+    s.send(s.request("watch", "news", onward))
+    until(lambda: figure(other, "waiting") == 1)
+    other.call("set", "news", "x")
+    assert s.answer()[3][0]["key"] == "news"
+    s.send(s.request("watch", "quiet", onward) * 3)
+    until(lambda: figure(other, "waiting") >= 1)
+    s.socket.close()
+    until(lambda: figure(other, "waiting") == 0 and figure(other, "own_sessions") == 0)
+
+
+def check_leaves_at_once(address):
+    """What a client has sent before it closed its connection is carried out."""
+    for first in ("ping", []), ("tmpfile", [""]):
+        s = Stranger(address)
+        s.send(msgpack.packb([NOTIFICATION, *first]) + msgpack.packb([NOTIFICATION, "incr", ["left"]]) * 1000)
+        s.socket.close()
+    s = Stranger(address)
+    until(lambda: s.ask("get", "left")[1] == b"2000")
+
+
+def check_slow_reader(address):
+    """Who asks for gigabytes and reads nothing is held, and costs a bounded amount of memory."""
+    other, greedy = Stranger(address), Stranger(address)
+    value = b"x" * (1 << 18)
+    other.call("set", "large", value)
+    pid = other.call("info")["server"]["pid"]
+    before = resident_bytes(pid)
+    greedy.send(greedy.request("get", "large") * 4000)
+    assert select.select([greedy.socket], [], [], 20)[0]
+    for _ in range(20):
+        until(lambda: figure(other, "under_way") == 0)
+        assert other.call("get", "large") == value
+    assert figure(other, "passed") < 200
+    assert resident_bytes(pid) - before < 128 << 20
+    for _ in range(300):
+        assert greedy.answer()[3] == value
+
+
+def check_spread(address, *nodes):
+    """Requests with many keys are split and merged, and the root is the union."""
+    s = Stranger(address)
+    keys = [f"key{i:02}" for i in range(60)]
+    pairs = [word for key in keys for word in (key, key.upper())]
+    s.refused("CROSSSLOT", "", "mset", *pairs)
+    assert s.call("ls") == []
+    s.call("mset", *pairs, {"split": True})
+    parts = [Stranger(node).call("ls") for node in nodes]
+    assert all(parts) and sorted(sum(parts, [])) == keys, parts
+    assert s.call("ls") == keys
+    assert s.call("ls", "", {"after": keys[9], "limit": 5}) == keys[10:15]
+    assert sorted(entry[0] for entry in s.call("readdir", "", 0)) == keys
+    assert s.call("mget", "none", *reversed(keys)) == [None] + [key.upper().encode() for key in reversed(keys)]
+    assert s.call("exists", *keys, "none") == 60
+    assert s.call("del", *keys[:50], "none") == 50
+    assert s.call("ls") == keys[50:]
+
+
+def check_counts(address, stop_file):
+    """Counts up in a pipeline until the file exists. Each answer is the next number: none is lost, none comes twice."""
+    s = Stranger(address)
+    count = 0
+    while not os.path.exists(stop_file):
+        s.send(b"".join(s.request("incr", "n") for _ in range(50)))
+        got = answers(s, 50)
+        assert [got[id] for id in sorted(got)] == [(None, count + 1 + i) for i in range(50)], (count, got)
+        count += 50
+    assert s.call("get", "n") == str(count).encode()
+
+
+def check_loses_lock(address, node_pid):
+    """Who holds a lock hears that the store is gone; others wait, and are told after the timeout."""
+    holder, other = Stranger(address), Stranger(address)
+    holder.call("lock", "")
+    os.kill(int(node_pid), signal.SIGKILL)
+    assert holder.answer() is None
+    other.refused("ETIMEDOUT", "no answer within", "get", "key")
+    assert figure(other, "unanswered") == 1 and figure(other, "connected") == 0
+
+
+def check_stop(address, node_pid):
+    """A request that is under way when the proxy is told to stop gets its answer."""
+    s, other = Stranger(address), Stranger(address)
+    pid = other.call("info")["server"]["pid"]
+    os.kill(int(node_pid), signal.SIGSTOP)
+    s.send(s.request("incr", "n"))
+    until(lambda: figure(other, "under_way") == 1)
+    os.kill(pid, signal.SIGTERM)
+
+    def is_refused():
+        try:
+            Stranger(address).socket.close()
+        except ConnectionError:
+            return True
+    until(is_refused)
+    os.kill(int(node_pid), signal.SIGCONT)
+    assert s.answer()[3] == 1
+    assert s.answer() is None
+
+
+def check_tunnel(address):
+    """The proxy's password is "secret", and the store has another."""
+    s, other = Stranger(address), Stranger(address)
+    other.call("hello", {"password": "secret"})
+    s.refused("NOAUTH", "", "hello", {"shard": 1})
+    s.refused("MOVED", "no shard 2", "hello", {"shard": 2, "password": "secret"})
+    # Requests before the hello are the proxy's, those behind it the node's.
+    s.send(s.request("set", "key", "v") + s.request("hello", {"shard": 1, "session": 0, "lease": True}) +
+           s.request("info", "server"))
+    _, hello, info = (s.answer()[3] for _ in range(3))
+    assert hello["server"] == "kvcored" and hello["lease_ms"] and info["server"]["mode"] == "server"
+    value = bytes(range(256)) * (1 << 15)
+    s.call("set", "large", value)
+    assert s.call("get", "large") == value
+    assert figure(other, "tunnels") == 1
+    s.is_hung_up_on(b"GET / HTTP/1.1\r\n\r\n")
+    s = Stranger(address)
+    s.call("hello", {"shard": 1, "password": "secret"})
+    s.socket.close()
+    until(lambda: figure(other, "tunnels") == 0)
+    other.call("lock", "key")
+    other.refused("EINVAL", "take a new one", "hello", {"shard": 1})
+
+
+def check_eject(address, node, node_pid):
+    s = Stranger(address)
+    for option in {"shard": 1}, {"lease": True}, {"session": 0}:
+        s.refused("ENOTSUP", "--eject", "hello", option)
+    keys = [f"key{i}" for i in range(60)]
+    for key in keys:
+        s.call("set", key, "old")
+    lost = Stranger(node).call("ls")
+    assert 0 < len(lost) < len(keys)
+    os.kill(int(node_pid), signal.SIGSTOP)
+    assert s.call("mget", *keys) == [None if key in lost else b"old" for key in keys]
+    assert figure(s, "ejected") == 1
+    s.call("set", lost[0], "new")
+    assert s.call("get", lost[0]) == b"new"
+    os.kill(int(node_pid), signal.SIGCONT)
+    until(lambda: figure(s, "ejected") == 0)
+    assert s.call("mget", *keys) == [b"old"] * len(keys)
+    os.kill(int(node_pid), signal.SIGKILL)
+    assert s.call("get", lost[0]) == b"new"
+
+
+def main():
+    address, name, *arguments = sys.argv[1:]
+    (globals().get("check_" + name) or getattr(stranger, "check_" + name))(address, *arguments)
+
+
+if __name__ == "__main__":
+    main()
