@@ -455,6 +455,22 @@ void locks_end(struct locks *locks, struct locker *locker)
     }
 }
 
+void locks_end_node(struct locks *locks, uint64_t node)
+{
+    struct lock_file *file = file_find(locks, node);
+    for (int family = 0; file && family < FAMILIES; family++) {
+        struct lock_owner *owner;
+        CHECK(TAILQ_EMPTY(&file->waits[family]));
+        while ((owner = TAILQ_FIRST(&file->owners[family]))) {
+            while (!RB_EMPTY(&owner->locks))
+                lock_end(locks, owner, RB_ROOT(&owner->locks));
+            owner_free_if_idle(owner);
+        }
+    }
+    if (file)
+        file_free_if_idle(locks, file);
+}
+
 void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user)
 {
     const struct lock_owner *owner;

@@ -82,6 +82,9 @@ void locks_leave(struct locks *locks, struct lock_wait *wait);
 /* Ends all locks of a session, which may grant those that others wait for. The session must have no waiting request. */
 void locks_end(struct locks *locks, struct locker *locker);
 
+/* Ends all locks on a node, for which no request may wait. */
+void locks_end_node(struct locks *locks, uint64_t node);
+
 /* Calls on_node for each node on which the session has a lock or waits for one, at least once. */
 void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user);
 

@@ -33,14 +33,15 @@ static void rights(struct list *list, const struct node *node)
     while (dentry && dentry->dir && list->count < CHANGES_MAX) {
         list->changes[list->count++] =
             (struct kv_change){.id = dentry->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(dentry)};
-        const struct link *next = dentry->kind == DENTRY_LINK ? link_of(dentry)->next : NULL;
-        dentry = next ? &next->dentry : NULL;
+        dentry = node_next_dentry(dentry);
     }
 }
 
 size_t changes_of(const struct effect *effect, struct kv_change *changes)
 {
     struct list list = {changes, 0};
+    if (effect->flags & EFFECT_MOVED)
+        return 0;
     switch (effect->kind) {
     case EFFECT_LINK:
         inode(&list, effect->id, false);
@@ -83,6 +84,9 @@ size_t changes_of(const struct effect *effect, struct kv_change *changes)
         inode(&list, effect->id, false);
         break;
     case EFFECT_RELEASE:
+    case EFFECT_STAMP:
+    case EFFECT_ALIGN:
+    case EFFECT_PLACE:
         break;
     }
     return list.count;

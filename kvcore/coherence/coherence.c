@@ -208,7 +208,7 @@ void coherence_effect(struct coherence *coherence, const struct member *by, cons
     }
     if (!coherence->leases.holder_count)
         return;
-    if (effect->kind == EFFECT_DETACH)
+    if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MOVED))
         recall_below(coherence, effect->ret_other);
     const struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
     size_t count = changes_of(effect, changes);
@@ -354,7 +354,7 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
 {
     CHECK(coherence->gathering);
     coherence->gathering = false;
-    if (coherence->current)
+    if (coherence->current && request)
         grant(coherence, request, reply);
     coherence->current = NULL;
     return waits_take(&coherence->waits);
@@ -378,6 +378,27 @@ void coherence_await_all(struct coherence *coherence)
         if (newest > member->lessee.acknowledged)
             waits_for(&coherence->waits, &member->party, newest, now_of(coherence));
     }
+}
+
+void coherence_await_everybody(struct coherence *coherence)
+{
+    coherence_await_all(coherence);
+    wait_for_unknown(coherence, &(struct footprint){0});
+}
+
+static bool is_root(void *user, uint64_t id)
+{
+    (void)user;
+    return id == ROOT_ID;
+}
+
+void coherence_recall_root(struct coherence *coherence)
+{
+    bool gathering = coherence->gathering;
+    coherence->gathering = false;
+    leases_recall_where(&coherence->leases, is_root, NULL);
+    recall_below(coherence, ROOT_ID);
+    coherence->gathering = gathering;
 }
 
 struct wait *coherence_outstanding(struct coherence *coherence)

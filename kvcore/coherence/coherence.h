@@ -118,7 +118,7 @@ void coherence_heard(struct coherence *coherence, struct member *member);
 void coherence_hasten(struct coherence *coherence, struct member *member, int64_t within_ms);
 
 /* Call these around each request. coherence_end grants the leases that the answer carries, and marks the answer
- * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL.
+ * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL, and so may `request`, if nothing is to be granted.
  * -ENOMEM: the request must not run. */
 int coherence_begin(struct coherence *coherence, struct member *member);
 void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect);
@@ -135,7 +135,11 @@ void coherence_take_back_moved(struct coherence *coherence, struct member *membe
 struct wait *coherence_fence(struct coherence *coherence, const struct footprint *changed);
 /* While a request runs: makes its answer wait until all recalls so far are acknowledged. */
 void coherence_await_all(struct coherence *coherence);
-/* The same for a deferred answer. NULL: there is nothing to wait for. */
+/* The same, and until all members are back whose leases are unknown. */
+void coherence_await_everybody(struct coherence *coherence);
+/* Recalls the root and all its entries from every member, whether or not it has such a lease. No answer waits. */
+void coherence_recall_root(struct coherence *coherence);
+/* As coherence_await_all, for a deferred answer. NULL: there is nothing to wait for. */
 struct wait *coherence_outstanding(struct coherence *coherence);
 
 /* The next member with messages to send, which are moved to *ret_messages. NULL: none. -ENOMEM is noted as `broken`. */

@@ -273,7 +273,7 @@ static void push_out(struct leases *leases, uint32_t index);
 
 static uint32_t holder_to_grant(struct leases *leases, struct lessee *lessee, uint64_t node)
 {
-    while (leases->count >= leases->max && leases->oldest)
+    for (; leases->count >= leases->max && leases->oldest; leases->pushed_out++)
         push_out(leases, leases->oldest);
     uint32_t index = holder_find(leases, lessee, node);
     if (!index)
@@ -362,9 +362,17 @@ static void push_out(struct leases *leases, uint32_t index)
     counted(leases, leases->lessees[holder->lessee], -count);
     holder->attributes = false;
     names_drop(leases, holder);
-    leases->pushed_out++;
     told(leases, holder, &all);
     end_if_empty(leases, index);
+}
+
+void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user)
+{
+    for (uint32_t index = leases->oldest, next; index; index = next) {
+        next = at(leases, index)->newer;
+        if (is_recalled(user, at(leases, index)->node))
+            push_out(leases, index);
+    }
 }
 
 /* Ends the leases that the change touches. False: the holder had none of them. The lease of a name goes on when only

@@ -93,6 +93,9 @@ void leases_each_node(const struct leases *leases, const struct lessee *lessee,
 /* Recalls the leases that a change touches. `by`: the lessee that made the change; NULL: none. */
 void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms);
 
+/* Recalls everything about each node for which `is_recalled` says so. Looks at all leases. */
+void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user);
+
 /* The message with the open ticket has been sent. */
 void leases_sent(struct lessee *lessee);
 /* The lessee has forgotten everything that tickets up to this one named. False: there was no such ticket. */

@@ -18,7 +18,7 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     if (sequence > ID_SEQUENCE_MAX)
         return -EBADMSG;
     tree_skip_ids(state->tree, sequence);
-    history_skip(&state->history, before, record->head.index);
+    history_skip(&state->history, state_version(state, before), state_version(state, record->head.index));
     if (epoch_flags(record) & EPOCH_TAKEN_OVER)
         sessions_forget_hosts(&state->sessions);
     if (!(epoch_flags(record) & EPOCH_COVERS))

@@ -73,6 +73,8 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     struct engine *engine = (struct engine *)((char *)sink - offsetof(struct engine, sink));
     memory_mind(&engine->memory);
     marks_note(&engine->marks, effect);
+    if (effect->kind == EFFECT_ALIGN && engine->follower.member)
+        watches_rename(&engine->watches, engine_history_id(engine));
     if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.follows)
         return;
     if (!uv_is_active((uv_handle_t *)&engine->expiry_timer) ||
@@ -104,6 +106,10 @@ static int make_store(struct engine *engine, const struct engine_options *option
         .mode = options->mode,
         .durability = persistence_logs(engine->keeping.persistence) ? engine->keeping.durability : DURABILITY_MEMORY,
     };
+    if (options->mode && strcmp(options->mode, "embedded") == 0)
+        store.stays_alone = "this store runs in the process that has mounted it; a cluster is made of kvcored";
+    else if (!persistence_logs(engine->keeping.persistence))
+        store.stays_alone = "a node of a cluster needs a log: give it a data directory, and a persistence with log";
     uint64_t chance;
     if (start_draw(&store.hash_seed) < 0 || start_draw(&chance) < 0)
         return -EIO;

@@ -48,6 +48,7 @@ struct engine_loading {
     struct buf epoch;     /* the first record of the epoch that begins with this start; empty: none does */
     bool whole;           /* there is everything that was ever written */
     struct recovery recovery;
+    int placement_rc; /* of reading the snapshot's placement */
     /* For engine_reload: what changes the directory before, and the state that the store had. */
     int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes);
     void *prepare_user;

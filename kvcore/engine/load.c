@@ -47,7 +47,9 @@ static struct engine_loading *loading_of(struct recovery_target *target)
 
 static void take_notes(struct recovery_target *target, struct bytes notes)
 {
-    (void)sessions_decode(&loading_of(target)->state.sessions, notes);
+    struct engine_loading *loading = loading_of(target);
+    loading->placement_rc = placement_from_notes(&loading->state.placement, &notes);
+    (void)sessions_decode(&loading->state.sessions, notes);
 }
 
 static int apply(struct recovery_target *target, struct tree *tree, const struct record *record)
@@ -56,7 +58,7 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
     uint64_t before = record->head.index - 1;
     (void)epoch_begins(record, &before);
     if (!state->tree) /* the first record tells where the history begins */
-        history_begin(&state->history, before);
+        history_begin(&state->history, state_version(state, before));
     state->tree = tree;
     history_want(&state->history); /* for watchers from before the restart */
     return apply_record(state, record, NULL);
@@ -230,7 +232,7 @@ static int adopt(struct engine *engine)
     struct store_state *state = &engine->loading.state;
     struct record record;
     if (!state->tree) /* there was no log behind the snapshot */
-        history_begin(&state->history, recovery->index);
+        history_begin(&state->history, state_version(state, recovery->index));
     state->tree = recovery->tree;
     state->index = recovery->index;
     state->last_time_ns = recovery->time_ns;
@@ -276,6 +278,11 @@ static int take_over(struct engine *engine, char *why, size_t why_bytes)
     if (loading->rc < 0) {
         snprintf(why, why_bytes, "%s", loading->why[0] ? loading->why : error_text(loading->rc));
         return loading->rc;
+    }
+    if (loading->placement_rc < 0) {
+        snprintf(why, why_bytes, "cannot read the store's place in its cluster from the snapshot: %s",
+                 error_text(loading->placement_rc));
+        return loading->placement_rc;
     }
     bool tells_what_is_written = engine->store.options.durability != DURABILITY_MEMORY;
     int planned = start_plan(loading, engine->disk, tells_what_is_written, engine->follower.member),

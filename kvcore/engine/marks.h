@@ -54,8 +54,14 @@ int marks_open(struct marks *marks, uv_loop_t *loop, struct disk *disk, const st
 
 static inline void marks_note(struct marks *marks, const struct effect *effect)
 {
-    if (effect->kind == EFFECT_CREATE && id_sequence(effect->id) > marks->sequence)
-        marks->sequence = id_sequence(effect->id);
+    uint64_t sequence = effect->kind == EFFECT_CREATE  ? id_sequence(effect->id)
+                        : effect->kind == EFFECT_ALIGN ? effect->source_offset
+                                                       : 0;
+    if (sequence <= marks->sequence)
+        return;
+    if (effect->flags & EFFECT_MOVED) /* another shard has given these */
+        marks->first_sequence += sequence - marks->sequence;
+    marks->sequence = sequence;
 }
 
 /* May a change happen that makes up to `nodes` nodes? 0, or -errno with a text in `reply`, which may be NULL. */

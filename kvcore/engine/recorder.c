@@ -32,7 +32,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     if (recorder->quiet)
         return;
     if (!recorder->recording)
-        begin(recorder, effect->version, effect->time_ns);
+        begin(recorder, recorder->store->state.index + 1, effect->time_ns);
     if (!recorder->lost)
         recorder->lost = record_add(&recorder->record, 0, effect) < 0;
 }

@@ -21,8 +21,8 @@
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/log/effect_code.h"
 #include "kvcore/log/frame.h"
+#include "kvcore/tree/effect_code.h"
 
 enum {
     AT_EFFECT_BYTES = FRAME_HEAD_BYTES,

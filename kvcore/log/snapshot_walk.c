@@ -89,6 +89,17 @@ static void before_change(struct tree_watcher *watcher, const struct node *node)
         blocks_break(walk->blocks, rc);
 }
 
+/* Counts the node as saved, so that the walk leaves it out. */
+static void before_arrival(struct tree_watcher *watcher, uint64_t id)
+{
+    struct walk *walk = (struct walk *)watcher;
+    if (walk->blocks->error || is_newborn(walk, id) || is_behind(walk, id))
+        return;
+    int rc = id_set_add(&walk->saved, &walk->tree->mem, id);
+    if (rc < 0)
+        blocks_break(walk->blocks, rc);
+}
+
 /* --- walking: each step returns its cost in bytes --- */
 
 static uint64_t step_kept(struct walk *walk)
@@ -178,7 +189,7 @@ int walk_start(struct walk *walk, struct tree *tree, struct blocks *blocks)
     CHECK(!tree->watcher);
     walk->tree = tree;
     walk->blocks = blocks;
-    walk->watcher.before_change = before_change;
+    walk->watcher = (struct tree_watcher){before_change, before_arrival};
     for (unsigned slot = 0; slot < SLOTS; slot++)
         walk->next_sequence[slot] = tree->slots[slot].next_sequence;
     tree->watcher = &walk->watcher;

@@ -6,7 +6,7 @@
  *
  * Nodes are encoded in the order of their ids, slice by slice. If a node that the cursor has not reached is about to
  * change or go, it is encoded first, as it was. Each node is encoded once. Nodes created later are recognized by their
- * ids, since no sequence is used twice.
+ * ids, since no sequence is used twice; those that come from another shard count as encoded.
  *
  * A long value is walked chunk by chunk, and its chunks are shared by reference. If its node changes meanwhile, the
  * remaining chunks are kept by reference (rope_share_part), and walked before anything else.

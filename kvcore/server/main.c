@@ -13,7 +13,7 @@
 #include "kvcore/rpc/endpoint.h"
 #include "kvcore/server/command_line.h"
 #include "kvcore/server/server.h"
-#include "replica/membership.h"
+#include "replica/courier.h"
 #include "sentinel/embedded.h"
 
 #include <limits.h>
@@ -27,7 +27,8 @@ struct daemon {
     struct engine engine;
     struct server *server;
     struct membership membership;
-    int port; /* the first on which the server listens */
+    struct courier *courier; /* NULL: there is none yet */
+    int port;                /* the first on which the server listens */
     struct end_signals signals;
     struct embedded_sentinel *sentinel; /* NULL: there is none */
     struct buf ready;                   /* the addresses that the server listens on, until they are logged */
@@ -43,10 +44,16 @@ static void on_membership_closed(void *user)
     engine_close(&daemon->engine, on_engine_closed, daemon);
 }
 
-static void on_server_closed(void *user)
+static void on_courier_closed(void *user)
 {
     struct daemon *daemon = user;
     membership_close(&daemon->membership, on_membership_closed, daemon);
+}
+
+static void on_server_closed(void *user)
+{
+    struct daemon *daemon = user;
+    courier_free(daemon->courier, on_courier_closed, daemon);
 }
 
 /* Closes everything in order. The loop ends when that is done. */
@@ -123,6 +130,8 @@ static void on_loaded(void *user, int rc, const char *why)
         say_ready(daemon);
     if (rc == 0)
         rc = membership_start(&daemon->membership, text, sizeof text);
+    if (rc == 0 && (rc = courier_new(&daemon->membership, &daemon->courier)) < 0)
+        snprintf(text, sizeof text, "%s", error_text(rc));
     if (rc == 0)
         return;
     fprintf(stderr, "kvcored: %s\n", text[0] ? text : why);

@@ -8,6 +8,7 @@
 #include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/listeners.h"
 #include "kvcore/server/outbox.h"
+#include "kvcore/server/parked.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,6 +37,9 @@ struct server {
     struct conn_hub hub;
     struct outboxes outboxes;
     struct service *service; /* NULL: none; borrowed */
+    struct parked parked;
+    uint64_t placed;        /* placement.changes when the parked requests last ran */
+    struct store_sink sink; /* notices that they may go on */
     struct listeners listeners;
     struct peer *peers;
     uint32_t peer_count;
@@ -78,6 +82,7 @@ static void before_flush(struct conn_hub *hub)
 static void session_timer_start(struct server *server);
 
 static void send_coherence(struct server *server);
+static void unpark(struct server *server);
 
 /* Sends the deferred answers that are ready, and recalls of nodes that have expired. It runs from the loop, since an
  * answer becomes ready in the middle of another request. */
@@ -86,6 +91,7 @@ static void on_late_answers(uv_idle_t *idle)
     struct server *server = idle->data;
     struct deferred *deferred;
     uv_idle_stop(idle);
+    unpark(server);
     while ((deferred = deferred_queue_next(&server->store->deferred))) {
         deferred_answer(deferred, &server->reply);
         deferred->on_answer(deferred, &server->reply);
@@ -105,6 +111,14 @@ static void on_news(struct coherence *coherence)
 {
     struct server *server = coherence->owner;
     if (!server->closing)
+        uv_idle_start(&server->late_answers, on_late_answers);
+}
+
+static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
+{
+    struct server *server = (struct server *)((char *)sink - offsetof(struct server, sink));
+    (void)from;
+    if (effect->kind == EFFECT_PLACE && !server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
 }
 
@@ -143,6 +157,9 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
         store->coherence->owner = server;
     }
     store_add_info_source(store, &server->info);
+    parked_init(&server->parked);
+    server->sink.on_effect = on_effect;
+    store_add_sink(store, &server->sink);
     *ret_server = server;
     return 0;
 }
@@ -156,6 +173,8 @@ static void finish_if_closed(struct server *server)
     void (*on_closed)(void *user) = server->on_closed;
     void *user = server->user;
     store_remove_info_source(server->store, &server->info);
+    store_remove_sink(server->store, &server->sink);
+    parked_close(&server->parked);
     conn_hub_close(&server->hub);
     free(server);
     if (on_closed)
@@ -279,6 +298,8 @@ static void answer_deferred(struct peer *peer, const struct message *message, st
 void server_rest(struct server *server, bool rests)
 {
     server->hub.resting = rests;
+    if (!rests && server->parked.count && !server->closing)
+        uv_idle_start(&server->late_answers, on_late_answers);
     for (struct peer *peer = rests ? NULL : server->peers; peer; peer = peer->next)
         conn_flush_soon(&peer->conn);
 }
@@ -350,11 +371,92 @@ static uint64_t number_of(const struct message *message)
     return message->type == MESSAGE_REQUEST && message->id ? round << 32 | message->id : 0;
 }
 
+/* False: there is no room for it, and the reply that the store has made is its answer. */
+static bool park(struct peer *peer, const struct message *message)
+{
+    struct server *server = peer->server;
+    bool is_parked = parked_add(&server->parked, peer, message) == 0;
+    server->store->cluster.parked = server->parked.count;
+    return is_parked;
+}
+
+static void cancel_parked(struct peer *peer, uint32_t id)
+{
+    struct kv_reply reply = {0};
+    if (!parked_cancel(&peer->server->parked, peer, id))
+        return;
+    kv_reply_fail(&reply, -EINTR, "taken back before it was done");
+    answer(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
+}
+
+/* A shard without slots has left its cluster, and is an empty store of its own. Its clients must not take it for the
+ * cluster's. */
+static void close_others(struct peer *peer)
+{
+    for (struct peer *other = peer->server->peers; other; other = other->next)
+        if (other != peer && !other->conn.apart)
+            conn_close(&other->conn, 0);
+}
+
+static void execute(struct peer *peer, const struct message *message)
+{
+    struct server *server = peer->server;
+    const struct placement *placement = &server->store->state.placement;
+    bool is_part = placement->map && !placement->has_all;
+    struct store_outcome outcome = {0};
+    if (message->error) {
+        server->reply.leased = false;
+        kv_reply_fail(&server->reply, message->error, "%s", message->text);
+    } else {
+        peer->session->message = number_of(message);
+        outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
+        follow(peer, &outcome);
+        if (peer->conn.apart && tells(message, &outcome))
+            peer->conn.apart = false;
+        if (is_part && !placement->map)
+            close_others(peer);
+        if (message->request.op == KV_OP_CANCEL)
+            cancel_parked(peer, (uint32_t)message->request.ticket);
+    }
+    if (outcome.deferred)
+        answer_deferred(peer, message, outcome.deferred);
+    else if ((outcome.parks && park(peer, message)) || message->type != MESSAGE_REQUEST)
+        return;
+    else if (outcome.recalls)
+        answer_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
+    else
+        answer(peer, message->id, &server->reply, outcome.repeated, &outcome.safe);
+}
+
+static void run_parked(void *owner, const struct message *message)
+{
+    struct peer *peer = owner;
+    if (peer->conn.closing) /* its session may have gone on over another connection */
+        return;
+    if (message)
+        execute(peer, message);
+    else
+        conn_close(&peer->conn, -ENOMEM);
+    conn_flush_soon(&peer->conn);
+}
+
+/* Runs the parked requests again, if they may be able to go on. While the server rests, they wait like all others. */
+static void unpark(struct server *server)
+{
+    struct store *store = server->store;
+    while (server->placed != store->state.placement.changes && !server->hub.resting) {
+        server->placed = store->state.placement.changes;
+        server->outboxes.asked_reads = UINT64_MAX; /* the lease may have ended since they came */
+        parked_run(&server->parked, run_parked);
+        store->cluster.parked = server->parked.count;
+        store_unparked(store);
+    }
+}
+
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
     struct server *server = peer->server;
-    struct store_outcome outcome = {0};
     if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone) {
         conn_close(conn, -EPROTO);
         return;
@@ -366,24 +468,8 @@ static void on_message(struct conn *conn, const struct message *message)
         pass_on(peer, message);
         return;
     }
-    if (message->error) {
-        server->reply.leased = false;
-        kv_reply_fail(&server->reply, message->error, "%s", message->text);
-    } else {
-        peer->session->message = number_of(message);
-        outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
-        follow(peer, &outcome);
-        if (conn->apart && tells(message, &outcome))
-            conn->apart = false;
-    }
-    if (outcome.deferred)
-        answer_deferred(peer, message, outcome.deferred);
-    else if (message->type != MESSAGE_REQUEST)
-        return;
-    else if (outcome.recalls)
-        answer_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
-    else
-        answer(peer, message->id, &server->reply, outcome.repeated, &outcome.safe);
+    unpark(server);
+    execute(peer, message);
 }
 
 /* --- recalls --- */
@@ -481,6 +567,8 @@ static void log_closed(const struct session *session, int error)
 static void peer_leave(struct peer *peer)
 {
     outbox_close(&peer->outbox);
+    parked_drop(&peer->server->parked, peer);
+    peer->server->store->cluster.parked = peer->server->parked.count;
     store_session_leave(peer->server->store, peer->session);
     wait_disown_all(&peer->waits);
     peer->session = NULL;

@@ -1,6 +1,7 @@
 #include "kvcore/store/exec.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/export.h"
 
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply)
@@ -18,6 +19,12 @@ void exec_stamp(struct exec *exec)
     timeline_look(&store->timeline, mono_ms, real_ns);
     exec->now_ns = timeline_stamp(store->state.last_time_ns, real_ns);
     exec->timeline_ns = timeline_now_ns(&store->timeline, mono_ms);
+}
+
+void exec_renew(struct exec *exec)
+{
+    exec->index = exec->store->state.index + 1;
+    exec_stamp(exec);
 }
 
 /* Does the record need only the members that are in sync, however few? Not the beginning of a session with leases: even
@@ -54,14 +61,22 @@ bool store_may_shrink(struct store *store, uint64_t record_bytes)
 
 struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
 {
-    return (struct effect){.kind = kind, .version = exec->index, .time_ns = exec->now_ns};
+    return (struct effect){
+        .kind = kind, .version = state_version(&exec->store->state, exec->index), .time_ns = exec->now_ns};
 }
 
 int exec_apply(struct exec *exec, struct effect *effect)
 {
-    int rc = exec->store->follows ? KV_READONLY : state_apply(&exec->store->state, effect);
+    struct export *export = exec->store->cluster.export;
+    if (exec->store->follows)
+        return KV_READONLY;
+    if (export)
+        export_before(export, effect);
+    int rc = state_apply(&exec->store->state, effect);
     if (rc < 0)
         return rc;
+    if (export)
+        export_after(export, effect);
     exec->changed = exec->has_effects = true;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->found = NULL; /* the effect may have moved or freed the node */

@@ -16,7 +16,7 @@ struct exec {
     struct store_outcome *outcome; /* NULL for the store's own doings */
     int64_t now_ns;                /* time of this request's changes */
     int64_t timeline_ns;           /* the present on the timeline (timeline.h), which decides what has expired */
-    uint64_t index;                /* version that this request gives to the nodes it changes */
+    uint64_t index;                /* of this request's record, if it changes anything */
     uint64_t seen;                 /* version of the newest change that the request has read, or a later one */
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
     struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
@@ -38,6 +38,12 @@ static inline void exec_saw(struct exec *exec, uint64_t version)
 {
     if (version > exec->seen)
         exec->seen = version;
+}
+
+/* Notes that what the request has read may depend on any change so far. */
+static inline void exec_saw_all(struct exec *exec)
+{
+    exec_saw(exec, state_version(&exec->store->state, exec->store->state.index));
 }
 
 /* --- finding nodes (resolve.c) --- */
@@ -75,6 +81,8 @@ int exec_check_key(struct exec *exec, const struct tree_place *place);
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply);
 void exec_stamp(struct exec *exec);
+/* The same as exec_stamp, after the store has made other records since exec_begin. */
+void exec_renew(struct exec *exec);
 void exec_end(struct exec *exec);
 
 /* How long a session may be silent before it loses what it holds. */
@@ -87,6 +95,9 @@ void sessions_info(const struct store *store, struct kv_fields *fields);
 /* Forgets the session that has been away for longest, except those with leases, whose kernels may still show cached
  * data. False: there is none to forget. */
 bool store_forget_one(struct store *store);
+/* A session of another shard has come along with its slots. Unless this store has one with that key, begins it as one
+ * that is away, by a record of its own. KV_BUSY, -ENOMEM. */
+int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client);
 /* Takes over the lasting sessions of an earlier run, and expects their clients back. */
 void store_expect_sessions(struct store *store, struct sessions *sessions);
 /* In a store that follows: leaves of the session what the log describes, and records nothing. */

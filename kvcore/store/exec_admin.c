@@ -1,7 +1,7 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/gate.h"
 
 #include <unistd.h>
 
@@ -40,7 +40,7 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "server.pid", (uint64_t)getpid());
     fields_number(&fields, "server.uptime_s",
                   (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms) / 1000);
-    fields_number(&fields, "server.index", store->state.index);
+    fields_number(&fields, "server.index", state_version(&store->state, store->state.index));
     fields_number(&fields, "memory.used_bytes", store->state.tree->mem.used);
     fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
     fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
@@ -53,6 +53,7 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "stats.sessions", store->session_count);
     fields_number(&fields, "stats.requests", store->requests);
     sessions_info(store, &fields);
+    cluster_info(store, &fields);
     fields_number(&fields, "locks.held", store->locks.held);
     fields_number(&fields, "locks.waiting", store->locks.waiting);
     if (store->coherence)

@@ -74,7 +74,7 @@ bool exec_is_gone(struct exec *exec, const struct node *dir)
 {
     bool gone = is_gone(exec, dir);
     if (gone)
-        exec_saw(exec, exec->store->state.index); /* what has ended it may be a later change of a directory above */
+        exec_saw_all(exec); /* what has ended it may be a later change of a directory above */
     return gone;
 }
 
@@ -126,7 +126,9 @@ static bool is_crowded(const struct store *store)
 
 size_t store_reap(struct store *store, size_t max)
 {
-    if (!store->detached.count || !store_may_shrink(store, max * REAP_RECORD_BYTES))
+    /* A file on its way to another shard must keep its name. */
+    if (!store->detached.count || store->state.placement.intent_count ||
+        !store_may_shrink(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/fetch.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/store/gate.h"
 #include "kvcore/tree/dir.h"
 
 enum {
@@ -83,7 +84,7 @@ size_t store_expire(struct store *store, size_t max)
     while (removed < max && (id = expiry_due(store->state.tree, exec.timeline_ns))) {
         struct node *node = tree_find(store->state.tree, id);
         CHECK(node);
-        if (exec_expire(&exec, node) < 0)
+        if (!gate_is_open(store, node) || exec_expire(&exec, node) < 0)
             break;
         removed++;
     }

@@ -1,5 +1,6 @@
 /* Handlers of the operations on locks. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/companions.h"
 #include "kvcore/store/exec.h"
 
 #include <stdlib.h>
@@ -87,9 +88,16 @@ static void on_granted(struct lock_wait *wait, int error)
 
 static void answer(struct deferred *deferred, struct kv_reply *reply)
 {
-    int error = ((struct lock_request *)deferred)->error;
-    if (error < 0)
-        kv_reply_fail(reply, error, "lock: %s", error_text(error));
+    const struct lock_request *request = (struct lock_request *)deferred;
+    const struct placement *placement = &request->store->state.placement;
+    if (request->error < 0)
+        kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
+    if (request->error != KV_MOVED || !placement->map)
+        return;
+    const struct map_shard *own = slot_map_shard(placement->map, placement->number);
+    kv_reply_fail(reply, KV_MOVED, "lock: the file is on its way to another shard; ask again");
+    reply->primary = own ? map_shard_primary(own) : (struct bytes){0};
+    reply->stamp = placement->map->version;
 }
 
 static void leave(struct deferred *deferred)
@@ -125,6 +133,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
         return -ENOMEM;
     request->wait.on_granted = on_granted;
     request->store = exec->store;
+    request->node = id;
     int rc = locks_take(locks, id, claim, &request->wait);
     if (rc == 1) {
         rc = exec_defer(exec, &request->deferred, &lock_kind);
@@ -205,11 +214,27 @@ int exec_LOCK(struct exec *exec)
     if (rc < 0)
         return rc;
     if (exec->seen) /* otherwise the answer waits for all records */
-        exec_saw(exec, covered.index);
+        exec_saw(exec, state_version(&exec->store->state, covered.index));
     rc = lock(exec, node->id, &claim);
     if (exec->outcome->deferred && covered.index)
         exec->outcome->deferred->safe = covered;
     return rc;
+}
+
+void companions_dismiss_waiting(struct store *store, const struct leaving *leaving)
+{
+    struct session *session;
+    struct deferred *deferred;
+    if (!store->locks.waiting && TAILQ_EMPTY(&store->early_locks))
+        return;
+    TAILQ_FOREACH(session, &store->all_sessions, all)
+        LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+            struct lock_request *request = (struct lock_request *)deferred;
+            if (deferred->kind != &lock_kind || deferred->ready || !store_is_leaving(store, leaving, request->node))
+                continue;
+            leave(deferred);
+            on_granted(&request->wait, KV_MOVED);
+        }
 }
 
 int exec_UNLOCK(struct exec *exec)

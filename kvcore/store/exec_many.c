@@ -65,7 +65,7 @@ static int find_value(struct exec *exec, const struct kv_ref *ref, struct node *
     struct tree_place place;
     int rc = exec_place(exec, ref, true, &place);
     *ret_node = NULL;
-    if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM)
+    if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
     exec->reply->error = 0; /* mget does not tell why there is no value */
     if (rc == 0 && place.node && node_is_file(place.node))

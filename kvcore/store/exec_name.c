@@ -289,6 +289,9 @@ static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie,
                       size_t *filled)
 {
     const struct node *node = dentry_node(dentry);
+    const struct placement *placement = &exec->store->state.placement;
+    if (placement->map && dentry->dir->id == ROOT_ID && !slot_set_has(&placement->open, key_slot(dentry_name(dentry))))
+        return; /* it is arriving, or has left */
     if (node_has_expired(node, exec->timeline_ns)) {
         exec_saw(exec, node->version); /* that is why it is left out */
         return;

@@ -174,10 +174,10 @@ static bool set_client(struct session *session, struct bytes name)
     return strcmp(before, session->client) != 0;
 }
 
-static int lasting_new(struct store *store, struct lasting **ret_lasting)
+/* `key`: the one to use if it is free; 0: any. */
+static int lasting_new(struct store *store, uint64_t key, struct lasting **ret_lasting)
 {
-    uint64_t key = 0;
-    while (key == 0 || sessions_find(&store->state.sessions, key))
+    while (key == 0 || radix_find(&store->state.sessions.by_key, key))
         if (getrandom(&key, sizeof key, 0) != sizeof key)
             return -EIO;
     if (store->state.sessions.by_key.count >= store->state.sessions.max)
@@ -222,7 +222,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
         if (lasting->expected && lasting->lease_ms)
             hold_unheard(exec, lasting);
     } else {
-        int rc = lasting_new(store, &lasting);
+        int rc = lasting_new(store, store->state.placement.map ? key : 0, &lasting);
         if (rc < 0)
             return rc;
     }
@@ -231,11 +231,41 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
     return 0;
 }
 
+int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client)
+{
+    struct sessions *sessions = &store->state.sessions;
+    struct lasting *lasting = radix_find(&sessions->by_key, key);
+    int64_t now_ms = clock_mono_ms(store->options.clock);
+    if (lasting && (!lasting->lapsed || !lasting->away))
+        return 0;
+    int rc = lasting ? 0 : lasting_new(store, key, &lasting);
+    if (rc < 0)
+        return rc;
+    sessions_before_change(sessions, lasting);
+    sessions_leave(sessions, lasting, now_ms);
+    lasting_reset_covers(lasting, store->shared);
+    set_client(&lasting->session, client);
+    lasting->lapsed = lasting->same_host = false;
+    lasting->lease_ms = lease_ms;
+    if (lease_ms && store->coherence)
+        farewells_join(&store->coherence->farewells, &lasting->session.member.farewell);
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    tell(&exec, SESSION_BEGINS, lasting);
+    exec_end(&exec);
+    return 0;
+}
+
 /* What the answer to `hello` tells about the node and its shard. */
 static void add_shard(struct kv_fields *fields, const struct store *store)
 {
     if (store->node_id)
         fields_number(fields, "node", store->node_id);
+    if (store->state.placement.map) {
+        fields_number(fields, "cluster", store->state.placement.map->cluster);
+        fields_number(fields, "number", store->state.placement.number);
+        fields_number(fields, "map", store->state.placement.map->version);
+    }
     if (!store->members)
         return;
     fields_number(fields, "shard", store->shard_id);
@@ -256,9 +286,7 @@ static void describe(struct exec *exec, struct lasting *lasting, bool is_known, 
         return;
     lasting->same_host = same_host;
     lasting->lease_ms = lease_ms;
-    /* The record before may have been about a session that was forgotten for this one. */
-    exec->index = exec->store->state.index + 1;
-    exec_stamp(exec);
+    exec_renew(exec); /* a session may have been forgotten for this one, which was a record */
     tell(exec, SESSION_BEGINS, lasting);
 }
 

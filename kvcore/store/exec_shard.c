@@ -22,12 +22,6 @@ int exec_FORGET(struct exec *exec) { return refuse(exec); }
 int exec_PROMOTE(struct exec *exec) { return refuse(exec); }
 int exec_UNMONITOR(struct exec *exec) { return refuse(exec); }
 
-int exec_SLOT_MAP(struct exec *exec) { return exec_reply_bytes(exec, bytes_of("")); }
-int exec_SLOT_LIST(struct exec *exec) { return refuse(exec); }
-int exec_TIES(struct exec *exec) { return refuse(exec); }
-int exec_JOIN(struct exec *exec) { return refuse(exec); }
-int exec_CARRY(struct exec *exec) { return refuse(exec); }
-
 int exec_no_sentinel(struct exec *exec)
 {
     return kv_reply_fail(exec->reply, -ENOTSUP,

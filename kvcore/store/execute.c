@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/store/gate.h"
 
 enum { SCRATCH_KEPT_BYTES_MAX = 4 << 20 };
 
@@ -35,13 +36,13 @@ static uint64_t newest_told(const struct exec *exec)
     const struct kv_reply *reply = exec->reply;
     if (!exec->seen)
         return store->shared ? store->state.index : 0;
-    uint64_t newest = exec->seen > store->state.names_index ? exec->seen : store->state.names_index;
+    uint64_t newest = exec->seen;
     if (reply->kind == KV_REPLY_ATTR && reply->attr.version > newest)
         newest = reply->attr.version; /* `stat` with the option `parent` */
     if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME)
         for (size_t i = 0; i < reply->count; i++)
             newest = reply->entries[i].attr.version > newest ? reply->entries[i].attr.version : newest;
-    return newest;
+    return state_index(&store->state, newest);
 }
 
 /* What the answer waits for. On a single node no answer leaves before earlier changes are written. So a read only has
@@ -165,6 +166,8 @@ static void run(struct exec *exec, enum durability level)
     exec_end(exec);
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
+    if (reply->error == -ESTALE)
+        reply->stamp = gate_stale_stamp(store);
     if (exec->tells_touched)
         touched_tell(exec, reply);
     exec->outcome->safe = wait_of(exec, level);
@@ -191,7 +194,11 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         repeat(store, answered, level, &outcome);
         return outcome;
     }
-    if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
+    bool passes = !store->state.placement.map || gate_passes(store, session, request, reply, &outcome);
+    if (!passes) {
+        if (store->backing && !store->follows) /* the answer may rest on any change so far */
+            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
+    } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
         if (info->flags & KV_OP_W)
             store_make_room(store, request);
         struct exec exec = exec_begin(store, session, request, reply);
@@ -199,7 +206,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         run(&exec, level);
     }
     if (store->coherence)
-        outcome.recalls = coherence_end(store->coherence, request, reply);
+        outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
     if (store->coherence && store->coherence->grants.any)
         store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
     return outcome;

@@ -219,7 +219,9 @@ static enum history_kind removal(const struct effect *effect)
 
 void history_note(struct history *history, const struct tree *tree, const struct effect *effect)
 {
-    if (!history->max)
+    if (effect->flags & EFFECT_MOVED)
+        history->dir_id = history->last_id = 0; /* a directory may come back with another key */
+    if (!history->max || effect->flags & EFFECT_MOVED)
         return;
     switch (effect->kind) {
     case EFFECT_CREATE:
@@ -257,6 +259,9 @@ void history_note(struct history *history, const struct tree *tree, const struct
         note_node(history, effect, HISTORY_ATTR);
         return;
     case EFFECT_RELEASE:
+    case EFFECT_STAMP:
+    case EFFECT_ALIGN:
+    case EFFECT_PLACE:
         return;
     }
 }

@@ -1,6 +1,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/store/gate.h"
 #include "kvcore/tree/key.h"
 
 /* What a new name costs beside its value, for admission: node, dentry, ext, indexes. */
@@ -21,7 +22,7 @@ static void saw_place(struct exec *exec, const struct tree_place *place)
     const struct node *node = place->node ? place->node : place->expired ? place->expired : place->dir;
     const char *name = place->name.data;
     if (name >= place->path && name < place->path + sizeof place->path)
-        exec_saw(exec, exec->store->state.index);
+        exec_saw_all(exec);
     else
         exec_saw(exec, node->version);
 }
@@ -38,9 +39,11 @@ static void found(struct exec *exec, const struct tree_place *place)
 static int find_id(struct exec *exec, uint64_t id, struct node **ret_node)
 {
     struct node *node = tree_find(exec->tree, id);
-    exec_saw(exec, node ? node->version : exec->store->state.index);
-    if (!node)
+    if (!node) {
+        exec_saw_all(exec);
         return -ESTALE;
+    }
+    exec_saw(exec, node->version);
     evict_use(&exec->store->evict, exec->tree, node);
     *ret_node = node;
     return 0;
@@ -79,9 +82,13 @@ static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct
     int rc = key.len ? key_check(key, &why) : 0;
     if (rc < 0)
         return bad_name(exec, "key", key, rc, why);
-    rc = tree_walk(exec->tree, key, follow, exec->timeline_ns, ret_place);
+    const struct placement *placement = &exec->store->state.placement;
+    rc = tree_walk_within(exec->tree, placement->map ? &placement->open : NULL, key, follow, exec->timeline_ns,
+                          ret_place);
     if (rc < 0)
-        exec_saw(exec, exec->store->state.index);
+        exec_saw_all(exec);
+    if (rc == KV_DETOUR)
+        return gate_detour(exec, ret_place);
     if (rc == -EXDEV)
         return bad_name(exec, "key", key, rc, "leads through a symlink that points out of the store");
     if (rc == 0)

@@ -66,6 +66,7 @@ void store_lead(struct store *store)
     CHECK(store->follows);
     store->follows = store->is_ahead = false;
     store->primary[0] = '\0';
+    cluster_lead(&store->cluster);
     expect_all(store);
 }
 

@@ -2,6 +2,7 @@
  * anything changes. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/store/gate.h"
 
 enum {
     EVICT_PER_REQUEST = 100000, /* a request that would need more evictions is refused */
@@ -25,8 +26,12 @@ static uint64_t growth_of(const struct kv_request *request)
     return bytes;
 }
 
-static bool shrinks(enum kv_op op)
+/* A short message from another shard may use the reserve, too: that shard has frozen something until it has an answer. */
+static bool shrinks(const struct kv_request *request)
 {
+    enum kv_op op = request->op;
+    if (op == KV_OP_CARRY || op == KV_OP_JOIN)
+        return request->value.len < RECORD_BASE_BYTES;
     return op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RELEASE || op == KV_OP_EXPIRE ||
            op == KV_OP_PERSIST || op == KV_OP_REMOVEXATTR;
 }
@@ -36,7 +41,8 @@ static enum evict_mind mind_of(void *user, uint64_t id)
 {
     const struct store *store = user;
     struct store_keeper *keeper = store->keeper;
-    if (keeper && keeper->wants(keeper, id))
+    if ((keeper && keeper->wants(keeper, id)) ||
+        (store->state.placement.map && !gate_is_open(store, tree_find(store->state.tree, id))))
         return EVICT_NEVER;
     return store->coherence && leases_has(&store->coherence->leases, id) ? EVICT_LAST : EVICT_GLADLY;
 }
@@ -45,7 +51,7 @@ static enum evict_mind mind_of(void *user, uint64_t id)
 void store_make_room(struct store *store, const struct kv_request *request)
 {
     uint64_t need = growth_of(request) + EVICT_SLACK_BYTES, max = store->options.memory_bytes_max;
-    if (need > max || store_used(store) <= max - need || shrinks(request->op) ||
+    if (need > max || store_used(store) <= max - need || shrinks(request) ||
         !store_may_shrink(store, EVICT_SLACK_BYTES))
         return;
     while (store_used(store) > max - need && (store_expire(store, REAP_AT_ONCE) || store_reap(store, REAP_AT_ONCE)))
@@ -110,7 +116,7 @@ int store_admit(struct store *store, struct session *session, const struct kv_re
     if (!backing)
         return 0;
     uint64_t record = record_bytes(request);
-    struct store_need need = {record, record + shared_bytes(store, request), shrinks(request->op)};
+    struct store_need need = {record, record + shared_bytes(store, request), shrinks(request)};
     rc = backing->admit(backing, &need, reply);
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));

@@ -220,6 +220,12 @@ const struct answered *lasting_repeats(struct sessions *sessions, struct lasting
     return NULL;
 }
 
+bool lasting_has_later(struct lasting *lasting, uint64_t message)
+{
+    const struct answered *answered = slot_of(lasting, message);
+    return answered && answered->message > message;
+}
+
 void lasting_clear(struct sessions *sessions, struct lasting *lasting, uint64_t message)
 {
     struct answered *answered = slot_of(lasting, message);

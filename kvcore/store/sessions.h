@@ -169,6 +169,8 @@ struct lasting *sessions_next_over(struct sessions *sessions, int64_t now_ms, in
 /* Looks a new request up. Returns the answer if the same request was answered before. NULL: the request is new, and the
  * old answer in its slot is forgotten. */
 const struct answered *lasting_repeats(struct sessions *sessions, struct lasting *lasting, uint64_t message);
+/* Does the slot of this change hold the answer to one with a higher number? */
+bool lasting_has_later(struct lasting *lasting, uint64_t message);
 /* Reserves room for the answer of a change before the change runs. -ENOMEM; KV_BUSY: SESSION_ANSWERS_MAX is reached. */
 int lasting_prepare(struct sessions *sessions, struct lasting *lasting, uint64_t message);
 /* Clears the slot of a request that changes nothing. */

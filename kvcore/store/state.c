@@ -6,12 +6,24 @@ void state_init(struct store_state *state)
     sessions_init(&state->sessions);
 }
 
+static int apply_place(struct store_state *state, const struct effect *effect)
+{
+    uint64_t lead = state->placement.lead;
+    int rc = placement_apply(&state->placement, effect->value);
+    if (state->placement.lead != lead)
+        state->names_index = effect->version + state->placement.lead - lead;
+    return rc;
+}
+
 int state_apply(struct store_state *state, struct effect *effect)
 {
     int rc = tree_apply(state->tree, effect);
     if (rc < 0)
         return rc;
-    if (effect->kind == EFFECT_RENAME && (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_node)))
+    if (effect->kind == EFFECT_PLACE)
+        return apply_place(state, effect);
+    if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MOVED) &&
+        (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_node)))
         state->names_index = effect->version; /* all nodes below have new keys, but keep their versions */
     history_note(&state->history, state->tree, effect);
     return 0;
@@ -21,7 +33,7 @@ void state_end(struct store_state *state, uint64_t index, int64_t time_ns)
 {
     state->index = index;
     state->last_time_ns = time_ns;
-    history_end(&state->history, index);
+    history_end(&state->history, state_version(state, index));
 }
 
 void state_close(struct store_state *state)
@@ -30,6 +42,7 @@ void state_close(struct store_state *state)
     while (state->sessions.max && (lasting = sessions_any(&state->sessions)))
         sessions_forget(&state->sessions, lasting);
     history_close(&state->history);
+    placement_close(&state->placement);
     tree_free(state->tree);
     *state = (struct store_state){0};
 }

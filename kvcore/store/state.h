@@ -1,5 +1,5 @@
 /* The part of a store that the log and the snapshots describe: names and nodes, the lasting sessions with their
- * answers, and the history. Pure.
+ * answers, the history, and the place in a cluster. Pure.
  *
  * Two things change this state: a request (exec_apply), and a record that a start or a replica reads
  * (kvcore/engine/apply.h). Both use the functions below, so equal records give equal states. Connections, leases, locks
@@ -9,6 +9,7 @@
 #define KV_STORE_STATE_H
 
 #include "kvcore/store/history.h"
+#include "kvcore/store/placement.h"
 #include "kvcore/store/sessions.h"
 #include "kvcore/tree/tree.h"
 
@@ -16,10 +17,24 @@ struct store_state {
     struct tree *tree;
     struct sessions sessions;
     struct history history;
+    struct placement placement;
     uint64_t index;       /* of the last change */
     int64_t last_time_ns; /* time of the last change */
-    uint64_t names_index; /* index of the last change that moved a directory */
+    uint64_t names_index; /* version of the last change that moved a directory, or raised the lead */
 };
+
+/* The version that the change with this index gives. Clients see only versions, also as the indexes of `watch`. */
+static inline uint64_t state_version(const struct store_state *state, uint64_t index)
+{
+    return index + state->placement.lead;
+}
+
+/* The index of the change that gave this version, or of a later one. */
+static inline uint64_t state_index(const struct store_state *state, uint64_t version)
+{
+    version = version > state->names_index ? version : state->names_index;
+    return version > state->placement.lead ? version - state->placement.lead : version != 0;
+}
 
 /* Makes an empty state, without a tree and a history. */
 void state_init(struct store_state *state);

@@ -25,6 +25,7 @@ void store_close(struct store *store)
 {
     store_drop_sessions(store);
     locks_close(&store->locks);
+    buf_close(&store->cluster.verdicts);
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
     state_close(&store->state);
@@ -41,6 +42,7 @@ void store_adopt(struct store *store, struct store_state *from)
     history_close(&state->history);
     state->tree = from->tree;
     state->history = from->history;
+    state->placement = from->placement;
     state->index = from->index;
     state->names_index = from->names_index;
     if (store->follows || from->last_time_ns > state->last_time_ns)
@@ -69,12 +71,14 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
         return -ENOMEM;
     }
     state->history = history;
+    state->placement = (struct placement){0};
     state->index = state->names_index = 0;
     state->last_time_ns = now_ns;
     state_init(ret_old);
     sessions_move(&ret_old->sessions, &state->sessions);
     ret_old->tree = old.tree;
     ret_old->history = old.history;
+    ret_old->placement = old.placement;
     return 0;
 }
 

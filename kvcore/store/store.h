@@ -29,6 +29,7 @@
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/rpc/durability.h"
 #include "kvcore/rpc/request.h"
+#include "kvcore/store/cluster.h"
 #include "kvcore/store/deferred.h"
 #include "kvcore/store/state.h"
 #include "kvcore/store/timeline.h"
@@ -100,6 +101,7 @@ struct store_options {
     struct clock *clock;
     const char *mode;           /* "server" or "embedded", for info */
     enum durability durability; /* level that answers wait for; without a backing it has no effect */
+    const char *stays_alone;    /* why the store cannot join a cluster; NULL: it can; static */
 };
 
 struct store {
@@ -138,6 +140,7 @@ struct store {
     struct lock_requests early_locks; /* requested while sessions of the last run may still claim their locks */
     struct touched touched;           /* nodes that the running request has changed */
     struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
+    struct cluster cluster;
     struct evict evict;
     int64_t started_ms;
     struct timeline timeline;
@@ -164,6 +167,10 @@ struct store_outcome {
     /* The request was carried out before, and this is the whole message that answered it; the reply is empty. Borrowed
      * until the next request. Empty: the request is new. */
     struct bytes repeated;
+    /* The request must wait for a slot or a file that is on its way, and has done nothing that a second run would repeat.
+     * The caller executes it again when state.placement.changes has moved, before any newer request, and then calls
+     * store_unparked. A caller that cannot do that sends the reply, which is KV_BUSY. */
+    bool parks;
     struct lasting *session; /* the connection's session from now on; NULL: unchanged */
     void *killed;            /* a connection to close; NULL: none */
 };
@@ -237,6 +244,9 @@ void store_review_covers(struct store *store);
 /* Runs one request and fills the reply, which need not be cleared before. The reply is borrowed until the next call. */
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply);
+
+/* All parked requests have been executed again. */
+static inline void store_unparked(struct store *store) { store->cluster.verdicts.len = 0; }
 
 /* Announces a request that will be executed after `steps_left` others; called for each of 3, 2 and 1. Begins to load
  * the nodes that it names into the processor's cache, since a small request spends most of its time waiting for memory.

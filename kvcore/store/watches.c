@@ -154,7 +154,8 @@ static void watch_answer(struct deferred *deferred, struct kv_reply *reply)
         kv_reply_fail(reply, rc, "watch: %s", error_text(rc));
     deferred->news = true;
     if (store_reads_wait(store, store->options.durability))
-        deferred->safe = store_wait_least(store, (struct store_wait){index, store->options.durability, true});
+        deferred->safe = store_wait_least(
+            store, (struct store_wait){state_index(&store->state, index), store->options.durability, true});
 }
 
 static struct spots *spots_of(struct watches *watches, struct bytes key)
@@ -293,6 +294,7 @@ static void on_end(struct store_sink *sink, uint64_t index)
     struct watches *watches = watches_of(sink);
     if (!watches->count)
         return;
+    index = state_version(&watches->store->state, index);
     struct watch *first;
     struct history_place before = watches->told;
     uint64_t index_before = watches->told_index;
@@ -373,6 +375,8 @@ int exec_WATCH(struct exec *exec)
             "watch: the store has begun anew since index %llu, which means something else now; read the "
             "keys anew and watch from there",
             (unsigned long long)question.since);
+    if (request->options & KV_OPT_MAP && question.since == 0 && exec->store->state.placement.map)
+        question.since = exec->store->state.placement.born;
     rc = answer(watches, &question, exec->reply, &exec->seen);
     if (rc == 1 && request->options & KV_OPT_SINCE)
         return wait_for_news(exec, &question);
@@ -404,7 +408,7 @@ int watches_open(struct watches *watches, struct store *store, uint64_t history_
     int rc = history_init(&watches->store->state.history, history_bytes);
     if (rc < 0)
         return rc;
-    history_begin(&watches->store->state.history, store->state.index);
+    history_begin(&watches->store->state.history, state_version(&store->state, store->state.index));
     if (history_bytes)
         store_add_sink(store, &watches->sink);
     store_add_info_source(store, &watches->info);

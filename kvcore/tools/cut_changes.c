@@ -117,6 +117,9 @@ static const char *what_happens(const struct effect *effect)
     case EFFECT_EXPIRE:
         return "attributes";
     case EFFECT_RELEASE:
+    case EFFECT_STAMP:
+    case EFFECT_ALIGN:
+    case EFFECT_PLACE:
         break;
     }
     return NULL;

@@ -10,9 +10,16 @@
 #include "kvcore/tree/watcher.h"
 #include "kvcore/tree/xattr.h"
 
+static bool leaves_alone(const struct effect *effect, const struct node *node)
+{
+    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MOVED && node->id == ROOT_ID);
+}
+
 /* Updates mtime and ctime after a change of contents or names. */
 static void touch(struct node *node, const struct effect *effect)
 {
+    if (leaves_alone(effect, node))
+        return;
     node->mtime_ns = effect->time_ns;
     node->version = effect->version;
     if (node->flags & NODE_EXT)
@@ -22,6 +29,8 @@ static void touch(struct node *node, const struct effect *effect)
 /* Updates ctime alone, after a change of attributes. The node must have an ext. */
 static void touch_attr(struct node *node, const struct effect *effect)
 {
+    if (leaves_alone(effect, node))
+        return;
     node->version = effect->version;
     node_ext(node)->ctime_ns = effect->time_ns;
 }
@@ -153,6 +162,8 @@ static int create_unnamed(struct tree *tree, struct effect *effect)
 static int apply_create(struct tree *tree, struct effect *effect)
 {
     CHECK(!S_ISLNK(effect->mode) || (effect->value.len > 0 && effect->value.len <= SYMLINK_BYTES_MAX));
+    if (effect->flags & EFFECT_MOVED && tree->watcher && !tree_find(tree, effect->id))
+        tree->watcher->before_arrival(tree->watcher, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_unnamed(tree, effect);
     struct node *dir, *node;
@@ -469,8 +480,48 @@ static int apply_expire(struct tree *tree, struct effect *effect)
         rc = expiry_set(tree, node, effect->expires_ns);
     if (rc < 0)
         return rc;
-    node->version = effect->version;
+    if (!leaves_alone(effect, node))
+        node->version = effect->version;
     effect->ret_node = node;
+    return 0;
+}
+
+static int apply_stamp(struct tree *tree, struct effect *effect)
+{
+    struct node *node = find_node(tree, effect);
+    if (!node)
+        return -ENOENT;
+    watcher_before(tree, node);
+    bool is_plain = effect->time_ns == effect->mtime_ns && effect->atime_ns == effect->btime_ns;
+    int rc = is_plain ? 0 : value_extend(tree, &node);
+    if (rc < 0)
+        return rc;
+    node->version = effect->version;
+    node->mtime_ns = effect->mtime_ns;
+    node->btime_ns = effect->btime_ns;
+    if (node->flags & NODE_EXT) {
+        node_ext(node)->ctime_ns = effect->time_ns;
+        node_ext(node)->atime_ns = effect->atime_ns;
+    }
+    effect->ret_node = node;
+    return 0;
+}
+
+/* The origin only ever falls, so that the earlier records of the log still apply to a tree that begins with it. */
+static int apply_align(struct tree *tree, const struct effect *effect)
+{
+    if (tree->hash_seed != effect->offset || tree->origin > effect->length) {
+        if (tree->node_count > 1)
+            return -ENOTEMPTY;
+        struct dir *dir = dir_new(&tree->mem, effect->offset);
+        if (!dir)
+            return -ENOMEM;
+        dir_free(node_dir(tree->root), &tree->mem);
+        node_ext(tree->root)->dir = dir;
+        tree->hash_seed = effect->offset;
+        tree->origin = effect->length < tree->origin ? effect->length : tree->origin;
+    }
+    tree_skip_ids(tree, effect->source_offset);
     return 0;
 }
 
@@ -516,6 +567,12 @@ int tree_apply(struct tree *tree, struct effect *effect)
         return apply_expire(tree, effect);
     case EFFECT_RELEASE:
         return apply_release(tree, effect);
+    case EFFECT_STAMP:
+        return apply_stamp(tree, effect);
+    case EFFECT_ALIGN:
+        return apply_align(tree, effect);
+    case EFFECT_PLACE:
+        return 0;
     }
     return -EINVAL;
 }

@@ -150,4 +150,11 @@ static inline struct link *link_of(const struct dentry *dentry)
     return (struct link *)((char *)dentry - offsetof(struct link, dentry));
 }
 
+/* The name behind this one, of the same node; NULL: there is no other. */
+static inline const struct dentry *node_next_dentry(const struct dentry *dentry)
+{
+    const struct link *next = dentry->kind == DENTRY_LINK ? link_of(dentry)->next : NULL;
+    return next ? &next->dentry : NULL;
+}
+
 #endif

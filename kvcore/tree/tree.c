@@ -167,6 +167,12 @@ static int check_missing(struct bytes rest)
 
 int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place)
 {
+    return tree_walk_within(tree, NULL, key, follow, now_ns, ret_place);
+}
+
+int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
+                     int64_t now_ns, struct tree_place *ret_place)
+{
     struct node *dir = tree->root;
     struct bytes rest = key, name;
     unsigned followed = 0;
@@ -174,6 +180,11 @@ int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t no
     while ((rc = next_name(tree, &dir, &rest, &name)) > 0) {
         if (name.len > NAME_BYTES_MAX) /* possible in a symlink's target */
             return -ENAMETOOLONG;
+        if (followed && slots && dir == tree->root && !slot_set_has(slots, key_slot(name))) {
+            ret_place->name = name;
+            ret_place->rest = rest;
+            return KV_DETOUR;
+        }
         struct node *node = tree_lookup(dir, name), *expired = NULL;
         if (node && node_has_expired(node, now_ns)) {
             expired = node;
@@ -256,6 +267,21 @@ unsigned tree_slot_of(const struct tree *tree, const struct node *node)
 {
     const struct dentry *dentry = node_first_dentry(node);
     return dentry ? slot_of_place(tree, dentry->dir, dentry_name(dentry)) : id_slot(node->id);
+}
+
+int tree_home_at(const struct node *dir, struct bytes name)
+{
+    for (const struct dentry *dentry; (dentry = node_dir_dentry(dir)); dir = dentry->dir)
+        name = dentry_name(dentry);
+    return dir->id == ROOT_ID ? (int)key_slot(name) : -1;
+}
+
+int tree_home(const struct node *node)
+{
+    int slot = -1;
+    for (const struct dentry *name = node_first_dentry(node); name && slot < 0; name = node_next_dentry(name))
+        slot = tree_home_at(name->dir, dentry_name(name));
+    return slot;
 }
 
 int tree_key_of(const struct node *node, char *out)

@@ -17,6 +17,7 @@
 
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/slot.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
 #include "kvcore/tree/node.h"
@@ -79,6 +80,11 @@ struct tree_place {
  * The key must be valid (key_check) or empty. */
 int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place);
 
+/* The same, but KV_DETOUR where a symlink leads to a name in the root whose slot is not among these. The place then has
+ * that name and the rest of the way. */
+int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
+                     int64_t now_ns, struct tree_place *ret_place);
+
 /* dir_fetch for the last component of a key. Does nothing if there is a symlink on the way. */
 void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left);
 
@@ -97,6 +103,11 @@ bool tree_key_fits(const struct node *dir, struct bytes name);
 
 /* The slot of the node's first name. For the root and nameless nodes: the slot in which they were created. */
 unsigned tree_slot_of(const struct tree *tree, const struct node *node);
+
+/* The slot of the key that a name in `dir` has, or would have; and that of any key of a node. -1: no way leads there from
+ * the root, or the node is the root. */
+int tree_home_at(const struct node *dir, struct bytes name);
+int tree_home(const struct node *node);
 
 /* Applies an effect. Returns 0, or a negative error for the rule that the effect breaks; then nothing has changed. */
 int tree_apply(struct tree *tree, struct effect *effect);

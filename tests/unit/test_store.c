@@ -476,8 +476,8 @@ static void without_the_password_only_hello_is_answered(void **state)
 static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace(void **state)
 {
     struct fixture *fixture = *state;
-    static const enum kv_op without_node[] = {KV_OP_HELLO,  KV_OP_BYE,  KV_OP_CLIENTS, KV_OP_PING,
-                                              KV_OP_CANCEL, KV_OP_INFO, KV_OP_STATFS};
+    static const enum kv_op without_node[] = {KV_OP_HELLO, KV_OP_BYE,    KV_OP_CLIENTS,  KV_OP_PING,      KV_OP_CANCEL,
+                                              KV_OP_INFO,  KV_OP_STATFS, KV_OP_SLOT_MAP, KV_OP_SLOT_LIST, KV_OP_TIES};
     for (int code = 0; code < KV_OP_COUNT; code++) {
         bool skip = false;
         for (size_t i = 0; i < sizeof without_node / sizeof without_node[0]; i++)

@@ -114,7 +114,7 @@ static void an_effect_of_unknown_kind_is_refused(void **state)
     assert_non_null(tree);
     struct effect effect = {.id = ROOT_ID};
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
-    effect.kind = (enum effect_kind)(EFFECT_DETACH + 1);
+    effect.kind = (enum effect_kind)(EFFECT_PLACE + 1);
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
     tree_free(tree);
     tree_free(NULL);

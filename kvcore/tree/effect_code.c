@@ -10,7 +10,7 @@
  * last fields of CREATE and ATTR depend on earlier ones: a node's mode says whether it has a value or a device number,
  * and the mask says which attributes follow.
  */
-#include "kvcore/log/effect_code.h"
+#include "kvcore/tree/effect_code.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/code.h"
@@ -34,6 +34,8 @@ enum field {
     FIELD_ATTR = 1 << 9, /* mask; then the attributes that it names */
     FIELD_XATTR_NAME = 1 << 10,
     FIELD_VALUE = 1 << 11,
+    FIELD_TIMES = 1 << 12,    /* mtime, atime, btime */
+    FIELD_SEQUENCE = 1 << 13, /* source_offset */
 };
 
 static const uint16_t fields_of[] = {
@@ -53,6 +55,9 @@ static const uint16_t fields_of[] = {
     [EFFECT_PUNCH] = FIELD_ID | FIELD_OFFSET | FIELD_LENGTH,
     [EFFECT_COPY] = FIELD_ID | FIELD_OFFSET | FIELD_LENGTH | FIELD_SOURCE,
     [EFFECT_DETACH] = FIELD_DIR | FIELD_NAME,
+    [EFFECT_STAMP] = FIELD_ID | FIELD_TIMES,
+    [EFFECT_ALIGN] = FIELD_OFFSET | FIELD_LENGTH | FIELD_SEQUENCE,
+    [EFFECT_PLACE] = FIELD_VALUE,
 };
 
 #define KINDS (sizeof fields_of / sizeof fields_of[0])
@@ -151,6 +156,11 @@ static char *put_fields(char *at, unsigned fields, const struct effect *effect)
         at = put_bytes(at, effect->name);
     if (fields & FIELD_VALUE)
         at = put_bytes(at, effect->value);
+    if (fields & FIELD_TIMES)
+        at = put_varint(put_varint(put_varint(at, zigzag(effect->mtime_ns)), zigzag(effect->atime_ns)),
+                        zigzag(effect->btime_ns));
+    if (fields & FIELD_SEQUENCE)
+        at = put_varint(at, effect->source_offset);
     return at;
 }
 
@@ -253,6 +263,13 @@ static void take_fields(struct decode *decode, unsigned fields, struct effect *e
         take_xattr_name(decode, effect);
     if (fields & FIELD_VALUE)
         effect->value = decode_bytes(decode);
+    if (fields & FIELD_TIMES) {
+        effect->mtime_ns = unzigzag(decode_varint(decode));
+        effect->atime_ns = unzigzag(decode_varint(decode));
+        effect->btime_ns = unzigzag(decode_varint(decode));
+    }
+    if (fields & FIELD_SEQUENCE)
+        effect->source_offset = decode_varint_to(decode, ID_SEQUENCE_MAX);
     if (fields & FIELD_XATTR_NAME && effect->value.len > XATTR_VALUE_BYTES_MAX)
         decode->bad = true;
 }

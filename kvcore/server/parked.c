@@ -1,0 +1,106 @@
+#include "kvcore/server/parked.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+
+#include <stdlib.h>
+
+void parked_init(struct parked *parked)
+{
+    *parked = (struct parked){0};
+    TAILQ_INIT(&parked->waiting);
+    TAILQ_INIT(&parked->running);
+}
+
+void parked_close(struct parked *parked)
+{
+    CHECK(parked->count == 0);
+    decoder_free(parked->decoder);
+}
+
+static uint64_t bytes_of_request(const struct parked_request *request)
+{
+    return sizeof *request + request->frame.capacity;
+}
+
+static void free_request(struct parked_request *request)
+{
+    buf_close(&request->frame);
+    free(request);
+}
+
+int parked_add(struct parked *parked, void *owner, const struct message *message)
+{
+    if (parked->bytes >= PARKED_BYTES_MAX)
+        return KV_BUSY;
+    if (!parked->decoder && !(parked->decoder = decoder_new()))
+        return -ENOMEM;
+    struct parked_request *request = malloc(sizeof *request);
+    if (!request)
+        return -ENOMEM;
+    *request = (struct parked_request){.owner = owner,
+                                       .id = message->id,
+                                       .is_request = message->type == MESSAGE_REQUEST,
+                                       .takes_time = kv_op_info(message->request.op)->flags & KV_OP_T};
+    int rc = request->is_request ? encode_request(&request->frame, message->id, &message->request)
+                                 : encode_notification(&request->frame, &message->request);
+    if (rc < 0) {
+        free_request(request);
+        return rc;
+    }
+    TAILQ_INSERT_TAIL(&parked->waiting, request, list);
+    parked->count++;
+    parked->bytes += bytes_of_request(request);
+    return 0;
+}
+
+static void take_out(struct parked *parked, struct parked_list *list, struct parked_request *request)
+{
+    TAILQ_REMOVE(list, request, list);
+    parked->count--;
+    parked->bytes -= bytes_of_request(request);
+}
+
+static void drop_from(struct parked *parked, struct parked_list *list, const void *owner)
+{
+    for (struct parked_request *request = TAILQ_FIRST(list), *next; request; request = next) {
+        next = TAILQ_NEXT(request, list);
+        if (request->owner != owner)
+            continue;
+        take_out(parked, list, request);
+        free_request(request);
+    }
+}
+
+void parked_drop(struct parked *parked, const void *owner)
+{
+    drop_from(parked, &parked->waiting, owner);
+    drop_from(parked, &parked->running, owner);
+}
+
+bool parked_cancel(struct parked *parked, const void *owner, uint32_t id)
+{
+    struct parked_request *request = TAILQ_FIRST(&parked->waiting);
+    while (request && !(request->owner == owner && request->id == id && request->is_request && request->takes_time))
+        request = TAILQ_NEXT(request, list);
+    if (!request)
+        return false;
+    take_out(parked, &parked->waiting, request);
+    free_request(request);
+    return true;
+}
+
+void parked_run(struct parked *parked, void (*run)(void *owner, const struct message *message))
+{
+    struct parked_request *request;
+    struct message message;
+    TAILQ_CONCAT(&parked->running, &parked->waiting, list);
+    while ((request = TAILQ_FIRST(&parked->running))) {
+        take_out(parked, &parked->running, request);
+        run(request->owner,
+            message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL);
+        free_request(request);
+    }
+    if (parked->decoder)
+        decoder_trim(parked->decoder);
+}

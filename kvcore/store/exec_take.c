@@ -1,0 +1,146 @@
+/* The target's side of a rename between shards (transfer.h). */
+#include "kvcore/base/error.h"
+#include "kvcore/store/carry.h"
+#include "kvcore/store/companions.h"
+#include "kvcore/store/gate.h"
+#include "kvcore/store/parcel.h"
+
+enum { LATER = 1, RECEIPTS_MAX = 16 * SHARDS_MAX };
+
+static int later(struct carried *carried, const char *why)
+{
+    *carried = (struct carried){.status = CARRIED_LATER, .text = bytes_of(why)};
+    return LATER;
+}
+
+/* Two renames that want each other's files would wait for ever. So only the one from the lower shard waits. */
+static int meet_intent(const struct carry *carry, struct carried *carried)
+{
+    return carry->from < carry->to ? later(carried, "the new name is itself on its way to another shard") : KV_BUSY;
+}
+
+/* May the file have this name? 0, LATER, or the error to refuse it with. */
+static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place,
+                 struct carried *carried)
+{
+    int slot;
+    enum gate gate = gate_judge(exec->store, &carry->target, &slot);
+    if (gate == GATE_ELSEWHERE)
+        return slot < 0 ? -ESTALE : KV_MOVED;
+    if (gate == GATE_WAITS)
+        return later(carried, "the slot of the new name is moving");
+    if (tree_find(exec->tree, id))
+        return later(carried, "it has not yet removed the file from when it had it before");
+    int rc = exec_place(exec, &carry->target, false, place);
+    if (rc < 0)
+        return rc == KV_DETOUR ? -EXDEV : rc;
+    const struct node *old = place->node ? place->node : place->expired;
+    if (old && placement_intent_for(&exec->store->state.placement, old->id))
+        return meet_intent(carry, carried);
+    if (!place->dir)
+        return -EINVAL;
+    if (place->node && (carry->noreplace || node_is_dir(place->node)))
+        return carry->noreplace ? -EEXIST : -EISDIR;
+    rc = exec_need_parent(place);
+    if (rc == 0)
+        rc = exec_check_key(exec, place);
+    return rc < 0 ? rc : exec_admit(exec, carry->effects.len + KEY_BYTES_MAX);
+}
+
+/* Makes the file without a name. */
+static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
+{
+    int rc = 0;
+    for (size_t at = 0; rc == 0 && at < carry->effects.len;) {
+        struct effect effect;
+        bool is_first = at == 0;
+        rc = parcel_next(carry->effects, &at, &effect);
+        if (rc < 0)
+            return rc;
+        bool fits = is_first ? effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD
+                             : effect.kind == EFFECT_TRUNCATE || effect.kind == EFFECT_WRITE ||
+                                   effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_STAMP;
+        effect.flags |= EFFECT_MOVED;
+        rc = fits && effect.id == id ? exec_apply(exec, &effect) : -EPROTO;
+    }
+    return rc;
+}
+
+/* Takes the name from the node that has it, and gives it to the file. */
+static int name_file(struct exec *exec, uint64_t id, struct tree_place *place)
+{
+    char name[NAME_BYTES_MAX];
+    struct effect effect = exec_effect(exec, EFFECT_UNLINK);
+    struct session *session = exec->session;
+    effect.dir = place->dir->id;
+    effect.name = bytes_make(memcpy(name, place->name.data, place->name.len), place->name.len);
+    struct effect link = effect;
+    link.kind = EFFECT_LINK;
+    link.id = id;
+    exec->session = NULL;
+    int rc = place->node ? exec_remove(exec, &effect) : exec_clear(exec, place);
+    exec->session = session;
+    return rc < 0 ? rc : exec_apply(exec, &link);
+}
+
+static int note_receipt(struct exec *exec, const struct carry *carry, int error)
+{
+    struct buf note = {0};
+    const struct receipt receipt = {carry->from, carry->number, error, false};
+    return exec_note(exec, placement_note_receipt(&note, &receipt, carry->run, error ? 0 : carry_lead(exec, carry)),
+                     &note);
+}
+
+static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place)
+{
+    struct buf note = {0};
+    int rc = companions_receive(exec->store, carry->companions);
+    exec_renew(exec);
+    if (rc == 0) /* before the effects that give versions */
+        rc = exec_note(exec, placement_note_stage(&note, exec->store->state.placement.stage, carry_lead(exec, carry)),
+                       &note);
+    if (rc == 0)
+        rc = unpack(exec, carry, id);
+    if (rc == 0) /* the sessions may have let go of nodes */
+        rc = exec_place(exec, &carry->target, false, place);
+    if (rc == 0)
+        rc = name_file(exec, id, place);
+    struct node *node = tree_find(exec->tree, id);
+    if (rc == 0 && carry->expires_ns != INT64_MAX)
+        (void)exec_set_expiry(exec, &node, carry_expiry(exec, carry, carry->expires_ns));
+    if (rc < 0)
+        companions_forget(exec->store, id);
+    exec_release(exec, id);
+    return rc;
+}
+
+static int decide(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    struct tree_place place;
+    struct effect first;
+    size_t at = 0;
+    if (exec->store->state.placement.receipt_count >= RECEIPTS_MAX)
+        return later(carried, "it remembers too many renames");
+    if (carry->effects.len == 0 || parcel_next(carry->effects, &at, &first) < 0)
+        return -ENOENT;
+    int rc = check(exec, carry, first.id, &place, carried);
+    return rc != 0 ? rc : install(exec, carry, first.id, &place);
+}
+
+int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried)
+{
+    struct coherence *coherence = exec->store->coherence;
+    const struct receipt *receipt = placement_receipt(&exec->store->state.placement, carry->from, carry->number);
+    if (carry->number == 0)
+        return -EPROTO;
+    /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
+    if (receipt && !receipt->error && coherence)
+        coherence_await_everybody(coherence);
+    int error = receipt ? receipt->error : decide(exec, carry, ret_carried);
+    if (error == LATER)
+        return 0;
+    *ret_carried = (struct carried){.status = error ? CARRIED_NO : CARRIED_YES, .error = error};
+    if (error && exec->reply->error)
+        ret_carried->text = bytes_of(exec->reply->text);
+    return note_receipt(exec, carry, error);
+}

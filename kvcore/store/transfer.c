@@ -1,0 +1,236 @@
+#include "kvcore/store/transfer.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/rpc/message.h"
+#include "kvcore/store/companions.h"
+#include "kvcore/store/export.h"
+#include "kvcore/store/gate.h"
+#include "kvcore/store/parcel.h"
+#include "kvcore/tree/key.h"
+
+#include <stdio.h>
+
+enum { VERDICTS_MAX = 4 * TRANSFERS_MAX };
+
+/* How a transfer has ended. */
+struct verdict {
+    uint64_t session, message;
+    int error;
+    char text[ERROR_TEXT_BYTES];
+    struct kv_attr attr; /* of the file, for `link` */
+};
+
+/* --- the beginning --- */
+
+static int refuse(struct exec *exec, const char *what)
+{
+    return kv_reply_fail(exec->reply, -EXDEV,
+                         "%s: the two names lie on different shards, and %s; copy it, or give both names one {tag}",
+                         kv_op_info(exec->request->op)->name, what);
+}
+
+static int check_file(struct exec *exec, const struct tree_place *from)
+{
+    const struct kv_request *request = exec->request;
+    const struct node *node = from->node;
+    bool links = request->op == KV_OP_LINK;
+    if (!node || (links && node_nlink(node) == 0 && !(node->flags & NODE_UNNAMED)))
+        return -ENOENT;
+    if (!links && !from->dir)
+        return node->id == ROOT_ID ? -EBUSY : -EINVAL;
+    if (request->target.kind == KV_REF_ID ||
+        (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
+        return links ? -EEXIST : -EINVAL;
+    if (node_is_dir(node))
+        return links ? -EPERM : refuse(exec, "a directory cannot change its shard");
+    if (request->options & KV_OPT_EXCHANGE)
+        return refuse(exec, "they cannot change places");
+    if (node_nlink(node) != (links ? 0 : 1))
+        return refuse(exec, "all names of a file must be on one");
+    if (node_stored_bytes(node) > TRANSFER_BYTES_MAX)
+        return refuse(exec, "a file of more than 64 MiB cannot change its shard");
+    if (companions_hindrance(exec->store, &(struct leaving){.id = node->id}))
+        return refuse(exec, "a client whose session does not last has a lock on the file");
+    return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
+                                              : name_check(request->target.name, NULL);
+}
+
+static bool is_early(const struct store *store, const struct node *node)
+{
+    const struct placement *placement = &store->state.placement;
+    bool is_closing = store->cluster.is_closing && placement->move &&
+                      store_is_leaving(store, &(struct leaving){.slots = &placement->move->slots}, node->id);
+    return is_closing || store->cluster.rests || placement->intent_count == TRANSFERS_MAX;
+}
+
+static uint64_t floor_of(const struct placement *placement, const struct intent *intent)
+{
+    uint64_t floor = intent->number;
+    for (uint32_t i = 0; i < placement->intent_count; i++)
+        if (placement->intents[i].to == intent->to && placement->intents[i].number < floor)
+            floor = placement->intents[i].number;
+    return floor;
+}
+
+int transfer_begin(struct exec *exec, uint32_t to)
+{
+    const struct kv_request *request = exec->request;
+    struct store *store = exec->store;
+    struct tree_place from;
+    struct buf note = {0};
+    int rc = store_admit(store, exec->session, request, exec->reply);
+    exec_renew(exec);
+    if (rc == 0)
+        rc = exec_place(exec, &request->node, false, &from);
+    if (rc == 0)
+        rc = check_file(exec, &from);
+    if (rc < 0 || is_early(store, from.node))
+        return rc;
+    struct intent intent = {.number = state_version(&store->state, exec->index),
+                            .id = from.node->id,
+                            .to = to,
+                            .target = request->target,
+                            .links = request->op == KV_OP_LINK,
+                            .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
+                            .tells_touched = kv_tells_touched(request->op, request->options),
+                            .session = exec->session->lasting ? exec->session->id : 0,
+                            .message = exec->session->message};
+    intent.floor = floor_of(&store->state.placement, &intent);
+    rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
+    exec_end(exec);
+    if (rc == 0 && store->cluster.export)
+        export_withdraw(store->cluster.export, intent.id);
+    if (rc == 0)
+        store->state.placement.intents[store->state.placement.intent_count - 1].asker = exec->session->id;
+    return rc;
+}
+
+int transfer_pack(const struct store *store, const struct intent *intent, struct buf *bytes, struct carry *carry)
+{
+    const struct node *node = tree_find(store->state.tree, intent->id);
+    int rc = node ? parcel_put_node(bytes, node, NULL) : 0;
+    bool is_long = rc > 0;
+    for (uint64_t at = 0; is_long && (rc = parcel_put_bytes(bytes, node, &at, node_size(node))) == 0;)
+        continue;
+    size_t effects_len = bytes->len;
+    if (rc >= 0)
+        rc = companions_encode(bytes, store, &(struct leaving){.id = intent->id});
+    if (rc < 0)
+        return rc;
+    carry->kind = CARRY_FILE;
+    carry->number = intent->number;
+    carry->run = intent->floor;
+    carry->target = intent->target;
+    carry->noreplace = intent->noreplace;
+    carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;
+    carry->effects = bytes_make(bytes->data, effects_len);
+    carry->companions = bytes_make(bytes->data + effects_len, bytes->len - effects_len);
+    return 0;
+}
+
+/* --- the end --- */
+
+/* Nothing is leased by it, and `touched` is nil: the client drops what it knows. */
+static void fill_reply(const struct verdict *verdict, bool links, bool tells_touched, struct kv_reply *reply)
+{
+    reply->kind = links ? KV_REPLY_ATTR : KV_REPLY_UINT;
+    if (links)
+        reply->attr = verdict->attr;
+    else
+        reply->uint = 0;
+    reply->tells_touched = tells_touched;
+    reply->touched = NULL;
+    reply->touched_count = 0;
+}
+
+/* Stores the answer for a session that lasts, as if its request had made this record. */
+static void remember(struct exec *exec, const struct intent *intent, const struct verdict *verdict)
+{
+    struct sessions *sessions = &exec->store->state.sessions;
+    struct lasting *lasting = sessions_by_id(sessions, intent->session);
+    struct kv_reply reply = {0};
+    struct answered *answered = lasting_slot(lasting, intent->message);
+    fill_reply(verdict, intent->links, intent->tells_touched, &reply);
+    if (encode_reply(&answered->answer, (uint32_t)intent->message, &reply) < 0)
+        return;
+    answered->message = intent->message;
+    answered->index = exec->index;
+    answered->held = 0;
+    answered->footprint = FOOTPRINT_NOTHING;
+    exec->store->note.result = buf_bytes(&answered->answer);
+}
+
+/* Makes room for the answer. False: it cannot be stored. */
+static bool prepare_answer(struct store *store, const struct intent *intent)
+{
+    struct sessions *sessions = &store->state.sessions;
+    struct lasting *lasting = sessions_by_id(sessions, intent->session);
+    if (!lasting || !intent->message)
+        return false;
+    if (lasting_has_later(lasting, intent->message)) /* the client has given up, and gone on */
+        return false;
+    lasting_clear(sessions, lasting, intent->message);
+    return lasting_prepare(sessions, lasting, intent->message) == 0;
+}
+
+static int remove_own(struct exec *exec, const struct intent *intent, struct verdict *verdict)
+{
+    const struct node *node = tree_find(exec->tree, intent->id);
+    if (!node)
+        return 0;
+    exec_fill_attr(exec, node, &verdict->attr);
+    verdict->attr.nlink = 1;
+    return exec_give_up(exec, intent->id, node_first_dentry(node), 0);
+}
+
+int transfer_end(struct store *store, uint64_t number, int error, struct bytes text)
+{
+    const struct intent intent = *placement_intent(&store->state.placement, number);
+    struct verdict verdict = {
+        .session = intent.session ? intent.session : intent.asker, .message = intent.message, .error = error};
+    struct buf note = {0};
+    int rc = store_may_shrink(store, RECORD_NAME_BYTES) ? placement_note_intent_end(&note, number) : -ENOSPC;
+    if (rc == 0)
+        rc = buf_reserve(&store->cluster.verdicts, sizeof verdict);
+    bool remembers = rc == 0 && !error && prepare_answer(store, &intent);
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    if (remembers)
+        store->note = (struct store_note){.session = intent.session, .message = intent.message};
+    if (rc == 0 && !error)
+        rc = remove_own(&exec, &intent, &verdict);
+    rc = exec_note(&exec, rc, &note);
+    if (rc == 0 && remembers)
+        remember(&exec, &intent, &verdict);
+    exec_end(&exec);
+    if (rc < 0)
+        return rc;
+    if (error && store->cluster.export)
+        export_restore(store->cluster.export, intent.id);
+    snprintf(verdict.text, sizeof verdict.text, "%.*s", (int)text.len, text.len ? text.data : "");
+    if (error != KV_MOVED && error != KV_BUSY && !remembers &&
+        store->cluster.verdicts.len < VERDICTS_MAX * sizeof verdict)
+        (void)buf_append(&store->cluster.verdicts, &verdict, sizeof verdict);
+    return 0;
+}
+
+int transfer_verdict(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct buf *all = &exec->store->cluster.verdicts;
+    struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;
+    while (verdict < end && (verdict->session != exec->session->id || verdict->message != exec->session->message))
+        verdict++;
+    if (verdict == end)
+        return TRANSFER_UNKNOWN;
+    verdict->session = 0;
+    if (!verdict->error) {
+        fill_reply(verdict, request->op == KV_OP_LINK, kv_tells_touched(request->op, request->options), exec->reply);
+        return TRANSFER_ANSWERED;
+    }
+    const char *why = strchr(verdict->text, ' '); /* behind "carry:" */
+    kv_reply_fail(exec->reply, verdict->error, "%s: %s", kv_op_info(request->op)->name,
+                  why ? why + 1 : error_text(verdict->error));
+    exec->reply->stamp = verdict->error == -ESTALE ? gate_stale_stamp(exec->store) : 0;
+    return verdict->error;
+}

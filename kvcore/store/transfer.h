@@ -1,0 +1,46 @@
+/* Takes one file to another shard, for a rename or for the first name of a file from `tmpfile`. Pure. This is the source's
+ * side; replica/mover.h sends the messages, and exec_take.c receives them.
+ *
+ *   source                                               target
+ *   logs an INTENT: requests that meet the file wait
+ *   recalls its leases; the intent is synced
+ *   sends the file, with id and locks ─────────────────> replaces the name, and logs a RECEIPT, in one record;
+ *                                                        or logs the refusal as one
+ *   removes its own, ends the intent, and stores   <──── answers when that is synced, and no cache has the old
+ *   the client's answer, in one record
+ *
+ * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds the
+ * stored answer or a verdict.
+ *
+ * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal is a
+ * receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a floor,
+ * below which all intents to that target have ended: the target drops those receipts, and refuses those numbers. While
+ * the target is down, the old name waits.
+ */
+#ifndef KV_STORE_TRANSFER_H
+#define KV_STORE_TRANSFER_H
+
+#include "kvcore/store/carry.h"
+#include "kvcore/store/store.h"
+
+/* --- for the gate --- */
+
+/* Logs an intent for the running rename or link, or does nothing if it is too early for that. The request is parked
+ * then. Negative: its answer. */
+int transfer_begin(struct exec *exec, uint32_t to);
+
+enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
+
+/* If a transfer for the running request has ended, fills the reply: TRANSFER_ANSWERED, or the error. */
+int transfer_verdict(struct exec *exec);
+
+/* --- for the mover --- */
+
+/* Fills the fields of a CARRY_FILE, whose bytes go into the empty buffer. -ENOMEM. */
+int transfer_pack(const struct store *store, const struct intent *intent, struct buf *bytes, struct carry *carry);
+
+/* Ends an intent as the target has decided: `error` is 0 if it has the file. After KV_MOVED and KV_BUSY the request
+ * begins anew. -ENOSPC, -ENOMEM: the intent is still open. */
+int transfer_end(struct store *store, uint64_t number, int error, struct bytes text);
+
+#endif
