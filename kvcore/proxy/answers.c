@@ -83,7 +83,7 @@ static void give_fields(struct asker asker, const struct kv_request *request)
     if (reply.error || reply.count)
         guest_answer(asker, &reply);
     else
-        relay_begin(asker, request); /* a section that only the store has */
+        forward_begin(asker, request); /* a section that only the store has */
     buf_close(&rows);
     buf_close(&text);
 }
@@ -92,7 +92,7 @@ void answers_give(struct asker asker, const struct kv_request *request)
 {
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */
     if (request->op == KV_OP_CANCEL)
-        relay_withdraw(asker.guest, request->ticket);
+        forward_withdraw(asker.guest, request->ticket);
     if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
         give_fields(asker, request);
     else

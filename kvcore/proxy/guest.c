@@ -78,7 +78,7 @@ static void own_end(struct guest *guest)
 /* False: no request is under way, and the message can have its turn now. */
 static bool put_aside(struct guest *guest, const struct message *message)
 {
-    if (LIST_EMPTY(&guest->relays))
+    if (LIST_EMPTY(&guest->forwards))
         return false;
     int rc = message->type == MESSAGE_REQUEST ? encode_request(&guest->aside, message->id, &message->request)
                                               : encode_notification(&guest->aside, &message->request);
@@ -113,7 +113,7 @@ static void take_for_session(struct asker asker, const struct message *message, 
         return;
     }
     guest->holds |= holds;
-    relay_begin(asker, &message->request);
+    forward_begin(asker, &message->request);
 }
 
 static void take(struct asker asker, const struct message *message)
@@ -126,7 +126,7 @@ static void take(struct asker asker, const struct message *message)
         guest_refuse(asker, KV_NOAUTH, "%s: this proxy has a password: send it by hello first",
                      kv_op_info(request->op)->name);
     else if (triage == TRIAGE_PASS)
-        relay_begin(asker, request);
+        forward_begin(asker, request);
     else if (triage == TRIAGE_HERE)
         answers_give(asker, request);
     else if (triage == TRIAGE_HOLD || triage == TRIAGE_WATCH)
@@ -184,7 +184,7 @@ static void guest_free(struct guest *guest)
 
 void guest_go_on(struct guest *guest)
 {
-    bool is_idle = LIST_EMPTY(&guest->relays);
+    bool is_idle = LIST_EMPTY(&guest->forwards);
     if (guest->closed) {
         if (is_idle)
             guest_free(guest);
@@ -207,7 +207,7 @@ static void on_close(struct conn *conn, int error)
     guest->closed = true;
     guest->proxy->connections--;
     seeker_end(guest);
-    relays_abandon(guest);
+    forwards_abandon(guest);
     guest_go_on(guest);
 }
 

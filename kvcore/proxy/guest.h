@@ -1,5 +1,5 @@
 /* A guest: the connection of one client to the proxy, until it ends or becomes a tunnel. guest.c takes its messages,
- * relay.c passes them on, answers.c has what the proxy answers itself, and seekers.c makes tunnels.
+ * forward.c passes them on, answers.c has what the proxy answers itself, and seekers.c makes tunnels.
  *
  * SESSIONS. A guest's requests go through the pool, whose session all guests share. At its first request that belongs
  * to a session (triage.h) it gets a client of its own, which carries all its further requests and ends with it. That
@@ -24,11 +24,11 @@ struct guest {
     LIST_ENTRY(guest) list;
     uint64_t number;
     char address[64];
-    struct client *own;        /* NULL: its requests go through the pool */
-    LIST_HEAD(, relay) relays; /* its requests under way */
-    uint64_t window_bytes;     /* what they count */
-    uint64_t answer_bytes;     /* what the next answer is expected to take */
-    struct buf aside;          /* the message that was put aside, encoded; of a seeker its hello for the node */
+    struct client *own;            /* NULL: its requests go through the pool */
+    LIST_HEAD(, forward) forwards; /* its requests under way */
+    uint64_t window_bytes;         /* what they count */
+    uint64_t answer_bytes;         /* what the next answer is expected to take */
+    struct buf aside;              /* the message that was put aside, encoded; of a seeker its hello for the node */
     bool authenticated;
     bool holds;  /* it has asked for a lock, or for a file without a name */
     bool closed; /* the connection is; the guest stays until its requests are answered */
@@ -62,18 +62,18 @@ void guest_refuse(struct asker asker, int code, const char *format, ...) __attri
 /* A request has been answered, or the guest is no seeker any more: it goes on, if it can. May free the guest. */
 void guest_go_on(struct guest *guest);
 
-/* --- relay.c --- */
+/* --- forward.c --- */
 
 /* Passes a request on to the store, and later its answer back. */
-void relay_begin(struct asker asker, const struct kv_request *request);
+void forward_begin(struct asker asker, const struct kv_request *request);
 
 /* Takes back the guest's request with this id, if it waits for other clients. */
-void relay_withdraw(struct guest *guest, uint64_t id);
+void forward_withdraw(struct guest *guest, uint64_t id);
 
 /* The connection has ended: gives up the requests that wait for other clients. The rest is still carried out. */
-void relays_abandon(struct guest *guest);
+void forwards_abandon(struct guest *guest);
 
-void relays_free_spare(struct proxy *proxy);
+void forwards_free_spare(struct proxy *proxy);
 
 /* --- answers.c --- */
 

@@ -90,7 +90,7 @@ void proxy_guest_left(struct proxy *proxy)
 {
     if (!proxy->closing || !LIST_EMPTY(&proxy->guests))
         return;
-    relays_free_spare(proxy);
+    forwards_free_spare(proxy);
     conn_hub_close(&proxy->hub);
 }
 

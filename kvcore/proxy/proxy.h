@@ -23,7 +23,7 @@
 #include "kvcore/rpc/listeners.h"
 
 struct guest;
-struct relay;
+struct forward;
 
 struct proxy {
     struct client *pool;
@@ -37,7 +37,7 @@ struct proxy {
     TAILQ_HEAD(, guest) seekers; /* guests that wait for a tunnel, in the order of their deadlines */
     uv_timer_t seek_timer;
     uv_timer_t stop_timer;
-    LIST_HEAD(, relay) spare_relays;
+    LIST_HEAD(, forward) spare_forwards;
     uint32_t spare_count;
     uint32_t connections; /* of guests */
     uint32_t own_clients;

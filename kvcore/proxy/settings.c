@@ -189,8 +189,10 @@ static void check(const struct reading *reading)
         exit(2);
     }
     if (settings->ejects && !settings->store.by_hash) {
-        fprintf(stderr, "kvproxy: --eject is for independent nodes, kv+hash://a,b,c; in %s no node can stand in for "
-                        "another\n", settings->store.text);
+        fprintf(stderr,
+                "kvproxy: --eject is for independent nodes, kv+hash://a,b,c; in %s no node can stand in for "
+                "another\n",
+                settings->store.text);
         exit(2);
     }
     for (unsigned i = 0; i < settings->listen_count && !settings->password[0]; i++) {
