@@ -11,12 +11,13 @@ enum {
     ENVELOPE_BYTES = 6 * WRITER_HEADER_BYTES + 16,             /* includes the operation's name */
     OPTION_BYTES = 2 * WRITER_HEADER_BYTES + 16,               /* includes the option's name */
     ARGUMENTS_BYTES = 2 * REF_BYTES + 4 * WRITER_HEADER_BYTES, /* all but the lists N and P */
-    OPTIONS_BYTES = WRITER_HEADER_BYTES + KV_OPTION_COUNT * OPTION_BYTES,
 };
 
 static uint64_t most_bytes(const struct kv_request *request)
 {
-    uint64_t bytes = ENVELOPE_BYTES + ARGUMENTS_BYTES + OPTIONS_BYTES;
+    uint64_t bytes = ENVELOPE_BYTES + ARGUMENTS_BYTES + WRITER_HEADER_BYTES;
+    for (uint64_t bits = request->options; bits; bits &= bits - 1)
+        bytes += OPTION_BYTES;
     bytes += request->node.name.len + request->target.name.len + request->value.len + request->name.len +
              request->after.len + request->durability.len + request->host.len + request->groups.len;
     for (size_t i = 0; i < request->node_count; i++)
