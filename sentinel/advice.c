@@ -130,9 +130,10 @@ bool advise_on_sentinels(const struct fellowship *all, struct kv_fields *fields)
 static void check_quorum(struct advice *advice, const struct monitor *monitor, const struct fellowship *all,
                          bool sentinels_are_safe)
 {
-    struct crowd crowd = crowd_of(all, advice->name);
+    bool all_watch = monitor->settings->is_of_map;
+    struct crowd crowd = crowd_of(all, all_watch ? NULL : advice->name);
     uint32_t quorum = monitor_quorum(monitor);
-    for (uint32_t i = 0; i < all->count; i++)
+    for (uint32_t i = 0; !all_watch && i < all->count; i++)
         if (!all->fellows[i].failure[0] && !opinion_has_name(&all->fellows[i].opinion, advice->name))
             say(advice, LEVEL_WARNING, "the sentinel %s does not watch this shard: add it to its configuration",
                 all->fellows[i].address);

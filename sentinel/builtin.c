@@ -57,8 +57,7 @@ static int sync_parent(const char *path)
     return rc;
 }
 
-/* With its parents. */
-static int make_directory(const char *path)
+int builtin_make_directory(const char *path)
 {
     char part[PATH_MAX];
     int rc = 0;
@@ -79,7 +78,7 @@ static bool is_of_node(int dir_fd)
 
 static int open_directory(struct builtin *builtin, const char *path, char *why, size_t why_bytes)
 {
-    int rc = make_directory(path);
+    int rc = builtin_make_directory(path);
     if (rc == 0 && (builtin->lock_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0)
         rc = -errno;
     if (rc == 0 && is_of_node(builtin->lock_fd)) {

@@ -13,4 +13,7 @@
 int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers, char *why,
                           size_t why_bytes);
 
+/* Makes a directory with its parents, so that it survives a power loss. One that is there is no error. */
+int builtin_make_directory(const char *path);
+
 #endif

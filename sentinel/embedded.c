@@ -32,7 +32,7 @@ static int read_settings(struct settings *settings, const char *path, const char
         snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
     if (!settings->password[0])
         snprintf(settings->password, sizeof settings->password, "%s", password);
-    return settings_check(settings, why, why_bytes);
+    return 0;
 }
 
 static void on_stop(uv_async_t *stop)
@@ -74,12 +74,14 @@ static int start(struct embedded_sentinel *embedded, char *why, size_t why_bytes
     return rc;
 }
 
-int embedded_sentinel_new(const char *path, const char *dir, const char *password,
-                          struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes)
+int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded, char *why,
+                           size_t why_bytes)
 {
     struct embedded_sentinel *embedded = calloc(1, sizeof *embedded);
     why[0] = '\0';
-    int rc = embedded ? read_settings(&embedded->settings, path, dir, password, why, why_bytes) : -ENOMEM;
+    int rc = embedded ? settings_check(settings, why, why_bytes) : -ENOMEM;
+    if (rc == 0)
+        embedded->settings = *settings;
     if (rc == 0)
         rc = uv_loop_init(&embedded->loop);
     if (rc == 0)
@@ -90,6 +92,18 @@ int embedded_sentinel_new(const char *path, const char *dir, const char *passwor
         free(embedded);
     else
         *ret_embedded = embedded;
+    return rc;
+}
+
+int embedded_sentinel_new(const char *path, const char *dir, const char *password,
+                          struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes)
+{
+    struct settings *settings = malloc(sizeof *settings);
+    snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
+    int rc = settings ? read_settings(settings, path, dir, password, why, why_bytes) : -ENOMEM;
+    if (rc == 0)
+        rc = embedded_sentinel_with(settings, ret_embedded, why, why_bytes);
+    free(settings);
     return rc;
 }
 

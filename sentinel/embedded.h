@@ -3,7 +3,7 @@
 #ifndef KV_SENTINEL_EMBEDDED_H
 #define KV_SENTINEL_EMBEDDED_H
 
-#include <stddef.h>
+#include "sentinel/settings.h"
 
 struct embedded_sentinel;
 
@@ -11,6 +11,10 @@ struct embedded_sentinel;
  * folder `sentinel` in the program's `dir`; either may be "". Negative with a sentence in `why`. */
 int embedded_sentinel_new(const char *path, const char *dir, const char *password,
                           struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes);
+
+/* The same with settings that the program has made, which are copied. */
+int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded, char *why,
+                           size_t why_bytes);
 
 /* Stops it, and waits for its thread. Accepts NULL. */
 void embedded_sentinel_free(struct embedded_sentinel *embedded);

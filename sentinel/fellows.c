@@ -32,7 +32,7 @@ void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, st
     ret_opinion->host = host_number();
     ret_opinion->time_ms = sentinel_wall_ms();
     memcpy(ret_opinion->trouble, sentinel->registers->trouble, sizeof ret_opinion->trouble);
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
+    for (uint32_t i = 0; i < sentinel->settings->monitor_count; i++)
         opinion_add_name(ret_opinion, sentinel->settings->monitors[i].name);
 }
 
@@ -192,8 +192,10 @@ void fellows_follow_list(struct sentinel *sentinel)
     bool is_same = list->count == sentinel->fellowship.count;
     for (uint32_t i = 0; is_same && i < list->count; i++)
         is_same = find_fellow(&sentinel->fellowship, list->addresses[i]);
-    if (!is_same && !sentinel->closing)
-        on_roll_call(&sentinel->roll_call);
+    if (is_same || sentinel->closing)
+        return;
+    on_roll_call(&sentinel->roll_call);
+    charting_wake(sentinel);
 }
 
 void fellows_start(struct sentinel *sentinel)

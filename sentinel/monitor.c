@@ -50,6 +50,24 @@ const char *monitor_primary(const struct monitor *monitor)
     return is_itself && primary->last.serves && !primary->failure[0] ? primary->address : "";
 }
 
+bool monitor_is_dormant(const struct monitor *monitor)
+{
+    if (!monitor->settings->is_of_map || monitor_has_roster(monitor))
+        return false;
+    for (uint32_t i = 0; i < monitor->node_count; i++)
+        if (monitor->nodes[i].last.shard && !monitor->nodes[i].last.is_foreign)
+            return false;
+    return true;
+}
+
+const char *monitor_entrance(const struct monitor *monitor)
+{
+    for (uint32_t i = 0; monitor_is_dormant(monitor) && i < monitor->node_count; i++)
+        if (monitor->nodes[i].heard_ms && !monitor->nodes[i].failure[0])
+            return monitor->nodes[i].address;
+    return monitor_primary(monitor);
+}
+
 uint32_t monitor_quorum(const struct monitor *monitor)
 {
     return monitor->settings->quorum ? monitor->settings->quorum : monitor->home.sentinels.count / 2 + 1;
@@ -282,7 +300,7 @@ static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_
     if (monitor->phase == MONITOR_GATHERS && !monitor->nodes[i].promise.is_given)
         return haste_ms(monitor, now_ms);
     if (!monitor_has_roster(monitor))
-        return probe_ms(monitor);
+        return monitor_is_dormant(monitor) ? SLOW_MS : probe_ms(monitor);
     if (i != monitor_primary_at(monitor))
         return SLOW_MS;
     return monitor->has_served || monitor->phase != MONITOR_WATCHES ? probe_ms(monitor) : HASTE_MS;
@@ -354,6 +372,8 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
     monitor->home.sentinels = *sentinels;
     if (now_ms - monitor->wake_ms > LATE_MS) /* the primary's silence meanwhile proves nothing */
         monitor->served_ms = earlier(monitor->served_ms + now_ms - monitor->wake_ms, now_ms);
+    if (monitor_is_dormant(monitor)) /* the search for the shard has not begun */
+        monitor->phase_ms = now_ms;
     if (monitor->phase == MONITOR_WATCHES && monitor_has_roster(monitor))
         watch(monitor, now_ms, ret_todo);
     if (monitor->phase == MONITOR_GATHERS)

@@ -127,6 +127,9 @@ struct monitor_todo {
 void monitor_init(struct monitor *monitor, const struct monitor_settings *settings, monitor_on_event *on_event,
                   void *user, int64_t now_ms);
 
+/* Makes the nodes those of the roster, or of the settings. Who stays keeps what is known of it. */
+void monitor_list_nodes(struct monitor *monitor);
+
 /* To be called after each report, and at todo->wake_ms. `registers_id` and `sentinels`: as in struct registers. */
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
                   struct monitor_todo *ret_todo);
@@ -158,6 +161,11 @@ static inline bool monitor_misses(const struct monitor *monitor, uint64_t epoch)
 
 /* The address of the primary if it serves; else "". */
 const char *monitor_primary(const struct monitor *monitor);
+/* Is there nothing to watch? A shard of a cluster may be a single node, or be watched under another name. Its monitor
+ * then asks seldom and says nothing. */
+bool monitor_is_dormant(const struct monitor *monitor);
+/* Where a client finds the shard: the primary if it serves, of a dormant monitor a node that answers; else "". */
+const char *monitor_entrance(const struct monitor *monitor);
 /* How many sentinels have to miss the primary. */
 uint32_t monitor_quorum(const struct monitor *monitor);
 /* Has the member config.members[i] answered lately, as itself? */

@@ -15,8 +15,6 @@ static inline uint32_t monitor_primary_at(const struct monitor *monitor)
 
 /* --- monitor_roster.c: which roster holds, and which nodes there are --- */
 
-/* Makes the nodes those of the roster, or of the settings. Who stays keeps what is known of it. */
-void monitor_list_nodes(struct monitor *monitor);
 /* Takes over a roster that the register has held, if it is a later one. */
 void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
 /* A node has told its roster. */

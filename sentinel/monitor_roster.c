@@ -155,18 +155,10 @@ bool monitor_invites(const struct monitor *monitor, uint32_t i)
     return false;
 }
 
-static bool are_equal(const struct sentinel_list *a, const struct sentinel_list *b)
-{
-    for (uint32_t i = 0; a->count == b->count && i < a->count; i++)
-        if (strcmp(a->addresses[i], b->addresses[i]) != 0)
-            return false;
-    return a->count == b->count;
-}
-
 void monitor_relist(struct monitor *monitor, int64_t now_ms)
 {
     if (!monitor->has_served || monitor->calls || monitor->refusal[0] || now_ms - monitor->relisted_ms < RELIST_MS ||
-        are_equal(&monitor->roster.home.sentinels, &monitor->home.sentinels))
+        sentinel_list_is_same(&monitor->roster.home.sentinels, &monitor->home.sentinels))
         return;
     monitor->relisted_ms = now_ms;
     monitor->wanted = monitor->roster;

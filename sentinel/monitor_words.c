@@ -171,7 +171,8 @@ void monitor_write_note(struct monitor *monitor, uint32_t votes, int64_t now_ms)
 {
     char note[ERROR_TEXT_BYTES];
     note[0] = '\0';
-    compose(monitor, votes, now_ms, note);
+    if (!monitor_is_dormant(monitor))
+        compose(monitor, votes, now_ms, note);
     if (strcmp(note, monitor->note) == 0)
         return;
     strcpy(monitor->note, note);

@@ -67,15 +67,17 @@ static void send_fields(struct caller *caller, const struct message *message, st
 static const struct watching *find_or_refuse(struct caller *caller, uint32_t id, struct bytes name)
 {
     const struct settings *settings = caller->sentinel->settings;
+    const char *cluster = caller->sentinel->charting.map ? CLUSTER_REGISTER " and its shards" : "";
     const struct watching *watching = sentinel_find(caller->sentinel, name);
     char text[ERROR_TEXT_BYTES];
     if (watching)
         return watching;
-    size_t len = (size_t)snprintf(text, sizeof text, "this sentinel watches no shard '%.*s'%s",
+    size_t len = (size_t)snprintf(text, sizeof text, "this sentinel watches no shard '%.*s'%s%s",
                                   register_name_is_valid(name) ? (int)name.len : 0, name.len ? name.data : "",
-                                  settings->monitor_count ? ", only " : ", and no other");
+                                  settings->monitor_count || cluster[0] ? ", only " : ", and no other", cluster);
     for (unsigned i = 0; i < settings->monitor_count && len < sizeof text; i++)
-        len += (size_t)snprintf(text + len, sizeof text - len, "%s%s", i ? ", " : "", settings->monitors[i].name);
+        len += (size_t)snprintf(text + len, sizeof text - len, "%s%s", i || cluster[0] ? ", " : "",
+                                settings->monitors[i].name);
     send_error(caller, id, -ENOENT, text);
     return NULL;
 }
@@ -84,13 +86,31 @@ static const struct watching *find_or_refuse(struct caller *caller, uint32_t id,
 
 static void name_primary(struct caller *caller, uint32_t id, const struct monitor *monitor)
 {
-    const char *primary = monitor_primary(monitor), *name = monitor->settings->name;
+    const char *primary = monitor_entrance(monitor), *name = monitor->settings->name;
     struct kv_reply reply = {.primary = bytes_of(primary)};
     if (primary[0])
         kv_reply_fail(&reply, KV_MOVED, "hello: the primary of %s is %s", name, primary);
     else
         kv_reply_fail(&reply, KV_MOVED, "hello: no primary of %s serves: %s", name,
                       monitor->note[0] ? monitor->note : "the sentinels are looking for one");
+    send_reply(caller, id, &reply);
+}
+
+/* Does the name mean the whole cluster? A sentinel that cannot read the register does not know that there is none. */
+static bool names_cluster(struct sentinel *sentinel, struct bytes name)
+{
+    return bytes_equal(name, bytes_of(CLUSTER_REGISTER)) && !sentinel_find(sentinel, name) &&
+           (sentinel->charting.map || !sentinel->charting.has_read);
+}
+
+static void name_entrance(struct caller *caller, uint32_t id)
+{
+    const char *node = caller->sentinel->charting.map ? charting_entrance(caller->sentinel) : "";
+    struct kv_reply reply = {.primary = bytes_of(node)};
+    if (node[0])
+        kv_reply_fail(&reply, KV_MOVED, "hello: %s serves the cluster", node);
+    else
+        kv_reply_fail(&reply, KV_MOVED, "hello: no node of the cluster is known to serve");
     send_reply(caller, id, &reply);
 }
 
@@ -103,6 +123,8 @@ static void on_hello(struct caller *caller, const struct message *message)
     if (!caller->authenticated) {
         send_error(caller, message->id, KV_NOAUTH,
                    has_password ? "hello: the password is wrong" : "hello: a password is required");
+    } else if (request->options & KV_OPT_MONITOR && names_cluster(caller->sentinel, request->after)) {
+        name_entrance(caller, message->id);
     } else if (request->options & KV_OPT_MONITOR) {
         if ((watching = find_or_refuse(caller, message->id, request->after)))
             name_primary(caller, message->id, &watching->monitor);
@@ -113,6 +135,7 @@ static void on_hello(struct caller *caller, const struct message *message)
         fields_text(&fields, "server", "kvsentinel");
         fields_text(&fields, "version", "%s", KVFS_VERSION);
         fields_number(&fields, "protocol", 1);
+        fields_number(&fields, "registers", caller->sentinel->registers->id);
         send_fields(caller, message, &fields);
     }
 }
@@ -246,7 +269,7 @@ static void on_opinion(struct caller *caller, const struct message *message)
 
 static void on_sight(struct caller *caller, const struct message *message)
 {
-    struct bytes name = message->request.name;
+    struct bytes name = names_cluster(caller->sentinel, message->request.name) ? bytes_of("") : message->request.name;
     const struct watching *only = name.len ? find_or_refuse(caller, message->id, name) : NULL;
     struct kv_fields fields = begin_fields(caller->sentinel);
     if (name.len && !only)

@@ -30,8 +30,8 @@ void sentinel_note(struct sentinel *sentinel, const char *name, const char *even
 struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name)
 {
     for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        if (bytes_equal(name, bytes_of(sentinel->settings->monitors[i].name)))
-            return &sentinel->watchings[i];
+        if (!sentinel->watchings[i]->is_retired && bytes_equal(name, bytes_of(sentinel->watchings[i]->settings.name)))
+            return sentinel->watchings[i];
     return NULL;
 }
 
@@ -47,6 +47,10 @@ static void finish_if_closed(struct sentinel *sentinel)
     buf_close(&sentinel->addresses);
     buf_close(&sentinel->rows);
     buf_close(&sentinel->text);
+    for (uint32_t i = 0; i < sentinel->watching_count; i++)
+        free(sentinel->watchings[i]);
+    free(sentinel->watchings);
+    slot_map_free(sentinel->charting.map);
     free(sentinel);
 }
 
@@ -79,7 +83,8 @@ void sentinel_free(struct sentinel *sentinel)
     sentinel->closing = true;
     close_timer(sentinel, &sentinel->roll_call); /* first, so that nothing is freed before the loop turns */
     for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        close_timer(sentinel, &sentinel->watchings[i].timer);
+        close_timer(sentinel, &sentinel->watchings[i]->timer);
+    close_timer(sentinel, &sentinel->charting.timer);
     listeners_close(&sentinel->listeners);
     LIST_FOREACH(caller, &sentinel->callers, list)
         conn_close(&caller->conn, 0);
@@ -154,7 +159,9 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     if (rc == 0)
         rc = registers_new(sentinel->loop, settings, &sentinel->registers, why, why_bytes);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)
-        rc = watching_start(&sentinel->watchings[sentinel->watching_count++], sentinel, &settings->monitors[i]);
+        rc = watching_add(sentinel, &settings->monitors[i]);
+    if (rc == 0)
+        rc = charting_start(sentinel);
     if (rc == 0)
         fellows_start(sentinel);
     return rc;
@@ -164,7 +171,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
                  struct sentinel **ret_sentinel, char *why, size_t why_bytes)
 {
     snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
-    struct sentinel *sentinel = calloc(1, sizeof *sentinel + settings->monitor_count * sizeof(struct watching));
+    struct sentinel *sentinel = calloc(1, sizeof *sentinel);
     int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
@@ -177,6 +184,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
     sentinel->listeners =
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
     uv_timer_init(loop, &sentinel->roll_call);
+    uv_timer_init(loop, &sentinel->charting.timer);
     rc = start(sentinel, registers_new, why, why_bytes);
     if (rc < 0)
         sentinel_free(sentinel);

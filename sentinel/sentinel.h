@@ -4,6 +4,8 @@
  *                                           │ sight.c, advice.h       │ get, swap
  *                                           v                         │
  *   other sentinels <── fellows.c ──────> monitor.h decides <──> watching.c ──> nodes
+ *
+ * The shards are those of the settings, and those of the slot map in the registers (charting.c).
  */
 #ifndef KV_SENTINEL_SENTINEL_H
 #define KV_SENTINEL_SENTINEL_H

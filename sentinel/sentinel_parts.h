@@ -5,6 +5,7 @@
 #include "kvcore/base/clock.h"
 #include "kvcore/client/peers.h"
 #include "kvcore/rpc/listeners.h"
+#include "kvcore/rpc/slot_map.h"
 #include "sentinel/advice.h"
 #include "sentinel/chronicle.h"
 #include "sentinel/sentinel.h"
@@ -12,8 +13,21 @@
 /* One shard's monitor, and what wakes it. */
 struct watching {
     struct sentinel *sentinel;
+    struct monitor_settings settings;
     struct monitor monitor;
     uv_timer_t timer;
+    bool is_retired; /* its shard has left the slot map: it does nothing, and is not shown */
+    bool is_in_map;  /* charting.c's mark */
+};
+
+/* What the sentinel knows of its cluster. */
+struct charting {
+    struct slot_map *map; /* NULL: there is no cluster */
+    uint64_t version;     /* of the register */
+    uv_timer_t timer;
+    bool calls, has_read; /* a call has no answer yet; the last one has succeeded */
+    bool is_stale;        /* the register may have changed since the last call began */
+    int64_t relisted_ms;
 };
 
 /* A request that waits for the registers. */
@@ -51,7 +65,8 @@ struct sentinel {
     bool closing;
     unsigned open; /* parts that the loop still uses, beside the listeners */
     uint32_t watching_count;
-    struct watching watchings[];
+    struct watching **watchings; /* those of the settings come first */
+    struct charting charting;
 };
 
 static inline int64_t sentinel_now_ms(void) { return clock_mono_ms(clock_system()); }
@@ -66,10 +81,22 @@ struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name);
 
 /* --- watching.c --- */
 
-/* -ENOMEM; the timer has to be closed all the same. */
-int watching_start(struct watching *watching, struct sentinel *sentinel, const struct monitor_settings *settings);
+/* Begins to watch a shard; the settings are copied. -ENOMEM. */
+int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings);
+/* Goes on with these settings, of the same name; a retired monitor begins anew. */
+void watching_renew(struct watching *watching, const struct monitor_settings *settings);
+void watching_retire(struct watching *watching);
 /* The monitor has got a report. */
 void watching_wake(struct watching *watching);
+
+/* --- charting.c --- */
+
+/* -ENOMEM. */
+int charting_start(struct sentinel *sentinel);
+/* The slot map or the list of sentinels may have changed. */
+void charting_wake(struct sentinel *sentinel);
+/* The address of a node that serves clients of the cluster; "": none is known. Only with a map. */
+const char *charting_entrance(const struct sentinel *sentinel);
 
 /* --- fellows.c --- */
 

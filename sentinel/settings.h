@@ -32,6 +32,7 @@ struct monitor_settings {
     uint32_t node_count;
     uint32_t quorum; /* so many sentinels must miss the primary; 0: a majority of them */
     uint32_t down_after_ms;
+    bool is_of_map; /* no file names it: it is a shard of the sentinels' cluster */
 };
 
 struct settings {

@@ -101,12 +101,12 @@ void sight_add_rows(struct sentinel *sentinel, const struct kv_request *request,
     if (request->op == KV_OP_SENTINELS)
         add_sentinels(sentinel, fields);
     if (request->op == KV_OP_EVENTS)
-        chronicle_tell(&sentinel->chronicle, request->name, request->options & KV_OPT_SINCE ? request->offset : 0,
-                       fields);
+        chronicle_tell(&sentinel->chronicle, only ? request->name : bytes_of(""),
+                       request->options & KV_OPT_SINCE ? request->offset : 0, fields);
     bool are_safe = request->op == KV_OP_ADVICE && advise_on_sentinels(&sentinel->fellowship, fields);
     for (uint32_t i = 0; i < sentinel->watching_count; i++) {
-        const struct monitor *monitor = &sentinel->watchings[i].monitor;
-        if (only && monitor != &only->monitor)
+        const struct monitor *monitor = &sentinel->watchings[i]->monitor;
+        if (only ? monitor != &only->monitor : sentinel->watchings[i]->is_retired || monitor_is_dormant(monitor))
             continue;
         if (request->op == KV_OP_SHARDS)
             add_shard(monitor, fields);

@@ -16,7 +16,7 @@ static void on_timer(uv_timer_t *timer);
 /* By the timer, so that reports which come together make one step. */
 void watching_wake(struct watching *watching)
 {
-    if (!watching->sentinel->closing)
+    if (!watching->sentinel->closing && !watching->is_retired)
         uv_timer_start(&watching->timer, on_timer, 0, 0);
 }
 
@@ -122,15 +122,46 @@ static void on_timer(uv_timer_t *timer)
 static void on_event(void *user, const char *event, const char *text)
 {
     struct watching *watching = user;
-    sentinel_note(watching->sentinel, watching->monitor.settings->name, event, text);
+    if (!watching->is_retired)
+        sentinel_note(watching->sentinel, watching->monitor.settings->name, event, text);
 }
 
-int watching_start(struct watching *watching, struct sentinel *sentinel, const struct monitor_settings *settings)
+int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings)
 {
+    struct watching **all = realloc(sentinel->watchings, (sentinel->watching_count + 1) * sizeof *all);
+    sentinel->watchings = all ? all : sentinel->watchings;
+    struct watching *watching = all ? calloc(1, sizeof *watching) : NULL;
+    if (!watching || sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, watching) < 0) {
+        free(watching);
+        return -ENOMEM;
+    }
+    all[sentinel->watching_count++] = watching;
     watching->sentinel = sentinel;
-    monitor_init(&watching->monitor, settings, on_event, watching, sentinel_now_ms());
+    watching->is_retired = true;
     uv_timer_init(sentinel->loop, &watching->timer);
     watching->timer.data = watching;
+    watching_renew(watching, settings);
+    return 0;
+}
+
+void watching_renew(struct watching *watching, const struct monitor_settings *settings)
+{
+    bool has_same_nodes = memcmp(watching->settings.nodes, settings->nodes, sizeof settings->nodes) == 0;
+    if (!watching->is_retired && has_same_nodes)
+        return;
+    watching->settings = *settings;
+    if (watching->is_retired)
+        monitor_init(&watching->monitor, &watching->settings, on_event, watching, sentinel_now_ms());
+    else if (!watching->monitor.roster.config.version)
+        monitor_list_nodes(&watching->monitor);
+    watching->is_retired = false;
     watching_wake(watching);
-    return sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, watching);
+}
+
+void watching_retire(struct watching *watching)
+{
+    if (!monitor_is_dormant(&watching->monitor))
+        on_event(watching, "left", "the shard is not in the slot map any more");
+    watching->is_retired = true;
+    uv_timer_stop(&watching->timer);
 }

@@ -59,6 +59,7 @@
     X(FORGET, "forget", "x", 0, KV_OP_I | KV_OP_L | KV_OP_M, TEXT)                                                     \
     X(PROMOTE, "promote", "", KV_OPT_FORCE, KV_OP_L | KV_OP_M | KV_OP_T, TEXT)                                         \
     X(UNMONITOR, "unmonitor", "", KV_OPT_FORCE, KV_OP_L | KV_OP_M | KV_OP_T, TEXT)                                     \
+    X(DUTY, "duty", "?xv", 0, KV_OP_I | KV_OP_L | KV_OP_M, MAP)                                                        \
     /* sentinels */                                                                                                    \
     X(SHARDS, "shards", "?x", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                    \
     X(NODES, "nodes", "?x", 0, KV_OP_I | KV_OP_L | KV_OP_S, ROWS)                                                      \

@@ -42,6 +42,14 @@ void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t
         len += (size_t)snprintf(ret_text + len, text_bytes - len, "%s%s", i ? ", " : "", list->addresses[i]);
 }
 
+bool sentinel_list_is_same(const struct sentinel_list *a, const struct sentinel_list *b)
+{
+    for (uint32_t i = 0; a->count == b->count && i < a->count; i++)
+        if (strcmp(a->addresses[i], b->addresses[i]) != 0)
+            return false;
+    return a->count == b->count;
+}
+
 bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address)
 {
     uint32_t i = place_of(&roster->config, node);

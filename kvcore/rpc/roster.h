@@ -76,6 +76,8 @@ struct roster {
 const char *roster_address(const struct roster *roster, uint64_t node);
 /* Writes the addresses with ", " between them, as far as they fit. */
 void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t text_bytes);
+/* The same addresses, in the same order? */
+bool sentinel_list_is_same(const struct sentinel_list *a, const struct sentinel_list *b);
 /* Adds a member that is not in sync, or changes the address of one. False: there are SHARD_MEMBERS_MAX already. */
 bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address);
 /* The member has left: it has no address any more. */

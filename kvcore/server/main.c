@@ -14,7 +14,7 @@
 #include "kvcore/server/command_line.h"
 #include "kvcore/server/server.h"
 #include "replica/courier.h"
-#include "sentinel/embedded.h"
+#include "sentinel/duty.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -30,8 +30,8 @@ struct daemon {
     struct courier *courier; /* NULL: there is none yet */
     int port;                /* the first on which the server listens */
     struct end_signals signals;
-    struct embedded_sentinel *sentinel; /* NULL: there is none */
-    struct buf ready;                   /* the addresses that the server listens on, until they are logged */
+    struct duty *duty;
+    struct buf ready; /* the addresses that the server listens on, until they are logged */
     bool stopping;
     int exit_code;
 };
@@ -60,6 +60,7 @@ static void on_server_closed(void *user)
 static void stop(struct daemon *daemon)
 {
     end_signals_close(&daemon->signals);
+    duty_close(daemon->duty);
     server_free(daemon->server, on_server_closed, daemon);
 }
 
@@ -139,13 +140,29 @@ static void on_loaded(void *user, int rc, const char *why)
     stop(daemon);
 }
 
+/* Lets the node run a sentinel. */
+static int open_duty(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+{
+    const struct duty_options options = {.settings = config->sentinel,
+                                         .dir = config->dir,
+                                         .password = config->password,
+                                         .listen = config->listen,
+                                         .listen_count = config->listen_count,
+                                         .port = daemon->port,
+                                         .other = &daemon->membership.service};
+    int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);
+    if (rc == 0)
+        server_use_service(daemon->server, duty_service(daemon->duty));
+    return rc;
+}
+
 /* Listens while the data are still being loaded. Clients are told the progress. */
 static int serve(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
 {
     int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
     daemon->membership.options.port = daemon->port;
-    if (rc == 0 && config->sentinel[0])
-        rc = embedded_sentinel_new(config->sentinel, config->dir, config->password, &daemon->sentinel, why, why_bytes);
+    if (rc == 0)
+        rc = open_duty(daemon, config, why, why_bytes);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
@@ -241,7 +258,7 @@ int main(int argc, char **argv)
     if (started < 0)
         fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
-    embedded_sentinel_free(daemon.sentinel); /* last: a hand-over may have needed it */
+    duty_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)
         return 1;

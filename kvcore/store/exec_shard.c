@@ -20,6 +20,7 @@ int exec_REPLICAOF(struct exec *exec) { return refuse(exec); }
 int exec_FAILOVER(struct exec *exec) { return refuse(exec); }
 int exec_FORGET(struct exec *exec) { return refuse(exec); }
 int exec_PROMOTE(struct exec *exec) { return refuse(exec); }
+int exec_DUTY(struct exec *exec) { return refuse(exec); }
 int exec_UNMONITOR(struct exec *exec) { return refuse(exec); }
 
 int exec_no_sentinel(struct exec *exec)

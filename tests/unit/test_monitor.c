@@ -13,7 +13,7 @@
 enum { A, B, C, NODES };
 enum { REGISTERS = 31, SHARD = 77, EPOCH = 5, VERSION = 50, START_MS = 10000, OTHER_SENTINEL = 9 };
 
-static const struct monitor_settings settings = {"cache", {"a:1"}, 1, 2, 500};
+static const struct monitor_settings settings = {"cache", {"a:1"}, 1, 2, 500, false};
 static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
 
 static struct {

@@ -1,0 +1,375 @@
+#include "sentinel/duty.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/rpc/endpoint.h"
+#include "kvcore/rpc/fields.h"
+#include "kvcore/rpc/packed.h"
+#include "sentinel/builtin.h"
+#include "sentinel/embedded.h"
+#include "sentinel/paxos_file.h"
+
+#include <ftw.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#define DUTY_FILE "duty"
+
+enum { RETRY_MS = 1000, PORT_TRIES = 8, WHY_BYTES = ERROR_TEXT_BYTES };
+
+/* What the file says. */
+struct post {
+    char address[ROSTER_ADDRESS_BYTES]; /* of this sentinel; "": there is none */
+    struct sentinel_list sentinels;     /* for its first start: itself if it founds the registers, else the others */
+};
+
+struct duty {
+    struct service service; /* first, so that it points to the whole */
+    struct duty_options options;
+    char dir[4096], gone[4096 + 8]; /* of the sentinel, and its name while it is being removed */
+    struct post post;
+    struct embedded_sentinel *sentinel; /* NULL: none runs */
+    char failure[WHY_BYTES];            /* why the one of the post does not */
+    uv_timer_t retry;
+};
+
+/* --- the file ----------------------------------------------------------------------------------------------------- */
+
+static int save_post(const char *dir, const struct post *post)
+{
+    struct buf bytes = {0};
+    struct disk *disk = NULL;
+    int rc = PACKED_PUT(&bytes, PACKED_VERSION, post->sentinels.count);
+    for (uint32_t i = 0; rc == 0 && i < post->sentinels.count; i++)
+        rc = packed_put_bytes(&bytes, bytes_of(post->sentinels.addresses[i]));
+    if (rc == 0)
+        rc = packed_put_bytes(&bytes, bytes_of(post->address));
+    if (rc == 0)
+        rc = builtin_make_directory(dir);
+    if (rc == 0)
+        rc = disk_system(dir, &disk);
+    if (rc == 0)
+        rc = paxos_file_save(disk, DUTY_FILE, buf_bytes(&bytes));
+    disk_free(disk);
+    buf_close(&bytes);
+    return rc;
+}
+
+static int decode_post(struct bytes bytes, struct post *ret_post)
+{
+    struct decode decode = packed_begin(bytes);
+    struct post post = {.sentinels.count = (uint32_t)decode_varint_to(&decode, SENTINELS_MAX)};
+    for (uint32_t i = 0; i < post.sentinels.count; i++)
+        packed_get_text(&decode, post.sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+    packed_get_text(&decode, post.address, sizeof post.address);
+    if (packed_end(&decode) < 0 || !strchr(post.address, ':'))
+        return -EBADMSG;
+    *ret_post = post;
+    return 0;
+}
+
+static int load_post(const char *dir, struct post *ret_post)
+{
+    struct buf bytes = {0};
+    struct disk *disk = NULL;
+    int rc = disk_system(dir, &disk);
+    if (rc == 0)
+        rc = paxos_file_load(disk, DUTY_FILE, &bytes);
+    if (rc == 0)
+        rc = decode_post(buf_bytes(&bytes), ret_post);
+    disk_free(disk);
+    buf_close(&bytes);
+    return rc;
+}
+
+static int remove_one(const char *path, const struct stat *status, int kind, struct FTW *place)
+{
+    (void)status, (void)kind, (void)place;
+    return remove(path);
+}
+
+static void remove_gone(const struct duty *duty) { nftw(duty->gone, remove_one, 4, FTW_DEPTH | FTW_PHYS); }
+
+/* All files go in one step: an acceptor that has kept its id and lost a vote would break a promise. */
+static int remove_directory(const struct duty *duty)
+{
+    remove_gone(duty);
+    if (rename(duty->dir, duty->gone) < 0)
+        return errno == ENOENT ? 0 : -errno;
+    struct disk *disk = NULL;
+    int rc = disk_system(duty->options.dir, &disk);
+    if (rc == 0)
+        rc = disk_sync_names(disk);
+    disk_free(disk);
+    if (rc == 0)
+        remove_gone(duty);
+    return rc;
+}
+
+/* --- the sentinel ------------------------------------------------------------------------------------------------- */
+
+static void listen_as_node(const struct duty_options *options, int port, struct settings *settings)
+{
+    for (unsigned i = 0; i < options->listen_count && settings->listen_count < SETTINGS_LISTEN_MAX; i++) {
+        unsigned same = 0;
+        while (same < i && strcmp(options->listen[same].host, options->listen[i].host) != 0)
+            same++;
+        if (same < i)
+            continue;
+        settings->listen[settings->listen_count] = options->listen[i];
+        settings->listen[settings->listen_count++].port = port;
+    }
+}
+
+static int run_sentinel(struct duty *duty, const struct post *post, char why[WHY_BYTES])
+{
+    struct settings *settings = malloc(sizeof *settings);
+    if (!settings) {
+        snprintf(why, WHY_BYTES, "%s", error_text(-ENOMEM));
+        return -ENOMEM;
+    }
+    settings_init(settings);
+    listen_as_node(&duty->options, atoi(strrchr(post->address, ':') + 1), settings);
+    snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
+    snprintf(settings->password, sizeof settings->password, "%s", duty->options.password);
+    settings->sentinels = post->sentinels;
+    int rc = embedded_sentinel_with(settings, &duty->sentinel, why, WHY_BYTES);
+    free(settings);
+    return rc;
+}
+
+static void on_retry(uv_timer_t *timer)
+{
+    struct duty *duty = timer->data;
+    char why[WHY_BYTES];
+    if (run_sentinel(duty, &duty->post, why) == 0) {
+        duty->failure[0] = '\0';
+        return;
+    }
+    if (strcmp(why, duty->failure) != 0)
+        log_warning("the sentinel of this node cannot start, and is tried again each second: %s", why);
+    memcpy(duty->failure, why, sizeof why);
+    uv_timer_start(timer, on_retry, RETRY_MS, 0);
+}
+
+/* The port at which the host can be bound now; `port` 0: the system chooses. Negative: it cannot. */
+static int try_port(struct address address, int port)
+{
+    struct sockaddr_storage end;
+    socklen_t len = sizeof end;
+    char why[WHY_BYTES];
+    address.port = port;
+    if (port > UINT16_MAX || endpoint_resolve(&address, &end, why, sizeof why) < 0)
+        return -EINVAL;
+    int fd = socket(end.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0)
+        return -errno;
+    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)); /* as the listener will */
+    int rc = bind(fd, (struct sockaddr *)&end, len) < 0 || getsockname(fd, (struct sockaddr *)&end, &len) < 0
+                 ? -errno
+                 : ntohs(((struct sockaddr_in *)&end)->sin_port); /* at the same place for IPv6 */
+    close(fd);
+    return rc;
+}
+
+/* The file comes first: votes without it would keep the node from founding registers at another port. */
+static int take_post(struct duty *duty, struct post post, const char *host, char why[WHY_BYTES])
+{
+    bool founds = !post.sentinels.count;
+    int rc = -EADDRINUSE;
+    snprintf(why, WHY_BYTES, "no port is free for the sentinel");
+    for (int tries = 0; rc == -EADDRINUSE && tries < PORT_TRIES; tries++) {
+        int port = try_port(duty->options.listen[0], tries ? 0 : duty->options.port + DUTY_PORT_OFFSET);
+        if (port < 0)
+            continue;
+        snprintf(post.address, sizeof post.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,
+                 (uint16_t)port);
+        if (founds) {
+            post.sentinels.count = 1;
+            memcpy(post.sentinels.addresses[0], post.address, sizeof post.address);
+        }
+        if ((rc = save_post(duty->dir, &post)) < 0)
+            snprintf(why, WHY_BYTES, "cannot write to '%.200s': %s", duty->dir, error_text(rc));
+        else
+            rc = run_sentinel(duty, &post, why);
+    }
+    if (rc == 0) {
+        duty->post = post;
+        return 0;
+    }
+    char path[sizeof duty->dir + sizeof DUTY_FILE];
+    snprintf(path, sizeof path, "%s/" DUTY_FILE, duty->dir);
+    unlink(path);
+    return rc;
+}
+
+/* --- the operation ------------------------------------------------------------------------------------------------ */
+
+static int parse_sentinels(struct bytes text, struct sentinel_list *list, char why[WHY_BYTES])
+{
+    char word[ROSTER_ADDRESS_BYTES];
+    for (size_t at = 0, end; at < text.len; at = end + 1) {
+        for (end = at; end < text.len && text.data[end] != ' ';)
+            end++;
+        if (list->count == SENTINELS_MAX || end - at >= sizeof word) {
+            snprintf(why, WHY_BYTES, "name at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
+            return -EINVAL;
+        }
+        snprintf(word, sizeof word, "%.*s", (int)(end - at), text.data + at);
+        int rc =
+            member_address_with_port(word, KV_SENTINEL_PORT_DEFAULT, list->addresses[list->count++], why, WHY_BYTES);
+        if (rc < 0)
+            return rc;
+    }
+    return 0;
+}
+
+static int begin(struct duty *duty, const struct kv_request *request, char why[WHY_BYTES])
+{
+    char given[ROSTER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
+    struct post post = {0};
+    struct address parsed;
+    if (duty->post.address[0])
+        return 0;
+    if (!duty->options.dir[0] || !duty->options.listen_count) {
+        snprintf(why, WHY_BYTES, "a sentinel needs a disk and a port: start the node with `dir` and `listen`");
+        return -ENOTSUP;
+    }
+    snprintf(given, sizeof given, "%.*s", (int)request->name.len, request->name.data);
+    int rc = member_address_parse(given, node, why, WHY_BYTES);
+    if (rc == 0)
+        rc = address_parse_host_port(node, &parsed, why, WHY_BYTES);
+    if (rc == 0)
+        rc = parse_sentinels(request->value, &post.sentinels, why);
+    return rc < 0 ? rc : take_post(duty, post, parsed.host, why);
+}
+
+static int end(struct duty *duty, char why[WHY_BYTES])
+{
+    if (!duty->post.address[0])
+        return 0;
+    uv_timer_stop(&duty->retry);
+    embedded_sentinel_free(duty->sentinel);
+    duty->sentinel = NULL;
+    int rc = remove_directory(duty);
+    if (rc < 0) {
+        snprintf(why, WHY_BYTES, "cannot remove '%.200s': %s", duty->dir, error_text(rc));
+        memcpy(duty->failure, why, WHY_BYTES);
+        return rc;
+    }
+    log_info("this node runs no sentinel any more");
+    duty->post = (struct post){0};
+    duty->failure[0] = '\0';
+    return 0;
+}
+
+static int obey(struct duty *duty, const struct kv_request *request, char why[WHY_BYTES])
+{
+    if (!request->name.len)
+        return 0;
+    if (duty->options.settings[0]) {
+        snprintf(why, WHY_BYTES, "this node runs the sentinel of its configuration, %.200s", duty->options.settings);
+        return -EEXIST;
+    }
+    return bytes_equal(request->name, bytes_of("none")) ? end(duty, why) : begin(duty, request, why);
+}
+
+static const char *state_of(const struct duty *duty)
+{
+    if (duty->options.settings[0])
+        return "configured";
+    return !duty->post.address[0] ? "none" : duty->sentinel ? "running" : "failed";
+}
+
+static void answer(struct duty *duty, struct conn *conn, const struct message *message)
+{
+    struct buf rows = {0}, text = {0};
+    struct kv_fields fields = {.rows = &rows, .text = &text};
+    struct kv_reply reply = {0};
+    char why[WHY_BYTES] = "";
+    int rc = obey(duty, &message->request, why);
+    fields_text(&fields, "state", "%s", state_of(duty));
+    fields_bytes(&fields, "address", bytes_of(duty->post.address));
+    fields_bytes(&fields, "note", bytes_of(duty->failure));
+    if (rc == 0)
+        rc = fields_finish(&fields, &reply);
+    if (rc < 0)
+        kv_reply_fail(&reply, rc, "duty: %s", why[0] ? why : error_text(rc));
+    conn->apart = true; /* the answer tells nothing of the store */
+    rc = encode_reply(&conn->out, message->id, &reply);
+    if (rc < 0)
+        conn_close(conn, rc);
+    else
+        conn_flush_soon(conn);
+    buf_close(&rows);
+    buf_close(&text);
+}
+
+static void on_message(struct service *service, struct conn *conn, const struct message *message)
+{
+    struct duty *duty = (struct duty *)service;
+    if (message->request.op != KV_OP_DUTY)
+        duty->options.other->on_message(duty->options.other, conn, message);
+    else if (message->type == MESSAGE_REQUEST)
+        answer(duty, conn, message);
+}
+
+static void on_close(struct service *service, struct conn *conn)
+{
+    struct service *other = ((struct duty *)service)->options.other;
+    other->on_close(other, conn);
+}
+
+/* --- start and end ------------------------------------------------------------------------------------------------ */
+
+static void recall_post(struct duty *duty)
+{
+    int rc = duty->options.dir[0] ? load_post(duty->dir, &duty->post) : -ENOENT;
+    if (rc == 0)
+        on_retry(&duty->retry);
+    else if (rc != -ENOENT && rc != -ENOTDIR)
+        log_warning("this node runs no sentinel, since '%s/" DUTY_FILE "' cannot be read: %s; remove that folder, and "
+                    "see `kv cluster check`",
+                    duty->dir, error_text(rc));
+}
+
+int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, char *why, size_t why_bytes)
+{
+    struct duty *duty = calloc(1, sizeof *duty);
+    if (!duty) {
+        snprintf(why, why_bytes, "%s", error_text(-ENOMEM));
+        return -ENOMEM;
+    }
+    duty->service = (struct service){on_message, on_close};
+    duty->options = *options;
+    snprintf(duty->dir, sizeof duty->dir, "%.4000s/sentinel", options->dir);
+    snprintf(duty->gone, sizeof duty->gone, "%s.gone", duty->dir);
+    int rc = options->settings[0] ? embedded_sentinel_new(options->settings, options->dir, options->password,
+                                                          &duty->sentinel, why, why_bytes)
+                                  : 0;
+    if (rc < 0) {
+        free(duty);
+        return rc;
+    }
+    uv_timer_init(loop, &duty->retry);
+    duty->retry.data = duty;
+    if (!duty->sentinel)
+        recall_post(duty);
+    *ret_duty = duty;
+    return 0;
+}
+
+struct service *duty_service(struct duty *duty) { return &duty->service; }
+
+void duty_close(struct duty *duty)
+{
+    if (duty)
+        uv_close((uv_handle_t *)&duty->retry, NULL);
+}
+
+void duty_free(struct duty *duty)
+{
+    if (duty)
+        embedded_sentinel_free(duty->sentinel);
+    free(duty);
+}

@@ -1,0 +1,38 @@
+/* A node's duty as a sentinel: the sentinel inside kvcored, which its configuration names or `kv cluster` asks for.
+ *
+ * The operation `duty` starts one without any settings. It listens on the node's hosts, at the node's port plus
+ * DUTY_PORT_OFFSET or else at one that the system chooses, and has the node's password. The file `sentinel/duty` in the
+ * data directory has its address and the sentinels that it was to join, so that it starts again with the node. That
+ * file lies beside the votes: a node that has lost those does not found registers anew by itself.
+ */
+#ifndef KV_SENTINEL_DUTY_H
+#define KV_SENTINEL_DUTY_H
+
+#include "kvcore/rpc/address.h"
+#include "kvcore/rpc/service.h"
+
+enum { DUTY_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
+
+struct duty;
+
+/* All is borrowed until the duty is freed. */
+struct duty_options {
+    const char *settings; /* the file of a configured sentinel; "": none */
+    const char *dir, *password;
+    const struct address *listen; /* of the node */
+    unsigned listen_count;
+    int port;              /* of the node */
+    struct service *other; /* gets all other operations */
+};
+
+/* Starts the sentinel that is configured or remembered. Negative with a sentence in `why`. A remembered one that cannot
+ * start is no error: it is tried again each second, while the node serves. */
+int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, char *why, size_t why_bytes);
+struct service *duty_service(struct duty *duty);
+
+/* Lets the loop end; the sentinel goes on in its own thread. Accepts NULL. */
+void duty_close(struct duty *duty);
+/* Stops the sentinel, after the loop has ended. Accepts NULL. */
+void duty_free(struct duty *duty);
+
+#endif
