@@ -35,6 +35,8 @@ command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, 
 int shard_order(struct tool *tool, const struct kv_request *request);
 /* cmd_sentinel.c, cmd_sentinel_events.c */
 command_run run_sentinel, run_events;
+/* cmd_cluster.c */
+command_run run_cluster;
 /* cmd_disk.c */
 command_run run_snapshot, run_sync;
 /* bench_main.c */

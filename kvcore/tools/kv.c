@@ -183,6 +183,29 @@ static const struct command commands[] = {
      "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, perhaps with /NAME), or by kv:// one of them, or nodes\n"
      "that they watch. Without -s and $KV_STORE the default node is asked, and then 127.0.0.1:27400.\n",
      run_sentinel},
+    {"cluster", "[status|check|locate|create|add|remove|move|rebalance|cancel|dissolve] [ARGUMENTS]",
+     "Spread a store over several shards, and look after them",
+     "  status                       shards, members, slots, memory, moves and sentinels; the default\n"
+     "  check                        whether each slot has one owner that serves; exit code 1 if not\n"
+     "  locate KEY...                the slot and the shard of a key\n"
+     "  create NODES...              make a cluster of running nodes; only the first shard may have data\n"
+     "  add NODES...                 take in further shards, or replicas for a shard\n"
+     "  remove SHARD                 move a shard's slots to the others, and take it out\n"
+     "  move --to SHARD [SLOTS]...   move slots, such as 7 or 0-99,200\n"
+     "  rebalance                    give each shard an even share of the slots\n"
+     "  cancel [SHARD]               end the move of this shard, or all moves\n"
+     "  dissolve                     make the last shard, or a removed one, a store of its own\n\n"
+     "NODES are the members of one shard, the primary first: HOST:PORT,HOST:PORT. A SHARD is named by its number, or "
+     "by\n"
+     "the address of a member. -s names any node of the cluster, or its sentinels. A command that was interrupted is\n"
+     "repeated.\n\n"
+     "  --empty             create, add: give the new shards no slots yet\n"
+     "  --sentinels LIST    create: these running sentinels keep the map, instead of new ones inside the nodes\n"
+     "  --key KEY           move: the slot of this key\n"
+     "  --force             remove: do not wait for open files without a name, nor for a dead shard without slots;\n"
+     "                      add: an empty node takes the place of a shard whose data are lost\n"
+     "  -q, --quiet         print nothing but errors\n",
+     run_cluster},
     {"sync", "", "Wait until all that was changed is on the server's disk", NULL, run_sync},
     {"snapshot", "[-w]", "Have the server write a snapshot of all it holds",
      "It prints the index of the last change that the snapshot holds, and returns while it is being written.\n\n"

@@ -62,6 +62,27 @@ _kv_sentinel() {
         awk -v table="$table" -v column=$column '!NF { inside = 0 } inside && $3 != "primary" { print $column } $0 ~ table { inside = 1 }'
 }
 
+# The numbers of the shards.
+_kv_shards() {
+    command kv "${store[@]}" --timeout 1s cluster status 2>/dev/null </dev/null |
+        awk '!NF { inside = 0 } inside { print $1 } /^SHARD +STATE/ { inside = 1 }'
+}
+
+# What may stand in the last of these words, which follow `kv cluster`.
+_kv_cluster() {
+    local word verb="" offers=""
+    for word in "${@:1:$#-1}"; do [[ $word == -* || -n $verb ]] || verb=$word; done
+    case $verb:$prev in
+    :*) offers='status check locate create add remove move rebalance cancel dissolve' ;;
+    locate:* | move:--key)
+        _kv_keys
+        return
+        ;;
+    remove:* | cancel:* | move:--to) offers=$(_kv_shards) ;;
+    esac
+    mapfile -t COMPREPLY < <(compgen -W "$offers" -- "$cur")
+}
+
 _kv() {
     local words cur prev word command="" store=() i
     _kv_words
@@ -97,6 +118,7 @@ _kv() {
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
             replicas | promote) ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
+            cluster) _kv_cluster "${words[@]:i+1}" ;;
             *) _kv_keys ;;
             esac
         fi
