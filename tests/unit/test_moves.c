@@ -1,5 +1,6 @@
 /* Tests moves of slots and renames between two shards, one rule at a time. */
 #include "kvcore/log/snapshot.h"
+#include "kvcore/store/parcel.h"
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/xattr.h"
 #include "tests/sim/disk_sim.h"
@@ -110,6 +111,33 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         }
     }
     assert_true(compared > 10);
+}
+
+static void a_file_that_is_saved_into_moving_slots_replaces_the_copy(void **state)
+{
+    struct pair *pair = *state;
+    put(pair, "m", "old");
+    put(pair, "m.tmp", "new");
+    begin_move(pair, "m");
+    pair_step(pair);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m.tmp", "m")), 0);
+    pair_settle(pair);
+    assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
+    expect_contents(pair, "m", "new");
+}
+
+static void an_id_that_stays_behind_is_not_given_again(void **state)
+{
+    struct pair *pair = *state;
+    move_key(pair, "m");
+    put(pair, "m/a", "x");
+    begin_move(pair, "m");
+    pair_step(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_TMPFILE, "m")), 0);
+    uint64_t nameless = pair->reply.attr.id;
+    pair_settle(pair);
+    put(pair, "m/b", "x");
+    assert_true(attr_of(pair, "m/b").id > nameless);
 }
 
 static void the_source_keeps_nothing_and_names_the_owner(void **state)
@@ -374,15 +402,43 @@ static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
     struct pair *pair = *state;
     move_key(pair, "far");
     put(pair, "a", "x");
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "a", "far")), 0);
+    put(pair, "a", "x");
     run_at(pair->sides, on_keys(KV_OP_RENAME, "a", "far"));
     for (begin_move(pair, "m"); !pair_is_calm(pair); pair_step(pair)) {
         expect_same_after_notes(&pair->sides[0].store.state.placement);
         expect_same_after_notes(&pair->sides[1].store.state.placement);
     }
-    assert_int_equal(pair->sides[1].store.state.placement.arrivals, 1);
+    assert_int_equal(pair->sides[1].store.state.placement.arrivals, 2);
 }
 
 /* --- damaged messages --- */
+
+static void remove_far_instead(struct side *to, struct buf *message)
+{
+    struct carry carry;
+    struct buf effects = {0}, other = {0};
+    (void)to;
+    assert_int_equal(carry_decode(buf_bytes(message), &carry), 0);
+    assert_int_equal(
+        parcel_put(&effects, &(struct effect){.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = bytes_of("far")}), 0);
+    carry.effects = buf_bytes(&effects);
+    assert_int_equal(carry_encode(&other, &carry), 0);
+    buf_close(&effects);
+    buf_close(message);
+    *message = other;
+}
+
+static void a_stream_that_names_another_slot_is_refused(void **state)
+{
+    struct pair *pair = *state;
+    put(pair, "far", "mine");
+    move_key(pair, "far");
+    pair->on_message = remove_far_instead;
+    move_key(pair, "m");
+    assert_ptr_equal(owner_of(pair, "m"), pair->sides);
+    expect_contents(pair, "far", "mine");
+}
 
 static struct chance damage_chance;
 
@@ -397,7 +453,7 @@ static void damage_effects(struct side *to, struct buf *message)
             (char)(1 << chance_below(&damage_chance, 8));
 }
 
-static void a_damaged_stream_never_touches_the_targets_own_keys(void **state)
+static void a_damaged_stream_leaves_a_valid_tree(void **state)
 {
     struct pair *pair = *state;
     damage_chance = chance_start("damage");
@@ -421,6 +477,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         PAIR_TEST(slots_that_change_while_they_move_arrive_equal),
+        PAIR_TEST(a_file_that_is_saved_into_moving_slots_replaces_the_copy),
+        PAIR_TEST(an_id_that_stays_behind_is_not_given_again),
         PAIR_TEST(the_source_keeps_nothing_and_names_the_owner),
         PAIR_TEST(versions_and_ids_only_rise_across_moves),
         PAIR_TEST(a_time_to_live_stays_although_the_clocks_differ),
@@ -436,7 +494,8 @@ int main(void)
         PAIR_TEST(readers_of_the_old_name_and_its_directory_wait),
         PAIR_TEST(a_snapshot_leaves_out_what_arrives_meanwhile),
         PAIR_TEST(the_notes_of_a_snapshot_rebuild_every_stage),
-        PAIR_TEST(a_damaged_stream_never_touches_the_targets_own_keys),
+        PAIR_TEST(a_stream_that_names_another_slot_is_refused),
+        PAIR_TEST(a_damaged_stream_leaves_a_valid_tree),
     };
     return cmocka_run_group_tests_name("moves", tests, NULL, NULL);
 }
