@@ -1,5 +1,6 @@
 #include "kvcore/store/parcel.h"
 
+#include "kvcore/tree/chunk.h"
 #include "kvcore/tree/effect_code.h"
 #include "kvcore/tree/xattr.h"
 
@@ -86,11 +87,20 @@ int parcel_put_node(struct buf *out, const struct node *node, const struct dentr
     return rc < 0 ? rc : is_long;
 }
 
+/* The rest of a chunk that is not full reads as zeros, but takes no memory. If it were sent, it would at the target. */
+static uint64_t behind_filling(const struct node *node, uint64_t offset)
+{
+    uint64_t number = offset / CHUNK_BYTES, found;
+    const struct chunk *chunk = node->flags & NODE_ROPE ? rope_next_chunk(&node_ext(node)->rope, number, &found) : NULL;
+    return chunk && found == number && offset % CHUNK_BYTES >= chunk->length ? (number + 1) * CHUNK_BYTES : offset;
+}
+
 int parcel_put_bytes(struct buf *out, const struct node *node, uint64_t *offset, uint64_t end)
 {
     struct effect write = quiet(EFFECT_WRITE, node);
     uint64_t bytes;
-    if (*offset >= end || tree_seek(node, *offset, false, &write.offset) < 0 || write.offset >= end)
+    if (*offset >= end || tree_seek(node, behind_filling(node, *offset), false, &write.offset) < 0 ||
+        write.offset >= end)
         return 1;
     if (tree_value(node, write.offset, end - write.offset, &write.value, 1, &bytes) == 0)
         return 1;
