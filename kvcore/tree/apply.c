@@ -507,10 +507,11 @@ static int apply_stamp(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-/* The origin only ever falls, so that the earlier records of the log still apply to a tree that begins with it. */
+/* The origin only ever falls, so that the earlier records of the log still apply to a tree that begins with it. A tree
+ * with nodes keeps its own: it has been aligned before, and no shard gives ids below the first one's origin. */
 static int apply_align(struct tree *tree, const struct effect *effect)
 {
-    if (tree->hash_seed != effect->offset || tree->origin > effect->length) {
+    if (tree->hash_seed != effect->offset || (tree->origin > effect->length && tree->node_count == 1)) {
         if (tree->node_count > 1)
             return -ENOTEMPTY;
         struct dir *dir = dir_new(&tree->mem, effect->offset);
