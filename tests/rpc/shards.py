@@ -1,0 +1,87 @@
+"""A stranger talks to the nodes of a cluster, by docs/protocol.md alone.
+
+    shards.py CHECK ARGUMENT...
+"""
+import os
+import signal
+import subprocess
+import sys
+import time
+
+from stranger import Stranger
+
+
+def connect(address):
+    return Stranger("kv://" + address)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < deadline, "waited in vain"
+        time.sleep(0.005)
+
+
+def parked(node):
+    return node.call("info", "cluster")["cluster"]["parked"]
+
+
+def check_corrected(first, near, far):
+    node = connect(first)
+    version = node.call("hello")["map"]
+    (code, _, address, stamp), _ = node.ask("set", far, "x")
+    assert (code, stamp) == ("MOVED", version), (code, stamp)
+    assert address in [row["addresses"].split()[0] for row in node.call("slots") if row["shard"] == 2]
+    other = connect(address)
+    other.call("set", far, "x")
+    node.call("set", near, "y")
+    assert node.ask("mget", near, far)[0][0] == "CROSSSLOT"
+    assert node.ask("ls")[0][0] == "MOVED"
+    assert node.call("ls", "", {"map": version}) == [near]
+    assert node.call("rename", near, far) == 0
+    assert other.call("get", far) == b"y"
+    assert node.ask("carry", b"\x01\xff")[0][0] == "EPROTO"
+    assert node.ask("join", b"\x01\xff")[0][0] == "EINVAL"
+
+
+def check_parked(first, near, far, target_pid):
+    """While the target of a rename stands still, who meets the old name waits, in order, and nobody else does."""
+    mover, reader, quitter, other = (connect(first) for _ in range(4))
+    mover.call("mset", near + "/a", "1", near + "/b", "2")
+    os.kill(int(target_pid), signal.SIGSTOP)
+    mover.send(mover.request("rename", near + "/a", far))
+    wait_until(lambda: parked(other) == 1)
+    reader.send(reader.request("set", near + "/a", "3") + reader.request("append", near + "/a", "4"))
+    quitter.send(quitter.request("lock", near + "/a", {"wait": True}) + quitter.request("get", near + "/a"))
+    wait_until(lambda: parked(other) == 5)
+    assert other.call("get", near + "/b") == b"2"
+    quitter.send(quitter.request("cancel", 1))
+    assert quitter.answer()[2][0] == "EINTR"
+    quitter.socket.close()
+    wait_until(lambda: parked(other) == 3)
+    os.kill(int(target_pid), signal.SIGCONT)
+    assert mover.answer()[2:] == [None, 0]
+    assert [reader.answer()[2] for _ in range(2)] == [None, None]
+    assert other.call("get", near + "/a") == b"34"
+
+
+def check_waiting_lock(first, near, *move):
+    """A lock goes along with its slot, and who waits for it is sent after it."""
+    holder, waiter = connect(first), connect(first)
+    key = holder.call("hello", {"session": 0})["session"]
+    holder.call("set", near, "")
+    holder.call("lock", near)
+    waiter.send(waiter.request("lock", near, {"wait": True}))
+    wait_until(lambda: holder.call("info", "locks")["locks"]["waiting"] == 1)
+    subprocess.run(move, check=True)
+    assert waiter.answer()[2][0] == "MOVED"
+    address = waiter.ask("lock", near)[0][2]
+    holder, waiter = connect(address), connect(address)
+    assert waiter.ask("lock", near)[0][0] == "EAGAIN"
+    assert holder.call("hello", {"session": key})["resumed"] == 1
+    holder.call("unlock", near)
+    waiter.call("lock", near)
+
+
+if __name__ == "__main__":
+    globals()["check_" + sys.argv[1]](*sys.argv[2:])
