@@ -83,7 +83,7 @@ static void on_lease(void *user, bool held)
     recalls_held(&feed->recalls, held);
     if (held)
         releases_send(&feed->fs->releases); /* nodes that the kernel has forgotten while the server was away */
-    else
+    else if (!feed->client || !client_is_routed(feed->client)) /* the other shards' questions still need an answer */
         gone_forget(&feed->fs->gone);
 }
 
@@ -100,9 +100,20 @@ static void on_recall(void *user, const struct kv_recall *recall)
     recalls_take(&feed->recalls, recall);
 }
 
+/* Requests that wait for one shard must not keep the questions of the others without an answer. */
+static void on_gone_overdue(uv_timer_t *timer)
+{
+    struct feed *feed = timer->data;
+    if (!feed->fs->backend || !gone_hurry(&feed->fs->gone))
+        uv_timer_stop(timer);
+}
+
 static void on_gone(void *user, const struct kv_gone *gone)
 {
     struct feed *feed = user;
+    if (feed->client && client_is_routed(feed->client) && !uv_is_active((uv_handle_t *)&feed->gone_timer) &&
+        !uv_is_closing((uv_handle_t *)&feed->gone_timer))
+        uv_timer_start(&feed->gone_timer, on_gone_overdue, GONE_PATIENCE_MS, GONE_PATIENCE_MS);
     if (feed->fs->backend)
         gone_take(&feed->fs->gone, gone);
     else
@@ -146,6 +157,8 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
 {
     *feed = (struct feed){.fs = fs, .soft = options->timeout_ms};
     recalls_init(&feed->recalls, loop, fs, &feed->notifier, acknowledge, feed);
+    uv_timer_init(loop, &feed->gone_timer);
+    feed->gone_timer.data = feed;
     options->on_state = on_state;
     options->on_lease = on_lease;
     options->on_trust = on_trust;
@@ -227,8 +240,10 @@ void feed_end(struct feed *feed)
 {
     fs_told(feed->fs);
     refresh_end(&feed->fs->refresh);
-    if (feed->hold_answers)
+    if (feed->hold_answers) {
         hold_answers(feed, false); /* no kernel is left that could show old data */
-    else
-        recalls_close(&feed->recalls);
+        return;
+    }
+    recalls_close(&feed->recalls);
+    uv_close((uv_handle_t *)&feed->gone_timer, NULL);
 }

@@ -64,6 +64,18 @@ void gone_take(struct gone *gone, const struct kv_gone *question)
     go_on(gone);
 }
 
+bool gone_hurry(struct gone *gone)
+{
+    if (gone->asked.number && gone->asked.number <= gone->overdue)
+        answer(gone);
+    if (!gone->asked.number) { /* the old era goes on, so no new one can begin for these */
+        gone->asked = gone->next;
+        gone->next = (struct gone_batch){0};
+    }
+    gone->overdue = gone->asked.number;
+    return gone->asked.number;
+}
+
 unsigned gone_tells(struct gone *gone)
 {
     gone->telling[gone->era]++;

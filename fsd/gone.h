@@ -7,6 +7,9 @@
  *
  *   question 7 ──> a new era begins ──> ... the last request of the old one is answered ──> keep [7, ...]
  *                       question 8, 9 ──> wait for that, and then begin the next ──> ...
+ *
+ * With several shards a request may wait long for one that is down, while the others would give up on their questions
+ * and remove files that are open here. So a question then waits for about twice GONE_PATIENCE_MS at most.
  */
 #ifndef KV_FSD_GONE_H
 #define KV_FSD_GONE_H
@@ -15,6 +18,8 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/recall.h"
 #include "kvcore/rpc/request.h"
+
+enum { GONE_PATIENCE_MS = 250 };
 
 /* Questions that are answered together. */
 struct gone_batch {
@@ -30,6 +35,7 @@ struct gone {
     void *user;
     struct gone_batch asked; /* these wait for the requests of the other era */
     struct gone_batch next;  /* these came since */
+    uint64_t overdue;        /* asked.number at the last gone_hurry */
     unsigned era;            /* 0 or 1 */
     size_t telling[2];       /* requests under way, by the era in which they began */
 };
@@ -40,6 +46,9 @@ void gone_close(struct gone *gone);
 
 /* If there is no memory for the question, it is not answered: the server goes on after a while. */
 void gone_take(struct gone *gone, const struct kv_gone *question);
+/* To be called each GONE_PATIENCE_MS: answers the questions that have waited since the last call, whatever is under way.
+ * False: no question waits. */
+bool gone_hurry(struct gone *gone);
 /* The session has ended, and with it all questions. */
 void gone_forget(struct gone *gone);
 

@@ -124,6 +124,7 @@
 #define CLIENT_REQUESTS_MAX        65536        /* requests of one client: in flight and waiting */
 #define CLIENT_HELD_BYTES_MAX      (256u << 20) /* encoded requests that one client holds */
 #define CLIENT_OUTPUT_BYTES        (16u << 20)  /* bytes not yet sent, beyond which further requests wait */
+#define CLIENT_PLACES_MAX          65536        /* ids that a client remembers to be at another shard than expected */
 #define CLIENT_CONNECT_MS          3000         /* one attempt to connect: resolve, connect, hello */
 #define CLIENT_BACKOFF_FIRST_MS    20           /* wait between two attempts to connect; doubles up to ... */
 #define CLIENT_BACKOFF_LAST_MS     1000

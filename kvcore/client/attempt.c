@@ -200,6 +200,7 @@ static void watch_peer(uv_tcp_t *tcp)
 int line_greet(struct line *line, bool with_session, bool from_replica)
 {
     const struct uplink *uplink = line->uplink;
+    bool is_first = line->state == LINE_CONNECTING;
     line->state = uplink->chosen == line ? LINE_CHOSEN : LINE_GREETING;
     line->hello_sent_ms = clock_mono_ms(clock_system());
     line->hello = (struct hello){
@@ -209,6 +210,8 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
         .wants_session = with_session,
         .wants_lease = with_session && uplink->wants_lease,
         .session = uplink->session,
+        .by_proxy = uplink->tunnel,
+        .shard = is_first ? uplink->tunnel : 0,
     };
     if (line->node->is_sentinel)
         line->hello = (struct hello){
@@ -235,7 +238,8 @@ static bool is_alone(const struct line *line)
 static bool may_begin_session(const struct line *line)
 {
     const struct uplink *uplink = line->uplink;
-    return is_alone(line) && !uplink->served.in_shard && !nodes_shard_nearby(&uplink->nodes, line->node);
+    return is_alone(line) && !uplink->is_choosy && !uplink->served.in_shard && !uplink->served.cluster &&
+           !nodes_shard_nearby(&uplink->nodes, line->node);
 }
 
 static void on_connect(uv_connect_t *connect, int status)

@@ -1,4 +1,7 @@
-/* The client library: one connection to the node that serves a store, with many requests on it.
+/* The client library: one connection to each shard of a store, with many requests on it.
+ *
+ * A store has several shards if its address is kv+hash://, or leads to a node of a cluster. The client then sends each
+ * request where it belongs (router.h), also if the node joins the cluster later. What follows holds for each shard.
  *
  * A client is a struct backend. Requests are encoded at once and pipelined; answers may come in any order. After the
  * connection breaks the client connects again, to whichever node is the primary then (uplink.h); new requests wait for
@@ -25,6 +28,10 @@
  * arrive in the order in which the server sent them. So an answer that arrives before a recall may predate the change,
  * and the recall covers that answer too.
  *
+ * With several shards the callbacks speak as of one session. When one shard's leases end, on_lease says false, and at
+ * once true again if others go on. What that shard answers is then not marked as leased. A client with a lasting
+ * session that finds a proxy at its address connects to each shard through it.
+ *
  * Threads: all calls and callbacks happen on the loop's thread.
  */
 #ifndef KV_CLIENT_CLIENT_H
@@ -49,14 +56,18 @@ struct client_options {
     /* Use a server even while it is loading its data and refuses most requests (KV_LOADING). Otherwise the client
      * waits, as for a server that is away. */
     bool while_loading;
-    bool lasting; /* each change happens exactly once, even if connections break; leases imply this */
-    /* The same, if the store has replicas: its primary may change at any time, and that is to be no error. */
+    /* Each change happens exactly once, even if connections break; leases imply this. Locks in a cluster need it: those
+     * of another session keep their slot from moving. */
+    bool lasting;
+    /* The same, if the store has replicas or is a cluster: a primary may change at any time, and that is to be no
+     * error. */
     bool lasting_in_shard;
     /* Read from a replica if there is one. All changes and locks are refused with KV_READONLY. Not with leases. */
     bool from_replica;
     /* Use the node at the address, whatever its part in a shard: for questions about the node itself. Through
-     * sentinels that is the primary. */
+     * sentinels that is the primary. Requests are not routed to other shards. */
     bool this_node;
+    bool for_mount; /* see router_options; leases imply this */
     /* Called when the client gets connected or disconnected, and when the first attempt fails. `why` is a sentence for
      * a log. May be NULL. */
     void (*on_state)(void *user, bool connected, const char *why);
@@ -114,12 +125,19 @@ const struct slot_map *client_map(const struct client *client);
 /* Reads the map again soon, unless the client has `version` or a later one. 0: in any case. */
 void client_refresh_map(struct client *client, uint64_t version);
 
+/* For kv+hash://: the keys of this shard go to the other nodes, or no longer do. -EINVAL: there is no such shard, or the
+ * address is of another kind; -ENOMEM. */
+int client_leave_out(struct client *client, uint32_t shard, bool left_out);
+
 /* Sends a request to one shard of the map, and nowhere else (router_submit_to). It is cancelled or withdrawn at
  * client_backend. A client of one shard ignores the number. */
 const struct kv_reply *client_submit_to(struct client *client, uint32_t shard, const struct kv_request *request,
                                         struct kv_call *call);
 
-/* The node that the client is connected to. False: it is not, or by a Unix socket. */
+/* Does the client spread its requests, or is it about to? */
+bool client_is_routed(const struct client *client);
+
+/* The node that the client is connected to; of several, the first. False: it is not, or by a Unix socket. */
 bool client_node(const struct client *client, struct address_node *ret_node);
 
 /* Do replicas answer, while their primary is out of reach or silent? */

@@ -26,9 +26,13 @@ int hello_encode(struct buf *out, const struct hello *hello)
     if (hello->wants_lease)
         request.options |= KV_OPT_LEASE;
     if (hello->wants_session) {
-        request.options |= KV_OPT_SESSION | KV_OPT_HOST;
+        request.options |= KV_OPT_SESSION | (hello->by_proxy ? 0 : KV_OPT_HOST);
         request.session = hello->session;
         request.host = bytes_of(host_boot_id());
+    }
+    if (hello->shard) {
+        request.options |= KV_OPT_SHARD;
+        request.shard = hello->shard;
     }
     return encode_request(out, HELLO_ID, &request);
 }
@@ -99,6 +103,10 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .shard = number_of(&reply, "shard", UINT64_MAX),
             .node = number_of(&reply, "node", UINT64_MAX),
             .epoch = number_of(&reply, "epoch", UINT64_MAX),
+            .is_proxy = bytes_equal(text_of(&reply, "server"), bytes_of("kvproxy")),
+            .cluster = number_of(&reply, "cluster", UINT64_MAX),
+            .map_version = number_of(&reply, "map", UINT64_MAX),
+            .number = (uint32_t)number_of(&reply, "number", SHARD_NUMBER_MAX),
         };
         welcome.lease_ms = (int64_t)number_of(&reply, "lease_ms", LEASE_TERM_MS_MAX);
         welcome.session = number_of(&reply, "session", UINT64_MAX);

@@ -18,6 +18,8 @@ struct hello {
     bool wants_session;   /* one that outlives the connection */
     bool wants_lease;
     uint64_t session; /* the session to resume; 0: a new one */
+    bool by_proxy;    /* the node must not take the client for one on its own host: the proxy may end, not the client */
+    uint32_t shard;   /* to a proxy: the shard that the connection is to lead to; 0: none */
 };
 
 int hello_encode(struct buf *out, const struct hello *hello);

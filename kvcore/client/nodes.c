@@ -80,6 +80,12 @@ struct client_node *nodes_meet(struct nodes *nodes, struct bytes host_port, enum
     return add(nodes, address.host, address.port, origin);
 }
 
+struct client_node *nodes_add_twin(struct nodes *nodes)
+{
+    const struct client_node *first = TAILQ_FIRST(&nodes->list);
+    return add(nodes, first->at.host, first->at.port, NODE_GIVEN);
+}
+
 /* Takes the next address from the text. False: there is none. */
 static bool next_member(struct bytes *members, struct bytes *ret_member)
 {

@@ -85,7 +85,10 @@ void nodes_remove(struct nodes *nodes, struct client_node *node);
 /* Finds the node HOST:PORT, or adds it. NULL: that is no address, there are too many nodes, or no memory is left. */
 struct client_node *nodes_meet(struct nodes *nodes, struct bytes host_port, enum node_origin origin);
 
-/* The same for each of `members`: addresses with spaces between them. */
+/* Adds a second entry for the address of the first node. NULL: no memory is left. */
+struct client_node *nodes_add_twin(struct nodes *nodes);
+
+/* Meets each of `members`: addresses with spaces between them. */
 void nodes_meet_all(struct nodes *nodes, struct bytes members);
 
 /* Does such a text name the node? */

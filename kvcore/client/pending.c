@@ -150,8 +150,6 @@ void pending_mark_sent(struct pending_table *table, struct pending *pending)
     pending->excused = pending->deadline_ms && takes_long(pending);
     if (pending->excused)
         deadline_drop(table, pending);
-    if (!pending_may_resend(table, pending))
-        frame_release(table, pending);
 }
 
 /* Removes the request from the list `waiting` or `sent`. */
@@ -206,6 +204,12 @@ void pending_end(struct pending_table *table, struct pending *pending, int code)
     if (pending->place == PENDING_WAITING)
         leave_place(table, pending);
     TAILQ_INSERT_TAIL(&table->ending, pending, by_ending);
+}
+
+void pending_drop(struct pending_table *table, struct pending *pending)
+{
+    CHECK(pending->place == PENDING_WAITING);
+    (void)pending_take_answered(table, pending);
 }
 
 struct kv_call *pending_take_ended(struct pending_table *table, struct pending *ret_ended)

@@ -13,8 +13,9 @@
  * A request may be given up (deadline, cancel) after it was sent. It then stays in the table, without its call, until
  * its answer comes or the connection ends. Otherwise the answer would look like one to a request that never was.
  *
- * The encoded bytes are kept until they are sent, and until the answer if they may have to be sent again: for
- * operations with the flag I, and in a `lasting` session for changes (flag W), whose answers the server remembers.
+ * The encoded bytes are kept until the answer. They are sent again after a broken connection if the operation has the
+ * flag I, and in a `lasting` session for changes (flag W), whose answers the server remembers. And any request may turn
+ * out to belong to another shard, if the node has just joined a cluster.
  * Slots are never freed, but their bytes are. Beyond the bounds CLIENT_REQUESTS_MAX and CLIENT_HELD_BYTES_MAX a request
  * is refused with KV_BUSY.
  */
@@ -79,8 +80,7 @@ int pending_add(struct pending_table *table, const struct kv_request *request, s
 /* The request in flight that the answer with this id belongs to, or NULL. */
 struct pending *pending_find(const struct pending_table *table, uint32_t id);
 
-/* Moves a request from waiting to sent. Suspends the deadline if the server may take its time with the answer. Frees
- * the encoded bytes if the request will never be sent again. */
+/* Moves a request from waiting to sent. Suspends the deadline if the server may take its time with the answer. */
 void pending_mark_sent(struct pending_table *table, struct pending *pending);
 
 /* May a request that was sent be sent again? */
@@ -91,6 +91,9 @@ struct kv_call *pending_take_answered(struct pending_table *table, struct pendin
 
 /* Marks the call to end with `code`. Does nothing if it is already ending. */
 void pending_end(struct pending_table *table, struct pending *pending, int code);
+
+/* Removes a waiting request, and tells nobody. */
+void pending_drop(struct pending_table *table, struct pending *pending);
 
 /* Removes the next request that is ending. Returns its call, with the code and the other details in *ret_ended; NULL:
  * there is none. */

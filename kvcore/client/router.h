@@ -22,6 +22,7 @@
 #define KV_CLIENT_ROUTER_H
 
 #include "kvcore/rpc/backend.h"
+#include "kvcore/rpc/recall.h"
 #include "kvcore/rpc/slot_map.h"
 
 struct router;
@@ -39,6 +40,8 @@ struct router_ops {
     void (*wake)(void *user, int64_t at_ms);
     /* The router goes by another map now. `moved`: slots have other owners. May be NULL. */
     void (*on_map)(void *user, bool moved);
+    /* Sends a request that gets no answer. Needed only with leases. */
+    void (*tell)(void *user, struct backend *backend, const struct kv_request *request);
 };
 
 struct router_options {
@@ -69,6 +72,9 @@ const struct kv_reply *router_submit_to(struct router *router, uint32_t shard, c
 /* KV_OP_WATCH goes to this backend from now on, once there is a map; without one it goes to a single shard. Borrows. */
 void router_set_watcher(struct router *router, struct backend *watcher);
 
+/* Callers see this directory as the root (root.h). */
+void router_set_root(struct router *router, uint64_t id);
+
 /* --- the map --- */
 
 /* NULL: none has been read yet. Borrowed until the loop's next turn. */
@@ -80,13 +86,60 @@ void router_refresh(struct router *router, uint64_t version);
 
 /* --- the shards --- */
 
-/* Gives the router a backend that exists already. Number 0: it is no shard, and is closed when it has told the map.
- * NULL: out of memory. */
+enum {
+    ROUTER_NO_SHARD = 0,                   /* a proxy: it tells the map, and is closed then */
+    ROUTER_UNNAMED = SHARD_NUMBER_MAX + 1, /* router_shard_is will tell the number */
+};
+
+/* Gives the router a backend that exists already. NULL: out of memory. */
 struct router_shard *router_attach(struct router *router, uint32_t number, struct backend *backend);
 
 /* The backend has a connection now, and is about to send what waits. Must be reported each time. */
 void router_shard_up(struct router_shard *shard);
 /* It has lost its connection, or has failed to make one. */
 void router_shard_down(struct router_shard *shard);
+
+/* What a node says in its answer to hello. Zeroed: it is in no cluster. */
+struct router_claim {
+    uint64_t cluster, version;
+    uint32_t number;
+};
+
+/* May a node that says this serve as the shard? `is_same_node`: it has the data of the one that served last. */
+bool router_shard_accepts(const struct router_shard *shard, const struct router_claim *claim, bool is_same_node);
+/* The accepted node says this. If it has left the cluster, it is the whole store from now on. */
+void router_shard_is(struct router_shard *shard, const struct router_claim *claim);
+
+uint32_t router_shard_number(const struct router_shard *shard);
+/* Makes the backends of all shards, now and in later maps. */
+void router_connect_all(struct router *router);
+
+/* A request that the backend attached last had before there was a router. */
+struct router_adoption {
+    bool stays; /* it has been sent, and so has to be answered there */
+    bool withdrawn;
+    int64_t deadline_ms; /* 0: from now on */
+};
+
+/* Takes over such a request. If it stays, the backend has to answer *ret_leg in place of `call`; else it forgets the
+ * request. -ENOMEM. */
+int router_adopt(struct router *router, const struct kv_request *request, struct kv_call *call,
+                 const struct router_adoption *adoption, struct kv_call **ret_leg);
+
+/* --- leases and open files, for a caller that sees one session --- */
+
+/* A shard has sent a recall; NULL: the router's caller makes one up. Returns the ticket for router_recalled. */
+uint64_t router_recall(struct router *router, struct router_shard *shard, const struct kv_recall *recall);
+/* Acknowledges all recalls up to this ticket, each at its shard. */
+void router_recalled(struct router *router, uint64_t ticket);
+/* A shard asks about open files. Returns the number for the request KV_OP_KEEP, which the router passes on to the
+ * shards that have asked. */
+uint64_t router_gone(struct router_shard *shard, const struct kv_gone *gone);
+/* The shard's leases have ended. */
+void router_shard_lapsed(struct router_shard *shard);
+/* The answer to a change has come after its call had ended. */
+void router_late(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
+/* Sends a request that gets no answer to the shard of its node. */
+void router_tell(struct router *router, const struct kv_request *request);
 
 #endif

@@ -59,7 +59,7 @@ static void nodes_forget(struct uplink *uplink, const struct client_node *servin
 /* A node has told who belongs to its shard. Only the primary knows who no longer does. */
 static void learn(struct uplink *uplink, const struct line *line, const struct welcome *welcome)
 {
-    if (uplink->serves == UPLINK_ANYBODY)
+    if (uplink->serves == UPLINK_ANYBODY || uplink->tunnel)
         return;
     nodes_meet_all(&uplink->nodes, welcome->members);
     if (!welcome->identity.is_replica)
@@ -71,7 +71,7 @@ static void learn(struct uplink *uplink, const struct line *line, const struct w
  * other. */
 static void follow(struct uplink *uplink, struct bytes primary)
 {
-    struct client_node *node = nodes_meet(&uplink->nodes, primary, NODE_NAMED);
+    struct client_node *node = uplink->tunnel ? NULL : nodes_meet(&uplink->nodes, primary, NODE_NAMED);
     if (uplink->address.by_sentinels && uplink->up && node == uplink->up->node)
         return; /* it may only be slow, and the sentinels will replace it if it is gone */
     if (node && !node->trying && !node->failed)
@@ -162,8 +162,10 @@ static void choose(struct uplink *uplink, struct line *chosen)
         return;
     if (!chosen->welcome.identity.in_shard)
         learn(uplink, chosen, &chosen->welcome);
-    bool wants_session = uplink->wants_session || (uplink->wants_shard_session && uplink->in_shard);
-    if (!wants_session || chosen->hello.wants_session) {
+    const struct identity *identity = &chosen->welcome.identity;
+    bool wants_session =
+        uplink->wants_session || (uplink->wants_shard_session && (uplink->in_shard || identity->cluster));
+    if (!wants_session || identity->is_proxy || chosen->hello.wants_session) {
         serve(uplink, chosen);
         return;
     }
@@ -196,11 +198,22 @@ static enum affinity affinity_of(const struct line *line)
     return affinity_judge(&uplink->served, &line->welcome.identity, nodes_shard_nearby(&uplink->nodes, line->node));
 }
 
+static const char *owner_refusal(const struct uplink *uplink, const struct identity *willing)
+{
+    return uplink->events->refusal ? uplink->events->refusal(uplink, willing) : NULL;
+}
+
+static const char *refusal_of(const struct line *line)
+{
+    const char *why = affinity_refusal(affinity_of(line));
+    return why ? why : owner_refusal(line->uplink, &line->welcome.identity);
+}
+
 /* Ends the attempts at willing nodes that have another store. That may turn out only by another node's answer. */
 static void refuse_strangers(struct uplink *uplink)
 {
     for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
-        const char *why = line->state == LINE_WILLING ? affinity_refusal(affinity_of(line)) : NULL;
+        const char *why = line->state == LINE_WILLING ? refusal_of(line) : NULL;
         next = TAILQ_NEXT(line, list);
         if (why)
             attempt_fail(line, -EXDEV, false, why);
@@ -210,7 +223,7 @@ static void refuse_strangers(struct uplink *uplink)
 /* How long other nodes may take to answer before this willing one is taken. */
 static int64_t patience_ms(const struct line *line)
 {
-    if (affinity_of(line) == AFFINITY_FALLBACK)
+    if (affinity_of(line) == AFFINITY_FALLBACK && !line->welcome.identity.is_proxy && !line->uplink->tunnel)
         return FALLBACK_MS;
     return line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER) ? 0 : SETTLE_MS;
 }
@@ -243,7 +256,7 @@ static void reconsider(struct uplink *uplink)
 {
     const struct line *line;
     TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER &&
+        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER && !refusal_of(line) &&
             succeeds(&line->welcome.identity, &uplink->chosen->welcome.identity)) {
             attempt_fail(uplink->chosen, -ETIMEDOUT, false, "it is silent, and another node is the primary now");
             return;
@@ -286,6 +299,14 @@ void uplink_refresh(struct uplink *uplink)
         ask_members(uplink);
 }
 
+void uplink_ask_identity(struct uplink *uplink)
+{
+    if (uplink->up && uplink->asks_members)
+        uplink->asks_again = true; /* that answer may be older than the reason to ask */
+    else if (uplink->up)
+        ask_members(uplink);
+}
+
 void uplink_expect(struct uplink *uplink)
 {
     bool begins_watch = uplink->in_shard && !uplink->watch_ms;
@@ -320,6 +341,8 @@ static void doubt(struct uplink *uplink)
 {
     struct client_node *node;
     uplink->doubted = true;
+    if (uplink->tunnel && uplink->nodes.count == 1)
+        nodes_add_twin(&uplink->nodes);
     uplink->hurry_until_ms = uplink_now_ms(uplink) + HURRY_FOR_MS;
     TAILQ_FOREACH(node, &uplink->nodes.list, list)
         if (node != uplink->up->node || uplink->address.by_sentinels) /* its own name may have moved: node_recheck */
@@ -458,7 +481,7 @@ static void on_welcome(struct line *line, const struct message *message)
         line_refused(line, &welcome);
     } else {
         line->welcome = welcome;
-        if (welcome.identity.in_shard && !affinity_refusal(affinity_of(line)))
+        if (welcome.identity.in_shard && !refusal_of(line))
             learn(uplink, line, &welcome);
         line->welcome.members = line->welcome.primary = (struct bytes){0};
         line->state = LINE_WILLING;
@@ -478,12 +501,22 @@ static void on_members(struct uplink *uplink, const struct message *message)
         uplink_moved(uplink, welcome.primary);
     if (welcome.error)
         return;
+    const char *why = owner_refusal(uplink, &welcome.identity);
+    if (why) {
+        uplink_break(uplink, -EXDEV, "%s", why);
+        return;
+    }
     uplink->served = welcome.identity;
     learn(uplink, uplink->up, &welcome);
+    if (uplink->asks_again)
+        ask_members(uplink);
+    uplink->asks_again = false;
     if (!uplink->doubted)
         attempts_stop(uplink, NULL);
     if (uplink->expects && uplink->events->awaits(uplink))
         uplink_expect(uplink); /* in a shard the node must not be silent for long */
+    if (uplink->events->on_identity)
+        uplink->events->on_identity(uplink);
 }
 
 static void on_line_message(struct conn *conn, const struct message *message)
@@ -500,6 +533,8 @@ static void on_line_message(struct conn *conn, const struct message *message)
         return;
     }
     uplink->heard = true;
+    if (uplink->tunnel && uplink->doubted)
+        trust(uplink); /* the second connection may lead to the same node, which was only slow */
     if (uplink->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID)
         uplink->pings--;
     else if (uplink->asks_members && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
@@ -582,8 +617,19 @@ void uplink_break(struct uplink *uplink, int code, const char *format, ...)
 void uplink_moved(struct uplink *uplink, struct bytes primary)
 {
     uplink->in_shard = true;
-    nodes_meet(&uplink->nodes, primary, NODE_NAMED);
+    if (!uplink->tunnel)
+        nodes_meet(&uplink->nodes, primary, NODE_NAMED);
     uplink_break(uplink, KV_MOVED, "it is not the primary any more");
+}
+
+void uplink_meet(struct uplink *uplink, struct bytes members)
+{
+    unsigned count = uplink->nodes.count;
+    if (uplink->closing || (uplink->up && !uplink->doubted))
+        return; /* the node that serves us knows better */
+    nodes_meet_all(&uplink->nodes, members);
+    if (uplink->nodes.count > count)
+        timer_set(uplink);
 }
 
 static void on_timer_closed(uv_handle_t *handle) { uplink_closed(handle->data); }

@@ -38,6 +38,10 @@
  * it is idle, and lets no node rest for more than STAND_BY_MS. Rejected: a waiting request at each replica, which saves
  * the pings but takes a connection to every member.
  *
+ * TUNNELS. The given nodes may be proxies, which lead the connection to one shard's primary. The addresses that this
+ * names are not used then, since they may be out of reach. If the connection is silent, a second one is made to the
+ * same address: behind it there may be a balancer, and more proxies.
+ *
  * Nothing is sent before the answer to `hello`, which brings the name and the password. Names of hosts are resolved
  * anew in every attempt, since a failover may move them.
  */
@@ -64,6 +68,11 @@ struct uplink_events {
     void (*on_down)(struct uplink *uplink, int code, bool was_up, bool refused);
     /* Are requests without an answer? */
     bool (*awaits)(const struct uplink *uplink);
+    /* Why this willing node must not serve us; NULL: it may. Asked again when the node that serves us says who it is.
+     * May be NULL. */
+    const char *(*refusal)(const struct uplink *uplink, const struct identity *willing);
+    /* The node that serves us has said again who it is: uplink->served. May be NULL. */
+    void (*on_identity)(struct uplink *uplink);
     /* After uplink_close: the loop no longer uses the uplink. */
     void (*on_closed)(struct uplink *uplink);
 };
@@ -87,8 +96,10 @@ struct uplink {
     bool wants_lease;           /* set after uplink_start: ask for leases */
     int64_t lease_ms;           /* term of the leases that the peer grants; 0: none */
     bool wants_session;         /* set after uplink_start: ask for a session that outlives the connection */
-    bool wants_shard_session;   /* set after uplink_start: ask for one only if the node belongs to a shard */
-    uint64_t session;           /* key of that session; 0: there is none yet */
+    bool wants_shard_session;   /* set after uplink_start: ask for one only if the node is in a shard or a cluster */
+    bool is_choosy;             /* set after uplink_start: `refusal` may refuse the first node, too */
+    uint32_t tunnel;            /* set after uplink_start: the number of the shard behind a proxy; 0: none */
+    uint64_t session;           /* key of that session; 0: there is none yet; may be set after uplink_start */
     bool resumed;               /* the peer still knew the session at the last `hello` */
     bool restarted;             /* the peer knew the session, but has restarted since */
     bool takes_rounds;          /* the peer knows the option `round` */
@@ -114,6 +125,7 @@ struct uplink {
     unsigned pings;           /* without an answer */
     int64_t members_ms;       /* when to ask again who belongs to the shard */
     bool asks_members;        /* ... which has no answer yet */
+    bool asks_again;          /* ... and is to be asked again when it has one */
     bool expects;             /* a request may still wait at members_ms, so the timer fires then */
     bool in_shard;
     bool was_up;
@@ -148,6 +160,12 @@ void uplink_expect(struct uplink *uplink);
 
 /* Asks who belongs to the shard, if that is due. Only while the uplink is up. Cheap to call often. */
 void uplink_refresh(struct uplink *uplink);
+
+/* The same, whether it is due or not. Does nothing while the uplink is down. */
+void uplink_ask_identity(struct uplink *uplink);
+
+/* Somebody else says that these belong to the shard: HOST:PORT of each, with spaces between them. */
+void uplink_meet(struct uplink *uplink, struct bytes members);
 
 /* Breaks the connection because of something invalid that the peer sent. Calls on_down before it returns. */
 void uplink_break(struct uplink *uplink, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));

@@ -136,10 +136,10 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
         {"kv://[host]", "'host' is not a host name or address"},
         {"kv://[]:1", "'' is not a host name or address"},
         {"kv://user:pw@host", "there are no user names here: a password is written kv://:PASSWORD@HOST"},
-        {"redis://host",
-         "stores of the kind 'redis://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are"},
-        {"kv+other://h",
-         "stores of the kind 'kv+other://' are not known here; kv://, kv+sentinel://, kv+unix:// or a directory are"},
+        {"redis://host", "stores of the kind 'redis://' are not known here; kv://, kv+sentinel://, kv+hash://, "
+                         "kv+unix:// or a directory are"},
+        {"kv+other://h", "stores of the kind 'kv+other://' are not known here; kv://, kv+sentinel://, kv+hash://, "
+                         "kv+unix:// or a directory are"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);

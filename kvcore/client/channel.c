@@ -1,0 +1,778 @@
+#include "kvcore/client/channel.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/clock.h"
+#include "kvcore/base/error.h"
+#include "kvcore/client/alarm.h"
+#include "kvcore/client/lease.h"
+#include "kvcore/client/pending.h"
+#include "kvcore/client/root.h"
+#include "kvcore/client/uplink.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { RESETS_MAX = 3 }; /* a node that closes so many connections before it answers `hello` will not serve us */
+
+/* Two invariants between turns of the loop. While the uplink is up, a request waits only if may_send forbids appending
+ * it to the connection. A request that has ended, but whose caller has not been told, is in table.ending, and the
+ * `teller` timer is set: so no callback fires inside submit or cancel. */
+enum told { TOLD_NOTHING, TOLD_DOWN, TOLD_UP };
+
+struct channel {
+    struct backend backend; /* first, so that a pointer to it is one to the channel */
+    uv_loop_t *loop;
+    struct client_options options;
+    const char *(*refusal_of)(void *user, const struct identity *willing, bool is_same_node);
+    void (*on_identity)(void *user, const struct identity *identity, bool is_new);
+    void (*on_stamp)(void *user);
+    void (*on_down)(void *user);
+    char *text;    /* the address, for messages */
+    uint64_t root; /* see root.h; 0: the store's */
+    struct uplink uplink;
+    struct pending_table table;
+    uv_timer_t deadline; /* set while any request has a deadline; may fire too early, never too late */
+    uv_timer_t teller;
+    struct alarm lease_alarm; /* only used if the channel asks for leases */
+    struct lease lease;
+    struct kv_call ping; /* in flight while ping_sent_ms is not 0 */
+    int64_t ping_sent_ms;
+    enum told told; /* the state that on_state was last told */
+    bool ever_up;
+    bool is_routed;  /* a router stands before it, whose caller may trust the leases of other channels */
+    bool has_locked; /* it keeps asking who its node is, since a cluster may move the lock to another shard */
+    bool given_up;   /* channel_give_up was called */
+    bool closing;
+    int down_code; /* error of the last failed attempt or broken connection */
+    int refused;   /* error that ends every request until a later attempt succeeds; 0: none */
+    unsigned open;
+    struct kv_reply refusal; /* the reply of submit while requests are refused */
+    void (*on_closed)(void *user);
+    void *on_closed_user;
+};
+
+static void on_tell(uv_timer_t *timer);
+static void on_deadline(uv_timer_t *timer);
+
+/* --- ending requests ------------------------------------------------------------------------------------------ */
+
+static void tell_soon(struct channel *channel)
+{
+    if (!TAILQ_EMPTY(&channel->table.ending) && !uv_is_active((uv_handle_t *)&channel->teller))
+        uv_timer_start(&channel->teller, on_tell, 0, 0);
+}
+
+/* A text for people, cut if it does not fit. */
+struct text {
+    char data[ERROR_TEXT_BYTES];
+    size_t len;
+};
+
+__attribute__((format(printf, 2, 3))) static void text_add(struct text *text, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    int len = vsnprintf(text->data + text->len, sizeof text->data - text->len, format, args);
+    va_end(args);
+    CHECK(len >= 0);
+    text->len += (size_t)len;
+    if (text->len >= sizeof text->data)
+        text->len = sizeof text->data - 1;
+}
+
+static void timeout_explain(struct channel *channel, const struct pending *ended, struct text *text)
+{
+    const struct uplink *uplink = &channel->uplink;
+    bool writes = kv_op_info(ended->op)->flags & KV_OP_W;
+    text_add(text, "%s: no answer within %g s", channel->text, channel->options.timeout_ms / 1000.0);
+    if (ended->was_sent && writes)
+        text_add(text, "; the change may or may not have happened");
+    else if (!uplink_is_up(uplink) && uplink->failures)
+        text_add(text, "; connected %u time%s in vain, last: %s", uplink->failures, uplink->failures == 1 ? "" : "s",
+                 uplink->why);
+    else if (!uplink_is_up(uplink) && uplink->address.by_sentinels && uplink->why[0] && !uplink->was_up)
+        text_add(text, "; a sentinel says: %s", uplink->why);
+    else if (!ended->was_sent && uplink_is_up(uplink))
+        text_add(text, "; %zu requests before it are without one", channel->table.sent_count);
+}
+
+/* A cancelled request ends with its code and no text: only the caller knows the reason. */
+static void reply_for_ended(struct channel *channel, const struct pending *ended, struct kv_reply *ret_reply)
+{
+    struct text text = {0};
+    if (ended->code == -ETIMEDOUT)
+        timeout_explain(channel, ended, &text);
+    else if (ended->code == KV_UNCERTAIN)
+        text_add(&text, "%s: the connection broke before the answer (%s): the change may or may not have happened",
+                 channel->text, channel->uplink.why);
+    else if (ended->code == channel->down_code)
+        text_add(&text, "%s: %s", channel->text, channel->uplink.why);
+    kv_reply_fail(ret_reply, ended->code, "%s", text.data);
+}
+
+static void on_handle_closed(uv_handle_t *handle);
+
+static void on_tell(uv_timer_t *timer)
+{
+    struct channel *channel = timer->data;
+    struct pending ended;
+    struct kv_call *call;
+    while ((call = pending_take_ended(&channel->table, &ended))) {
+        struct kv_reply reply = {0};
+        reply_for_ended(channel, &ended, &reply);
+        call->on_reply(call, &reply);
+    }
+    if (channel->closing && !uv_is_closing((uv_handle_t *)timer))
+        uv_close((uv_handle_t *)timer, on_handle_closed);
+}
+
+/* The deadline of a request that begins to wait now; 0: none. */
+static int64_t deadline_from_now(const struct channel *channel)
+{
+    uint32_t timeout_ms = channel->options.timeout_ms;
+    return timeout_ms ? (int64_t)(uv_now(channel->loop) + timeout_ms) : 0;
+}
+
+static void deadline_set(struct channel *channel)
+{
+    const struct pending *first = TAILQ_FIRST(&channel->table.deadlines);
+    if (!first || uv_is_active((uv_handle_t *)&channel->deadline))
+        return;
+    int64_t left_ms = first->deadline_ms - (int64_t)uv_now(channel->loop);
+    uv_timer_start(&channel->deadline, on_deadline, left_ms > 0 ? (uint64_t)left_ms : 0, 0);
+}
+
+static void on_deadline(uv_timer_t *timer)
+{
+    struct channel *channel = timer->data;
+    int64_t now_ms = (int64_t)uv_now(channel->loop);
+    struct pending *first;
+    while ((first = TAILQ_FIRST(&channel->table.deadlines)) && first->deadline_ms <= now_ms)
+        pending_end(&channel->table, first, -ETIMEDOUT);
+    deadline_set(channel);
+    tell_soon(channel);
+}
+
+/* --- the connection ------------------------------------------------------------------------------------------- */
+
+/* May one more request be sent? The bytes in the connection's buffer are bounded, too. An answer makes room again, and one will come, since the bound is reached only with requests
+ * in flight. */
+static bool may_send(const struct channel *channel, const struct conn *conn)
+{
+    size_t unsent = conn->out.len + uv_stream_get_write_queue_size(&conn->stream);
+    size_t in_flight = channel->table.sent_count;
+    return in_flight == 0 || (in_flight < CLIENT_INFLIGHT_MAX && unsent < CLIENT_OUTPUT_BYTES);
+}
+
+/* Asks the server to give up a request that is still waiting for its answer. */
+static int send_cancel(struct conn *conn, const struct pending *pending)
+{
+    struct kv_request request = {.op = KV_OP_CANCEL, .ticket = pending->id};
+    return encode_notification(&conn->out, &request);
+}
+
+/* The request whose bytes `pending` holds. It borrows them and the decoder, which may be NULL. */
+static int request_of(const struct pending *pending, struct decoder *decoder, struct kv_request *ret_request)
+{
+    struct message message;
+    int rc = decoder ? message_decode(decoder, buf_bytes(&pending->frame), &message) : -ENOMEM;
+    if (rc < 0)
+        return rc;
+    if (!message.error)
+        *ret_request = message.request;
+    return message.error;
+}
+
+/* The option `split` is for a proxy. A node has no use for it, and an older one refuses it. */
+static int append_request(const struct channel *channel, struct conn *conn, const struct pending *pending)
+{
+    if (!(pending->options & KV_OPT_SPLIT) || channel->uplink.served.is_proxy)
+        return buf_append(&conn->out, pending->frame.data, pending->frame.len);
+    struct decoder *decoder = decoder_new();
+    struct kv_request request = {0};
+    int rc = request_of(pending, decoder, &request);
+    if (rc == 0) {
+        request.options &= ~KV_OPT_SPLIT;
+        rc = encode_request(&conn->out, pending->id, &request);
+    }
+    decoder_free(decoder);
+    return rc;
+}
+
+/* Appends the waiting requests to the connection, within the bounds on requests in flight. */
+static void send_waiting(struct channel *channel)
+{
+    struct pending_table *table = &channel->table;
+    struct pending *pending;
+    if (!uplink_is_up(&channel->uplink))
+        return;
+    struct conn *conn = uplink_conn(&channel->uplink);
+    bool sent = false;
+    while ((pending = TAILQ_FIRST(&table->waiting)) && may_send(channel, conn)) {
+        int rc = append_request(channel, conn, pending);
+        if (rc < 0) {
+            pending_end(table, pending, rc);
+            tell_soon(channel);
+            continue;
+        }
+        pending_mark_sent(table, pending);
+        if (pending->withdrawn && send_cancel(conn, pending) < 0)
+            pending_end(table, pending, -EINTR);
+        sent = true;
+    }
+    if (sent) {
+        conn_flush_soon(conn);
+        uplink_expect(&channel->uplink);
+    }
+}
+
+/* --- leases --------------------------------------------------------------------------------------------------- */
+
+/* Leases use a clock that counts while this machine sleeps, since the server's clock goes on meanwhile. */
+static int64_t lease_now_ms(void) { return clock_mono_ms(clock_system()); }
+
+static void lease_alarm_set(struct channel *channel)
+{
+    if (channel->lease.term_ms && !channel->closing)
+        alarm_set(&channel->lease_alarm, lease_next_ms(&channel->lease));
+}
+
+static void tell_trust(const struct channel *channel)
+{
+    if (channel->options.on_trust)
+        channel->options.on_trust(channel->options.user, channel->lease.held ? channel->lease.until_ms : 0);
+}
+
+static void on_pong(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct channel *channel = (struct channel *)((char *)call - offsetof(struct channel, ping));
+    int64_t sent_ms = channel->ping_sent_ms;
+    bool held = channel->lease.held;
+    channel->ping_sent_ms = 0;
+    if (reply->error || channel->closing)
+        return;
+    if (lease_renew(&channel->lease, sent_ms, lease_now_ms()) && !held)
+        channel->options.on_lease(channel->options.user, true);
+    tell_trust(channel);
+    lease_alarm_set(channel);
+}
+
+static void lease_ping(struct channel *channel)
+{
+    struct kv_request request = {.op = KV_OP_PING};
+    if (channel->ping_sent_ms)
+        return; /* the last ping has no answer yet, and another would not arrive sooner */
+    channel->ping_sent_ms = lease_now_ms();
+    channel->ping = (struct kv_call){.on_reply = on_pong};
+    if (backend_submit(&channel->backend, &request, &channel->ping))
+        channel->ping_sent_ms = 0;
+}
+
+void channel_check_lease(struct channel *channel)
+{
+    if (!lease_lapses(&channel->lease, lease_now_ms()))
+        return;
+    channel->options.on_lease(channel->options.user, false);
+    tell_trust(channel);
+}
+
+static void on_lease_alarm(struct alarm *alarm)
+{
+    struct channel *channel = alarm->data;
+    channel_check_lease(channel);
+    if (lease_pings(&channel->lease, lease_now_ms()))
+        lease_ping(channel);
+    lease_alarm_set(channel);
+}
+
+static void lease_up(struct channel *channel)
+{
+    const struct uplink *uplink = &channel->uplink;
+    if (!uplink->lease_ms)
+        return;
+    if (lease_begin(&channel->lease, uplink->lease_ms, uplink->hello_sent_ms, lease_now_ms()))
+        channel->options.on_lease(channel->options.user, true);
+    tell_trust(channel);
+    lease_alarm_set(channel);
+}
+
+static void lease_down(struct channel *channel)
+{
+    bool held = channel->lease.held;
+    lease_end(&channel->lease);
+    if (channel->uplink.wants_lease)
+        alarm_stop(&channel->lease_alarm);
+    if (held) {
+        channel->options.on_lease(channel->options.user, false);
+        tell_trust(channel);
+    }
+}
+
+void channel_tell(struct channel *channel, const struct kv_request *request)
+{
+    if (!uplink_is_up(&channel->uplink))
+        return;
+    struct conn *conn = uplink_conn(&channel->uplink);
+    struct kv_request rooted = root_request(channel->root, request);
+    if (encode_notification(&conn->out, &rooted) < 0)
+        uplink_break(&channel->uplink, -ENOMEM, "no memory for what the server has to know");
+    else
+        conn_flush_soon(conn);
+}
+
+void channel_recalled(struct channel *channel, uint64_t ticket)
+{
+    const struct kv_request request = {.op = KV_OP_RECALLED, .ticket = ticket};
+    if (channel->lease.term_ms) /* without a term the connection that brought the recall is gone */
+        channel_tell(channel, &request);
+}
+
+/* Sent after everything that on_restart claims: an empty claim says that the list is complete. */
+static void claim_nothing(struct channel *channel)
+{
+    const struct kv_request claim = {.op = KV_OP_CLAIM};
+    channel_tell(channel, &claim);
+}
+
+/* --- up and down ---------------------------------------------------------------------------------------------- */
+
+static void tell_state(struct channel *channel, bool up, const char *why)
+{
+    enum told told = up ? TOLD_UP : TOLD_DOWN;
+    if (channel->told == told)
+        return;
+    channel->told = told;
+    if (channel->options.on_state)
+        channel->options.on_state(channel->options.user, up, why);
+}
+
+static void on_up(struct uplink *uplink)
+{
+    struct channel *channel = uplink->owner;
+    struct address_node node;
+    struct text why = {0};
+    channel->on_identity(channel->options.user, &uplink->served, true);
+    text_add(&why, "connected to %s", channel->text);
+    if (uplink->in_shard && uplink_node(uplink, &node))
+        text_add(&why, ", at %s port %d", node.host, node.port);
+    channel->ever_up = true;
+    channel->refused = 0;
+    channel->table.rounds = uplink->takes_rounds;
+    if (channel->table.lasting && !uplink->resumed) {
+        pending_session_lost(&channel->table);
+        tell_soon(channel);
+    }
+    channel->table.lasting = uplink->wants_session || uplink->session;
+    if (uplink->restarted && channel->options.on_restart)
+        channel->options.on_restart(channel->options.user);
+    if (uplink->restarted)
+        claim_nothing(channel);
+    if (!uplink_is_up(uplink))
+        return; /* there was no memory for the claims, which broke the connection */
+    lease_up(channel);
+    send_waiting(channel);
+    if (channel->has_locked)
+        uplink_expect(uplink);
+    tell_state(channel, true, why.data);
+}
+
+static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
+{
+    struct channel *channel = uplink->owner;
+    struct text why = {0};
+    if (channel->closing)
+        return;
+    channel->down_code = code;
+    lease_down(channel);
+    if (was_up)
+        pending_connection_lost(&channel->table, code == -EPROTO ? code : 0, deadline_from_now(channel));
+    deadline_set(channel);
+    if (refused)
+        channel->refused = code;
+    bool may_come = code == -ETIMEDOUT || code == KV_LOADING || code == KV_MOVED ||
+                    (code == -ECONNRESET && uplink->failures < RESETS_MAX);
+    if (refused || (channel->options.fail_fast && !channel->ever_up && !may_come))
+        pending_end_waiting(&channel->table, code);
+    tell_soon(channel);
+    channel->on_down(channel->options.user);
+    text_add(&why, was_up ? "lost %s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
+    tell_state(channel, false, why.data);
+}
+
+/* The node still says that answers are leased when the channel has stopped to trust it. */
+static void strip_leases(struct kv_reply *reply)
+{
+    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
+    struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
+    reply->leased = false;
+    if (reply->error)
+        return;
+    if (reply->kind == KV_REPLY_ATTR)
+        reply->attr.leased = reply->attr.plain = false;
+    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && i < reply->count; i++)
+        entries[i].attr.leased = entries[i].attr.plain = false;
+    for (size_t i = 0; touched && i < reply->touched_count; i++)
+        touched[i].leased = touched[i].plain = false;
+}
+
+static void answer_deliver(struct channel *channel, struct pending *pending)
+{
+    struct kv_reply reply;
+    enum kv_op op = pending->op;
+    int rc = decode_result(channel->uplink.hub.decoder, op, pending->options, &reply);
+    if (rc == -ENOMEM) {
+        reply = (struct kv_reply){0};
+        kv_reply_fail(&reply, rc, "no memory for the answer");
+    } else if (rc < 0) {
+        pending_end(&channel->table, pending, -EPROTO);
+        uplink_break(&channel->uplink, -EPROTO, "its answer to %s has another shape than that of %s",
+                     kv_op_info(op)->name, kv_op_info(op)->name);
+        return;
+    }
+    if (reply.error == KV_MOVED && !reply.stamp && channel->uplink.serves == UPLINK_PRIMARY &&
+        pending_may_resend(&channel->table, pending)) {
+        uplink_moved(&channel->uplink, reply.primary);
+        return;
+    }
+    uplink_proved(&channel->uplink);
+    if (reply.error && reply.stamp)
+        channel->on_stamp(channel->options.user);
+    if (channel->is_routed && channel->lease.term_ms && !channel->lease.held)
+        strip_leases(&reply);
+    root_reply(channel->root, &reply);
+    struct kv_call *call = pending_take_answered(&channel->table, pending);
+    if (call)
+        call->on_reply(call, &reply);
+    else if (channel->options.on_late && kv_op_info(op)->flags & KV_OP_W)
+        channel->options.on_late(channel->options.user, op, &reply);
+    if (!channel->closing)
+        send_waiting(channel);
+}
+
+static void on_message(struct uplink *uplink, const struct message *message)
+{
+    struct channel *channel = uplink->owner;
+    uplink_refresh(uplink);
+    if (message->type == MESSAGE_NOTIFICATION && message->is_recall && channel->lease.term_ms) {
+        root_recall(channel->root, &message->recall);
+        channel->options.on_recall(channel->options.user, &message->recall);
+        return;
+    }
+    if (message->type == MESSAGE_NOTIFICATION && message->is_gone && channel->lease.term_ms) {
+        channel->options.on_gone(channel->options.user, &message->gone);
+        return;
+    }
+    if (message->type != MESSAGE_RESPONSE) {
+        uplink_break(uplink, -EPROTO, "it sent a request, where only answers are expected");
+        return;
+    }
+    struct pending *pending = pending_find(&channel->table, message->id);
+    if (pending)
+        answer_deliver(channel, pending);
+    else
+        uplink_break(uplink, -EPROTO, "it answered a request that was never sent (message id %u)", message->id);
+}
+
+static bool awaits(const struct uplink *uplink)
+{
+    const struct channel *channel = uplink->owner;
+    return channel->table.sent_count > 0 || channel->has_locked;
+}
+
+static const char *refusal_of(const struct uplink *uplink, const struct identity *willing)
+{
+    const struct channel *channel = uplink->owner;
+    return channel->refusal_of(channel->options.user, willing, willing->node == uplink->served.node);
+}
+
+static void on_identity(struct uplink *uplink)
+{
+    const struct channel *channel = uplink->owner;
+    channel->on_identity(channel->options.user, &uplink->served, false);
+}
+
+/* --- the backend ---------------------------------------------------------------------------------------------- */
+
+static const struct kv_reply *refuse(struct channel *channel, int code, const char *why)
+{
+    channel->refusal = (struct kv_reply){0};
+    kv_reply_fail(&channel->refusal, code, "%s: %s", channel->text, why);
+    return &channel->refusal;
+}
+
+static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
+{
+    struct channel *channel = (struct channel *)backend;
+    struct pending *pending;
+    CHECK(!channel->closing);
+    if (channel->given_up)
+        return refuse(channel, -ENOTCONN, "the connection is being closed");
+    if (channel->refused)
+        return refuse(channel, channel->refused, channel->uplink.why);
+    if (channel->options.from_replica && (kv_op_info(request->op)->flags & KV_OP_W || request->op == KV_OP_LOCK))
+        return refuse(channel, KV_READONLY, "it is only read here, from a replica");
+    struct kv_request rooted = root_request(channel->root, request);
+    int rc = pending_add(&channel->table, &rooted, call, call->patient ? 0 : deadline_from_now(channel), &pending);
+    if (rc == KV_BUSY)
+        return refuse(channel, rc, "too many requests wait for an answer already");
+    if (rc == -E2BIG)
+        return refuse(channel, rc, "the request is longer than a message may be");
+    if (rc < 0)
+        return refuse(channel, rc, error_text(rc));
+    call->backend_state = pending;
+    channel->has_locked |= request->op == KV_OP_LOCK && channel->table.lasting && !channel->uplink.wants_lease;
+    deadline_set(channel);
+    send_waiting(channel);
+    return NULL;
+}
+
+static void cancel(struct backend *backend, struct kv_call *call, int code)
+{
+    struct channel *channel = (struct channel *)backend;
+    struct pending *pending = call->backend_state;
+    CHECK(pending->call == call);
+    pending_end(&channel->table, pending, code);
+    tell_soon(channel);
+}
+
+static void withdraw(struct backend *backend, struct kv_call *call)
+{
+    struct channel *channel = (struct channel *)backend;
+    struct pending *pending = call->backend_state;
+    CHECK(pending->call == call);
+    pending->withdrawn = true;
+    if (pending->place != PENDING_SENT) {
+        cancel(backend, call, -EINTR);
+        return;
+    }
+    struct conn *conn = uplink_conn(&channel->uplink);
+    if (send_cancel(conn, pending) < 0)
+        cancel(backend, call, -EINTR);
+    else
+        conn_flush_soon(conn);
+}
+
+void channel_give_up(struct channel *channel)
+{
+    channel->given_up = true;
+    pending_end_all(&channel->table, -ENOTCONN);
+    tell_soon(channel);
+}
+
+static bool connected(struct backend *backend) { return uplink_is_up(&((struct channel *)backend)->uplink); }
+
+static const struct backend_ops backend_ops = {
+    .submit = submit, .cancel = cancel, .withdraw = withdraw, .connected = connected};
+
+void channel_set_root(struct channel *channel, uint64_t id) { channel->root = id; }
+
+struct backend *channel_backend(struct channel *channel) { return &channel->backend; }
+
+bool channel_lacks_primary(const struct channel *channel) { return uplink_lacks_primary(&channel->uplink); }
+
+bool channel_node(const struct channel *channel, struct address_node *ret_node)
+{
+    return uplink_node(&channel->uplink, ret_node);
+}
+
+/* --- as one of many ------------------------------------------------------------------------------------------- */
+
+uint64_t channel_session(const struct channel *channel) { return channel->uplink.session; }
+
+void channel_ask_identity(struct channel *channel) { uplink_ask_identity(&channel->uplink); }
+
+void channel_describe(struct channel *channel, const char *text, uint32_t number, struct bytes members)
+{
+    char *copy = strdup(text);
+    if (copy) {
+        free(channel->text);
+        channel->text = copy;
+    }
+    if (channel->uplink.tunnel)
+        channel->uplink.tunnel = number;
+    else
+        uplink_meet(&channel->uplink, members);
+}
+
+/* `keep` and `release` are about this node's session, so they stay even if they have not been sent. */
+static void hand_over(struct channel *channel, struct pending *pending, struct decoder *decoder, struct router *router)
+{
+    struct kv_request request = {0};
+    struct kv_call *leg = NULL;
+    const struct router_adoption adoption = {
+        .stays = pending->place == PENDING_SENT || pending->was_tried || pending->op == KV_OP_KEEP ||
+                 pending->op == KV_OP_RELEASE,
+        .withdrawn = pending->withdrawn,
+        .deadline_ms = pending->deadline_ms,
+    };
+    if (!pending->call || pending->ending || pending->call == &channel->ping)
+        return;
+    int rc = request_of(pending, decoder, &request);
+    if (rc == 0) {
+        request.options &= ~KV_OPT_ROUND;
+        rc = router_adopt(router, &request, pending->call, &adoption, &leg);
+    }
+    if (rc < 0) {
+        pending_end(&channel->table, pending, rc);
+    } else if (leg) {
+        pending->call = leg;
+        leg->backend_state = pending;
+    } else {
+        pending_drop(&channel->table, pending);
+    }
+}
+
+void channel_hand_over(struct channel *channel, struct router *router)
+{
+    struct decoder *decoder = decoder_new();
+    struct pending *pending;
+    channel->root = 0;
+    channel->is_routed = true;
+    TAILQ_FOREACH(pending, &channel->table.sent, queue)
+        hand_over(channel, pending, decoder, router);
+    for (struct pending *next = TAILQ_FIRST(&channel->table.waiting); (pending = next);) {
+        next = TAILQ_NEXT(pending, queue);
+        hand_over(channel, pending, decoder, router);
+    }
+    decoder_free(decoder);
+    tell_soon(channel);
+}
+
+bool channel_is_ending(const struct channel *channel, const struct kv_call *call)
+{
+    const struct pending *pending;
+    TAILQ_FOREACH(pending, &channel->table.ending, by_ending)
+        if (pending->call == call)
+            return true;
+    return false;
+}
+
+/* --- life ----------------------------------------------------------------------------------------------------- */
+
+static void channel_discard(struct channel *channel)
+{
+    free(channel->text);
+    free(channel);
+}
+
+static void closed(struct channel *channel)
+{
+    CHECK(channel->open > 0);
+    if (--channel->open > 0)
+        return;
+    pending_close(&channel->table);
+    void (*on_closed)(void *user) = channel->on_closed;
+    void *user = channel->on_closed_user;
+    channel_discard(channel);
+    if (on_closed)
+        on_closed(user);
+}
+
+static void on_handle_closed(uv_handle_t *handle) { closed(handle->data); }
+
+static void on_alarm_closed(struct alarm *alarm) { closed(alarm->data); }
+
+static void on_uplink_closed(struct uplink *uplink) { closed(uplink->owner); }
+
+static const struct uplink_events uplink_events = {.on_up = on_up,
+                                                   .on_down = on_down,
+                                                   .on_message = on_message,
+                                                   .awaits = awaits,
+                                                   .refusal = refusal_of,
+                                                   .on_identity = on_identity,
+                                                   .on_closed = on_uplink_closed};
+
+static void on_unused_alarm_closed(struct alarm *alarm) { channel_discard(alarm->data); }
+
+int channel_new(uv_loop_t *loop, const struct address *address, const struct channel_options *all_options,
+                struct channel **ret_channel)
+{
+    const struct client_options *options = &all_options->client;
+    struct channel *channel = calloc(1, sizeof *channel);
+    if (!channel)
+        return -ENOMEM;
+    bool wants_lease = options->on_lease && options->on_recall && options->on_gone;
+    channel->lease_alarm.data = channel;
+    channel->text = strdup(all_options->text ? all_options->text : address->text);
+    int rc = channel->text ? 0 : -ENOMEM;
+    if (rc == 0 && wants_lease)
+        rc = alarm_init(&channel->lease_alarm, loop, on_lease_alarm);
+    if (rc < 0) {
+        channel_discard(channel);
+        return rc;
+    }
+    uv_update_time(loop);
+    rc = uplink_start(&channel->uplink, loop, address, options->name, &uplink_events, channel);
+    if (rc < 0) {
+        if (wants_lease)
+            alarm_close(&channel->lease_alarm, on_unused_alarm_closed);
+        else
+            channel_discard(channel);
+        return rc;
+    }
+    channel->uplink.while_loading = options->while_loading;
+    channel->backend = (struct backend){.ops = &backend_ops, .shared = true};
+    channel->loop = loop;
+    channel->options = *options;
+    channel->options.name = NULL; /* the uplink has a copy */
+    channel->refusal_of = all_options->refusal;
+    channel->on_identity = all_options->on_identity;
+    channel->on_stamp = all_options->on_stamp;
+    channel->on_down = all_options->on_down;
+    channel->is_routed = channel->uplink.is_choosy = all_options->is_choosy;
+    channel->uplink.session = all_options->session;
+    channel->uplink.tunnel = all_options->tunnel;
+    channel->uplink.in_shard |= all_options->tunnel != 0;
+    pending_init(&channel->table);
+    uv_timer_init(loop, &channel->deadline);
+    uv_timer_init(loop, &channel->teller);
+    channel->deadline.data = channel->teller.data = channel;
+    channel->uplink.wants_lease = wants_lease;
+    channel->uplink.wants_session = channel->table.lasting = options->lasting || channel->uplink.wants_lease;
+    channel->uplink.wants_shard_session = options->lasting_in_shard;
+    bool this_node = options->this_node && !address->by_sentinels;
+    channel->uplink.serves = options->from_replica ? UPLINK_READER : this_node ? UPLINK_ANYBODY : UPLINK_PRIMARY;
+    channel->open = 3 + wants_lease;
+    *ret_channel = channel;
+    return 0;
+}
+
+void channel_free(struct channel *channel, void (*on_closed)(void *user), void *user)
+{
+    CHECK(!channel->closing);
+    channel->closing = true;
+    channel->on_closed = on_closed;
+    channel->on_closed_user = user;
+    pending_end_all(&channel->table, -ECANCELED);
+    pending_connection_lost(&channel->table, -ECANCELED, 0);
+    const struct kv_request bye = {.op = KV_OP_BYE};
+    if (channel->table.lasting)
+        channel_tell(channel, &bye);
+    uplink_close(&channel->uplink);
+    uv_close((uv_handle_t *)&channel->deadline, on_handle_closed);
+    if (channel->uplink.wants_lease)
+        alarm_close(&channel->lease_alarm, on_alarm_closed);
+    uv_timer_start(&channel->teller, on_tell, 0, 0);
+}
+
+/* --- the first attempt ------------------------------------------------------------------------------------------ */
+
+bool channel_has_tried(const struct channel *channel) { return channel->told != TOLD_NOTHING; }
+
+int channel_outcome(const struct channel *channel, uint32_t timeout_ms, char *ret_why, size_t why_bytes)
+{
+    const struct uplink *uplink = &channel->uplink;
+    if (uplink_is_up(uplink))
+        return 0;
+    if (!uplink->failures) {
+        snprintf(ret_why, why_bytes, "cannot reach %s: no answer within %g s", channel->text, timeout_ms / 1000.0);
+        return -ETIMEDOUT;
+    }
+    if (uplink->forbidden) {
+        snprintf(ret_why, why_bytes, "%s: you may not use this store: permission denied", channel->text);
+        return -EACCES;
+    }
+    snprintf(ret_why, why_bytes, channel->refused ? "%s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
+    return channel->refused ? channel->refused : -ECONNREFUSED;
+}
