@@ -19,15 +19,15 @@ static int compare(const struct merged_page *page, const struct kv_entry *a, con
     return page->by_cookie ? compare_cookies(a, b) : compare_names(a, b);
 }
 
-int merged_page_add(struct merged_page *page, const struct kv_reply *part,
+int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued,
                     bool (*belongs)(const void *user, struct bytes name), const void *user)
 {
     if (!part->count)
         return 0;
     const struct kv_entry *last = &part->entries[part->count - 1];
-    if (!page->has_end || compare(page, last, &page->end) < 0)
+    if (!continued && (!page->has_end || compare(page, last, &page->end) < 0))
         page->end = *last;
-    page->has_end = true;
+    page->has_end = page->has_end || !continued;
     for (size_t i = 0; i < part->count; i++)
         if ((!belongs || belongs(user, part->entries[i].name)) &&
             buf_append(&page->entries, &part->entries[i], sizeof *last) < 0)
@@ -41,7 +41,7 @@ size_t merged_page_finish(struct merged_page *page, size_t limit)
     size_t count = page->entries.len / sizeof *entries, taken = 0;
     if (count)
         qsort(entries, count, sizeof *entries, page->by_cookie ? compare_cookies : compare_names);
-    while (taken < count && compare(page, &entries[taken], &page->end) <= 0 &&
+    while (taken < count && (!page->has_end || compare(page, &entries[taken], &page->end) <= 0) &&
            (taken < limit || (taken && compare(page, &entries[taken], &entries[taken - 1]) == 0)))
         taken++;
     return taken;

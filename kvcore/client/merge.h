@@ -9,12 +9,13 @@
 struct merged_page {
     bool by_cookie;      /* readdir; else the order is by name */
     struct buf entries;  /* struct kv_entry; the names are borrowed from the shards' pages */
-    bool has_end;        /* some shard's page was not empty */
+    bool has_end;        /* some shard's last page was not empty */
     struct kv_entry end; /* the least of their last entries: behind it that shard may have more */
 };
 
-/* Adds a shard's page, without the entries that `belongs` refuses. `belongs` may be NULL. -ENOMEM. */
-int merged_page_add(struct merged_page *page, const struct kv_reply *part,
+/* Adds a shard's page, without the entries that `belongs` refuses. `belongs` may be NULL. `continued`: the shard's
+ * next page is added, too. -ENOMEM. */
+int merged_page_add(struct merged_page *page, const struct kv_reply *part, bool continued,
                     bool (*belongs)(const void *user, struct bytes name), const void *user);
 
 /* Sorts the entries, and returns how many of them are the page: those up to its end, at most `limit`, and any more that

@@ -10,7 +10,8 @@
  * shard with a slower clock does, and a shard that does not answer may have changed, too. In both cases the router adds
  * a nanosecond.
  *
- * LISTINGS need every shard that has slots, and wait for it.
+ * LISTINGS need every shard that has slots, and wait for it. A page of `ls` is filled if there are names enough: a
+ * script that asks once for a small directory expects all of it.
  */
 #include "kvcore/client/merge.h"
 #include "kvcore/client/router_parts.h"
@@ -273,6 +274,24 @@ static void list_behind(struct route *parent, const struct kv_entry *end)
     route_again(parent);
 }
 
+/* Asks for the next page of the shard at which the merged page ends, and of those that have probably no more. */
+static void list_more(struct route *parent, const struct kv_entry *end)
+{
+    struct route *part;
+    TAILQ_FOREACH(part, &parent->parts, sibling) {
+        const struct kv_reply *page = &part->answer.reply;
+        if (part->state != ROUTE_DONE || part->continued || !page->count)
+            continue;
+        struct kv_request request = part->request;
+        request.after = page->entries[page->count - 1].name;
+        request.options |= KV_OPT_AFTER;
+        part->continued = page->count < request.limit || bytes_equal(request.after, end->name);
+        if (part->continued && !route_add_part(parent, &request, part->pinned))
+            return;
+    }
+    route_await_parts(parent, parent->on_part, 0);
+}
+
 /* The first parts have waited for the last, and a recall that came meanwhile would seem older than they are. */
 static void finish_page(struct route *parent, struct merged_page *page)
 {
@@ -285,6 +304,8 @@ static void finish_page(struct route *parent, struct merged_page *page)
         entries[i].attr.leased = entries[i].attr.plain = false;
     if (!reply.count && page->has_end)
         list_behind(parent, &page->end);
+    else if (!page->by_cookie && page->has_end && reply.count < limit_of(&parent->request))
+        list_more(parent, &page->end);
     else
         route_finish(parent, &reply);
 }
@@ -305,8 +326,8 @@ static void on_page(struct route *parent, struct route *part)
         return;
     TAILQ_FOREACH(part, &parent->parts, sibling)
         if (rc == 0)
-            rc = merged_page_add(&page, &part->answer.reply, router_in_cluster(parent->router) ? NULL : belongs,
-                                 part->pinned);
+            rc = merged_page_add(&page, &part->answer.reply, part->continued,
+                                 router_in_cluster(parent->router) ? NULL : belongs, part->pinned);
     if (rc < 0)
         route_fail(parent, rc, "no memory for the answer");
     else

@@ -84,6 +84,7 @@ struct route {
     bool rechecked;  /* the map was read again after a refused connection */
     bool is_final;   /* READY: the answer is the router's own, and is not to be judged */
     bool singly;     /* each key needs a request of its own */
+    bool continued;  /* of a listing: a later part has the same shard's next page */
     enum lane_use lane_use;
     uint32_t lane_count;
     uint16_t *lanes;
