@@ -560,6 +560,12 @@ void channel_give_up(struct channel *channel)
     tell_soon(channel);
 }
 
+void channel_break(struct channel *channel, const char *why)
+{
+    if (uplink_is_up(&channel->uplink))
+        uplink_break(&channel->uplink, -ETIMEDOUT, "%s", why);
+}
+
 static bool connected(struct backend *backend) { return uplink_is_up(&((struct channel *)backend)->uplink); }
 
 static const struct backend_ops backend_ops = {

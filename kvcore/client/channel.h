@@ -32,6 +32,9 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
 void channel_give_up(struct channel *channel);
 void channel_free(struct channel *channel, void (*on_closed)(void *user), void *user);
 
+/* Breaks the connection, if there is one, as if the node had. The channel then connects again. */
+void channel_break(struct channel *channel, const char *why);
+
 /* As the functions of client.h with these names. */
 struct backend *channel_backend(struct channel *channel);
 void channel_recalled(struct channel *channel, uint64_t ticket);

@@ -137,12 +137,27 @@ static int deal_slots(struct client *client, uint32_t left_out)
     return router_map(client->router) ? 0 : -ENOMEM;
 }
 
+/* The router takes requests back only from a shard that is down, and this one may just be silent. */
+static void let_go(const struct client *client, uint32_t shard)
+{
+    const struct member *member;
+    TAILQ_FOREACH(member, &client->members, list)
+        if (!member->closing && router_shard_number(member->shard) == shard) {
+            channel_break(member->channel, "it is left out");
+            router_shard_down(member->shard);
+        }
+}
+
 int client_leave_out(struct client *client, uint32_t shard, bool left_out)
 {
     if (!client->address.by_hash || !client->router || !slot_map_shard(router_map(client->router), shard))
         return -EINVAL;
     uint32_t bit = 1u << (shard - 1), all = left_out ? client->left_out | bit : client->left_out & ~bit;
-    return all == client->left_out ? 0 : deal_slots(client, all);
+    if (all == client->left_out)
+        return 0;
+    if (left_out)
+        let_go(client, shard);
+    return deal_slots(client, all);
 }
 
 bool client_node(const struct client *client, struct address_node *ret_node)

@@ -71,6 +71,8 @@ struct client_options {
     /* Called when the client gets connected or disconnected, and when the first attempt fails. `why` is a sentence for
      * a log. May be NULL. */
     void (*on_state)(void *user, bool connected, const char *why);
+    /* A connection that stood has broken; on_state follows. May be NULL. */
+    void (*on_break)(void *user);
     /* The client asks for leases if on_lease, on_recall and on_gone are all set. True: from now on the caller may cache
      * whatever the server marks as leased. False: the caller must drop all of that and cache nothing more, because the
      * connection is gone or the server has been silent for too long. */
@@ -125,8 +127,8 @@ const struct slot_map *client_map(const struct client *client);
 /* Reads the map again soon, unless the client has `version` or a later one. 0: in any case. */
 void client_refresh_map(struct client *client, uint64_t version);
 
-/* For kv+hash://: the keys of this shard go to the other nodes, or no longer do. -EINVAL: there is no such shard, or the
- * address is of another kind; -ENOMEM. */
+/* For kv+hash://: the keys of this shard go to the other nodes, or no longer do. Leaving it out breaks the connection
+ * to it. -EINVAL: there is no such shard, or the address is of another kind; -ENOMEM. */
 int client_leave_out(struct client *client, uint32_t shard, bool left_out);
 
 /* Sends a request to one shard of the map, and nowhere else (router_submit_to). It is cancelled or withdrawn at

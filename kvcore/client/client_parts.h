@@ -19,7 +19,8 @@ struct member {
     struct client *client;
     struct channel *channel;
     struct router_shard *shard; /* NULL while the client is direct */
-    bool held;                  /* its leases are trusted */
+    bool connected;
+    bool held; /* its leases are trusted */
     int64_t until_ms;
     bool closing;
     TAILQ_ENTRY(member) list;

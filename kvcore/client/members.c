@@ -93,10 +93,14 @@ static void on_down(void *user)
 
 static void on_state(void *user, bool connected, const char *why)
 {
-    const struct member *member = user;
+    struct member *member = user;
     const struct client_options *options = &member->client->options;
     const struct slot_map *map = member->shard ? router_map(member->client->router) : NULL;
     bool is_removed = map && !slot_map_shard(map, router_shard_number(member->shard));
+    bool broke = member->connected && !connected;
+    member->connected = connected;
+    if (options->on_break && broke && !is_removed)
+        options->on_break(options->user);
     if (options->on_state && !is_removed)
         options->on_state(options->user, connected, why);
 }
@@ -268,17 +272,6 @@ static void describe(const struct client *client, const struct map_shard *entry,
         snprintf(ret_text, text_bytes, "kv://%.*s", (int)primary.len, primary.data);
 }
 
-/* The members of the shard, with the client's password. */
-static int address_of(const struct client *client, const struct map_shard *entry, struct address *ret_address)
-{
-    char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
-    snprintf(text, sizeof text, "kv://%s", entry->addresses);
-    for (char *space = text; (space = strchr(space, ' '));)
-        *space = ',';
-    int rc = address_parse(text, ret_address, why, sizeof why);
-    return rc < 0 ? rc : address_set_password(ret_address, client->address.password);
-}
-
 /* Locks move between shards to the session of the same key. That is the seed's, if the seed has one. */
 static uint64_t session_key(struct client *client)
 {
@@ -303,7 +296,7 @@ static int open_shard(void *user, struct router_shard *shard, const struct map_s
                                             .session = router_map(client->router)->cluster ? session_key(client) : 0,
                                             .tunnel = client->by_proxy ? entry->number : 0,
                                             .is_choosy = true};
-    int rc = client->by_proxy ? 0 : address_of(client, entry, &address);
+    int rc = client->by_proxy ? 0 : address_of_members(entry->addresses, client->address.password, &address);
     if (rc == 0)
         rc = member_new(client, &address, options, &member);
     if (rc < 0)

@@ -329,6 +329,16 @@ int address_parse_nameless(const char *text, struct address *ret_address, char *
     return rc;
 }
 
+int address_of_members(const char *members, const char *password, struct address *ret_address)
+{
+    char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
+    snprintf(text, sizeof text, "kv://%s", members);
+    for (char *space = text; (space = strchr(space, ' '));)
+        *space = ',';
+    int rc = address_parse(text, ret_address, why, sizeof why);
+    return rc < 0 ? rc : address_set_password(ret_address, password);
+}
+
 size_t address_store_len(const struct address *address)
 {
     size_t len = strlen(scheme_of(address));

@@ -60,6 +60,9 @@ int address_parse(const char *text, struct address *ret_address, char *ret_why, 
 /* The same, but kv+sentinel:// may lack its /NAME: for questions to the sentinels themselves. */
 int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
 
+/* The address of a shard's members: HOST:PORT of each, separated by spaces. 0 or -EINVAL. */
+int address_of_members(const char *members, const char *password, struct address *ret_address);
+
 /* The length of the address's text without /DIRECTORY. For TCP. */
 size_t address_store_len(const struct address *address);
 
