@@ -46,6 +46,8 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_text(fields, "proxy.store", "%s", proxy->settings->store.text);
     fields_number(fields, "proxy.connected", backend_connected(client_backend(proxy->pool)));
     fields_number(fields, "proxy.shards", proxy->scouts.map ? proxy->scouts.map->shard_count : 0);
+    if (proxy->settings->ejects)
+        fields_number(fields, "proxy.ejected", probes_down_count(&proxy->probes));
     fields_number(fields, "proxy.passed", proxy->passed);
     fields_number(fields, "proxy.unanswered", proxy->unanswered);
     fields_number(fields, "proxy.under_way", proxy->passing);

@@ -40,13 +40,14 @@ void guest_refuse(struct asker asker, int code, const char *format, ...)
 
 /* --- a client of its own --- */
 
-static void on_own_state(void *user, bool connected, const char *why)
+static void on_own_break(void *user)
 {
     struct guest *guest = user;
-    if (connected || !guest->holds || guest->closed)
+    if (!guest->holds || guest->closed)
         return;
-    log_warning("closing connection %llu (%s), whose locks and nameless files may be lost: %s",
-                (unsigned long long)guest->number, guest->address, why);
+    log_warning("closing connection %llu (%s): its connection to the store broke, and its locks and nameless files may "
+                "be lost",
+                (unsigned long long)guest->number, guest->address);
     conn_close(&guest->conn, 0);
 }
 
@@ -57,11 +58,14 @@ static int own_begin(struct guest *guest)
     struct client_options options = proxy_client_options(proxy);
     snprintf(name, sizeof name, "kvproxy for %s", guest->address);
     options.name = name;
-    options.on_state = on_own_state;
+    options.on_break = on_own_break;
     options.user = guest;
     int rc = client_new(proxy->loop, &proxy->settings->store, &options, &guest->own);
-    proxy->own_clients += rc == 0;
-    return rc;
+    if (rc < 0)
+        return rc;
+    proxy->own_clients++;
+    proxy_leave_out(proxy, guest->own);
+    return 0;
 }
 
 static void own_end(struct guest *guest)

@@ -5,7 +5,7 @@
  * to a session (triage.h) it gets a client of its own, which carries all its further requests and ends with it. That
  * request is put aside until the earlier ones are answered, or it might overtake them. So is a hello with `shard`.
  *
- * If the own client loses its connection, the store may give the guest's locks to others, and nothing in the protocol
+ * If the own client loses a connection, the store may give the guest's locks to others, and nothing in the protocol
  * could tell a thin client so. A guest that has asked for a lock or a nameless file is therefore closed then, as it
  * would be by the node itself.
  *

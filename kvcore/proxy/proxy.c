@@ -55,9 +55,31 @@ static void on_lost(struct scouts *scouts, uint32_t shard, const char *why)
         log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, why);
 }
 
+void proxy_leave_out(const struct proxy *proxy, struct client *client)
+{
+    int rc = probes_apply(&proxy->probes, client);
+    if (rc < 0)
+        log_error("the keys of a node that is down, or back, cannot be dealt anew: %s", error_text(rc));
+}
+
+static void on_change(struct probes *probes)
+{
+    struct proxy *proxy = PROXY_OF(probes, probes);
+    const struct guest *guest;
+    proxy_leave_out(proxy, proxy->pool);
+    LIST_FOREACH(guest, &proxy->guests, list)
+        if (guest->own)
+            proxy_leave_out(proxy, guest->own);
+}
+
+/* In a lasting session a change without an answer waits for its node, and its key with it. With --eject it ends as
+ * uncertain instead, unless the node has replicas. */
 struct client_options proxy_client_options(const struct proxy *proxy)
 {
-    return (struct client_options){.name = "kvproxy", .timeout_ms = proxy->settings->timeout_ms, .lasting = true};
+    return (struct client_options){.name = "kvproxy",
+                                   .timeout_ms = proxy->settings->timeout_ms,
+                                   .lasting = !proxy->settings->ejects,
+                                   .lasting_in_shard = true};
 }
 
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings)
@@ -83,7 +105,11 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     proxy->scouts = (struct scouts){
         .store = &settings->store, .backend = client_backend(proxy->pool), .on_news = on_news, .on_lost = on_lost};
     scouts_start(&proxy->scouts, loop);
-    return 0;
+    proxy->probes.on_change = on_change;
+    rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), settings->store.password) : 0;
+    if (rc < 0)
+        proxy_stop(proxy);
+    return rc;
 }
 
 void proxy_guest_left(struct proxy *proxy)
@@ -105,6 +131,7 @@ static void on_stop_timer(uv_timer_t *timer)
         guest_dismiss(guest);
     tunnels_close(&proxy->tunnels, 0);
     scouts_close(&proxy->scouts);
+    probes_close(&proxy->probes);
     client_free(proxy->pool, NULL, NULL);
     uv_close((uv_handle_t *)&proxy->seek_timer, NULL);
     uv_close((uv_handle_t *)&proxy->stop_timer, NULL);

@@ -17,6 +17,7 @@
 #define KV_PROXY_PROXY_H
 
 #include "kvcore/client/client.h"
+#include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/scouts.h"
 #include "kvcore/proxy/settings.h"
 #include "kvcore/rpc/conn.h"
@@ -33,6 +34,7 @@ struct proxy {
     const struct proxy_settings *settings;
     struct conn_hub hub;
     struct scouts scouts;
+    struct probes probes; /* with --eject */
     LIST_HEAD(, guest) guests;
     TAILQ_HEAD(, guest) seekers; /* guests that wait for a tunnel, in the order of their deadlines */
     uv_timer_t seek_timer;
@@ -52,7 +54,8 @@ struct proxy {
 };
 
 /* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed, and
- * both must stay until the loop has ended. -ENOMEM, or libuv's error. */
+ * both must stay until the loop has ended. After an error (-ENOMEM, libuv's) the
+ * proxy closes by itself. */
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings);
 
 /* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */
@@ -60,6 +63,9 @@ void proxy_stop(struct proxy *proxy);
 
 /* For guests: the options of every client of the store. */
 struct client_options proxy_client_options(const struct proxy *proxy);
+
+/* For guests: makes a client leave out the nodes that are down, with --eject. */
+void proxy_leave_out(const struct proxy *proxy, struct client *client);
 
 /* For guests: one has been freed. */
 void proxy_guest_left(struct proxy *proxy);

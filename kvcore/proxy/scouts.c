@@ -51,18 +51,14 @@ static void on_closed(struct uplink *uplink) { free(uplink->owner); }
 static const struct uplink_events scout_events = {
     .on_up = on_up, .on_down = on_down, .on_message = on_message, .awaits = awaits, .on_closed = on_closed};
 
+static bool is_single(const struct scouts *scouts) { return !scouts->map->cluster && !scouts->store->by_hash; }
+
 static int address_of(const struct scouts *scouts, const struct map_shard *shard, struct address *ret_address)
 {
-    char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
-    if (scouts->is_single) {
-        *ret_address = *scouts->store;
-        return 0;
-    }
-    snprintf(text, sizeof text, "kv://%s", shard->addresses);
-    for (char *space; (space = strchr(text, ' '));)
-        *space = ',';
-    int rc = address_parse(text, ret_address, why, sizeof why);
-    return rc < 0 ? rc : address_set_password(ret_address, scouts->store->password);
+    if (!is_single(scouts))
+        return address_of_members(shard->addresses, scouts->store->password, ret_address);
+    *ret_address = *scouts->store;
+    return 0;
 }
 
 static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
@@ -142,11 +138,10 @@ static void on_map(struct kv_call *call, const struct kv_reply *reply)
 {
     struct scouts *scouts = (struct scouts *)((char *)call - offsetof(struct scouts, reading));
     struct slot_map *map = NULL;
-    bool is_single = scouts_means_single(reply);
     scouts->reads = false;
     if (scouts->closing)
         return;
-    if (is_single)
+    if (scouts_means_single(reply))
         map = single_new();
     else if (reply->error || slot_map_decode(kv_reply_bytes(reply), &map) < 0)
         return;
@@ -157,8 +152,7 @@ static void on_map(struct kv_call *call, const struct kv_reply *reply)
     dismiss(scouts, map);
     slot_map_free(scouts->map);
     scouts->map = map;
-    scouts->is_single = is_single;
-    if (is_single && LIST_EMPTY(&scouts->list))
+    if (is_single(scouts) && LIST_EMPTY(&scouts->list))
         scout_begin(scouts, &map->shards[0]); /* after a failure scouts_find tries again, and tells */
     scouts->on_news(scouts);
 }

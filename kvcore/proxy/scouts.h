@@ -26,7 +26,6 @@ struct scouts {
     void (*on_lost)(struct scouts *scouts, uint32_t shard, const char *why);
     struct slot_map *map; /* NULL: not read yet */
     /* The fields below are private. */
-    bool is_single; /* the map is made up */
     LIST_HEAD(, scout) list;
     uv_timer_t timer;
     struct kv_call reading;

@@ -131,14 +131,17 @@ def check_spread(address, *nodes):
     assert s.call("ls") == []
     s.call("mset", *pairs, {"split": True})
     parts = [Stranger(node).call("ls") for node in nodes]
-    assert all(parts) and sorted(sum(parts, [])) == keys, parts
+    assert not nodes or all(parts) and sorted(sum(parts, [])) == keys, parts
     assert s.call("ls") == keys
     assert s.call("ls", "", {"after": keys[9], "limit": 5}) == keys[10:15]
-    assert sorted(entry[0] for entry in s.call("readdir", "", 0)) == keys
+    entries = s.call("readdir", "", 0)
+    while more := s.call("readdir", "", entries[-1][1]):
+        entries += more
+    assert sorted(entry[0] for entry in entries) == keys
     assert s.call("mget", "none", *reversed(keys)) == [None] + [key.upper().encode() for key in reversed(keys)]
     assert s.call("exists", *keys, "none") == 60
-    assert s.call("del", *keys[:50], "none") == 50
-    assert s.call("ls") == keys[50:]
+    assert s.call("del", *keys[:20], "none") == 20
+    assert s.call("ls") == keys[20:]
 
 
 def check_counts(address, stop_file):
@@ -217,7 +220,10 @@ def check_eject(address, node, node_pid):
     lost = Stranger(node).call("ls")
     assert 0 < len(lost) < len(keys)
     os.kill(int(node_pid), signal.SIGSTOP)
-    assert s.call("mget", *keys) == [None if key in lost else b"old" for key in keys]
+    s.send(s.request("append", lost[-1], "") + s.request("mget", *keys))
+    got = answers(s, 2)
+    assert got[s.id - 1][0][0] == "UNCERTAIN"
+    assert got[s.id] == (None, [None if key in lost else b"old" for key in keys])
     assert figure(s, "ejected") == 1
     s.call("set", lost[0], "new")
     assert s.call("get", lost[0]) == b"new"
@@ -226,6 +232,14 @@ def check_eject(address, node, node_pid):
     assert s.call("mget", *keys) == [b"old"] * len(keys)
     os.kill(int(node_pid), signal.SIGKILL)
     assert s.call("get", lost[0]) == b"new"
+    s.call("lock", lost[0])
+
+
+def check_locks_beside_a_dead_node(address, key):
+    s = Stranger(address)
+    s.call("lock", key)
+    for _ in range(20):
+        s.call("stat", key)
 
 
 def main():

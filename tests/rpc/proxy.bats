@@ -5,6 +5,7 @@ load ../lib
 load ../expect
 load ../shard
 load ../proxy
+load ../cluster
 
 setup() { setup_nodes; }
 
@@ -111,4 +112,35 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
     wait_until counts_beyond $(($(on p get n) + 100))
     touch "$T/stop"
     wait $counter
+}
+
+@test "over independent nodes requests are split, and the root is the union" {
+    start_three
+    start_proxy p "$(hash_of a b c)"
+    check spread "kv://$(address_of a)" "kv://$(address_of b)" "kv://$(address_of c)"
+    for name in one_node sessions watch; do check $name; done
+    kill_node b
+    check locks_beside_a_dead_node "$(on a ls | head -n 1)"
+}
+
+@test "before a cluster requests are split, and each change happens once while its slot moves" {
+    start_cluster 2
+    start_proxy p "kv://$(address_of n2a)"
+    check spread
+    for name in one_node sessions watch; do check $name; done
+    check counts "$T/stop" 3>&- &
+    local counter=$! first
+    first=$(shard_of n)
+    wait_until counts_beyond 100
+    move_key n $((3 - first))
+    move_key n "$first"
+    wait_until counts_beyond $(($(on p get n) + 100))
+    touch "$T/stop"
+    wait $counter
+}
+
+@test "with --eject a node that is silent or dead is left out until it is back" {
+    start_three
+    start_proxy p --eject "$(hash_of a b c)"
+    check eject "kv://$(address_of b)" "${NODE_PID[b]}"
 }

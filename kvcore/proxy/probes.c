@@ -1,0 +1,88 @@
+#include "kvcore/proxy/probes.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/log.h"
+
+/* `why` names the node. */
+static void note(struct probe *probe, bool down, const char *why)
+{
+    if (!probe->probes->running || probe->down == down)
+        return;
+    probe->down = down;
+    if (down)
+        log_warning("node %u is left out: %s", probe->shard, why);
+    else
+        log_info("node %u is back, with the values that it had", probe->shard);
+    probe->probes->on_change(probe->probes);
+}
+
+static void on_state(void *user, bool connected, const char *why)
+{
+    if (!connected)
+        note(user, true, why);
+}
+
+static void on_pong(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct probe *probe = (struct probe *)call;
+    probe->asks = false;
+    note(probe, reply->error, reply->text);
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct probes *probes = timer->data;
+    const struct kv_request ping = {.op = KV_OP_PING};
+    for (struct probe *probe = probes->all; probe < probes->all + probes->count; probe++)
+        if (!probe->asks)
+            probe->asks = !backend_submit(client_backend(probe->client), &ping, &probe->ping);
+}
+
+int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const char *password)
+{
+    CHECK(ring->shard_count <= ADDRESS_NODES_MAX);
+    uv_timer_init(loop, &probes->timer);
+    uv_timer_start(&probes->timer, on_timer, 0, PROBE_PERIOD_MS);
+    probes->timer.data = probes;
+    probes->running = true;
+    for (uint32_t i = 0; i < ring->shard_count; i++) {
+        struct probe *probe = &probes->all[i];
+        struct address address;
+        const struct client_options options = {
+            .name = "kvproxy probe", .timeout_ms = PROBE_SILENT_MS, .on_state = on_state, .user = probe};
+        *probe = (struct probe){.ping.on_reply = on_pong, .probes = probes, .shard = ring->shards[i].number};
+        int rc = address_of_members(ring->shards[i].addresses, password, &address);
+        if (rc == 0)
+            rc = client_new(loop, &address, &options, &probe->client);
+        if (rc < 0)
+            return rc;
+        probes->count++;
+    }
+    return 0;
+}
+
+void probes_close(struct probes *probes)
+{
+    if (!probes->running)
+        return;
+    probes->running = false;
+    for (unsigned i = 0; i < probes->count; i++)
+        client_free(probes->all[i].client, NULL, NULL);
+    uv_close((uv_handle_t *)&probes->timer, NULL);
+}
+
+unsigned probes_down_count(const struct probes *probes)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < probes->count; i++)
+        count += probes->all[i].down;
+    return count;
+}
+
+int probes_apply(const struct probes *probes, struct client *client)
+{
+    int rc = 0;
+    for (unsigned i = 0; rc == 0 && i < probes->count; i++)
+        rc = client_leave_out(client, probes->all[i].shard, probes->all[i].down);
+    return rc;
+}
