@@ -83,7 +83,7 @@ static void on_lease(void *user, bool held)
     recalls_held(&feed->recalls, held);
     if (held)
         releases_send(&feed->fs->releases); /* nodes that the kernel has forgotten while the server was away */
-    else if (!feed->client || !client_is_routed(feed->client)) /* the other shards' questions still need an answer */
+    else if (!client_is_routed(feed->client)) /* the other shards' questions still need an answer */
         gone_forget(&feed->fs->gone);
 }
 
@@ -97,7 +97,10 @@ static void on_trust(void *user, int64_t until_ms)
 static void on_recall(void *user, const struct kv_recall *recall)
 {
     struct feed *feed = user;
-    recalls_take(&feed->recalls, recall);
+    if (feed->fs->backend)
+        recalls_take(&feed->recalls, recall);
+    else
+        acknowledge(feed, recall->ticket); /* the mount is not up yet, so nothing is cached */
 }
 
 /* Requests that wait for one shard must not keep the questions of the others without an answer. */
@@ -111,7 +114,7 @@ static void on_gone_overdue(uv_timer_t *timer)
 static void on_gone(void *user, const struct kv_gone *gone)
 {
     struct feed *feed = user;
-    if (feed->client && client_is_routed(feed->client) && !uv_is_active((uv_handle_t *)&feed->gone_timer) &&
+    if (client_is_routed(feed->client) && !uv_is_active((uv_handle_t *)&feed->gone_timer) &&
         !uv_is_closing((uv_handle_t *)&feed->gone_timer))
         uv_timer_start(&feed->gone_timer, on_gone_overdue, GONE_PATIENCE_MS, GONE_PATIENCE_MS);
     if (feed->fs->backend)
@@ -145,7 +148,7 @@ static void on_late(void *user, enum kv_op op, const struct kv_reply *reply) { f
 static void on_state(void *user, bool connected, const char *why)
 {
     const struct feed *feed = user;
-    if (!feed->client)
+    if (!feed->fs->backend)
         return; /* the caller that connects waits for the first attempt, and reports how it went */
     if (connected)
         log_info("%s", why);

@@ -41,8 +41,8 @@ void feed_changed(struct feed *feed, const struct kv_change *change);
 /* A change has happened although its program was told that it had failed or was interrupted. The kernel still believes
  * the old state, and the store holds a node for us that has lost its last name. */
 void feed_late(struct feed *feed, enum kv_op op, const struct kv_reply *reply);
-/* For a server. It may report something before its client is known here. So this call puts the callbacks into
- * `options`; the caller then makes the client and passes it to feed_set_client. */
+/* For a server. This call puts the callbacks into `options`; the caller then makes the client, and passes it to
+ * feed_set_client before the loop runs. */
 void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct client_options *options);
 void feed_set_client(struct feed *feed, struct client *client);
 

@@ -255,6 +255,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
         client_options.on_lease = NULL; /* a replica grants none */
     }
     int rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
+    feed_set_client(&kvfs->feed, client);
     if (rc < 0)
         fail(rc, "%s: %s", options->store.text, error_text(rc));
     else
@@ -262,7 +263,6 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     if (rc < 0)
         goto err_feed;
     kvfs->client = client;
-    feed_set_client(&kvfs->feed, client);
     *ret_backend = client_backend(client);
     return 0;
 
