@@ -157,6 +157,13 @@ bool member_is_at(const struct membership *membership, const char *address)
     return false;
 }
 
+/* Is the node's shard a part of a cluster, and not removed from it? */
+static bool is_in_slot_map(const struct membership *membership)
+{
+    const struct placement *placement = &membership->engine->store.state.placement;
+    return placement->map && slot_map_shard(placement->map, placement->number);
+}
+
 static void leave(struct membership *membership, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &membership->file.roster.config;
@@ -169,6 +176,12 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
                       member_leads(membership)
                           ? "; `kv failover` hands over first"
                           : ", and waits for members that may have more; `kv promote` goes on without them");
+        return;
+    }
+    if (config->primary != membership->file.node && is_in_slot_map(membership)) {
+        member_refuse(conn, id, -EBUSY,
+                      "replicaof: this node would serve the slots of its shard a second time; stop it, and say `kv "
+                      "forget` to the primary");
         return;
     }
     if (membership->order.conn || membership->heir || membership->promotes || membership->names) {
@@ -203,7 +216,7 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
     if (!engine_journal(membership->engine)) {
         member_refuse(
             conn, message->id, -ENOTSUP,
-            "replicaof: a replica keeps a log: start the node with `dir` and the persistence `log` or `both`");
+            "replicaof: a replica keeps a log: start the node with `dir` and the persistence `log` or `log+snapshots`");
         return;
     }
     if (membership->is_member) {
