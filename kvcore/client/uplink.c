@@ -195,7 +195,10 @@ static enum affinity affinity_of(const struct line *line)
     const struct uplink *uplink = line->uplink;
     if (uplink->serves == UPLINK_ANYBODY)
         return AFFINITY_MEMBER;
-    return affinity_judge(&uplink->served, &line->welcome.identity, nodes_shard_nearby(&uplink->nodes, line->node));
+    /* Sentinels also name a shard of their cluster that is one node. */
+    bool is_named = uplink->address.by_sentinels && line->welcome.identity.cluster;
+    return affinity_judge(&uplink->served, &line->welcome.identity,
+                          !is_named && nodes_shard_nearby(&uplink->nodes, line->node));
 }
 
 static const char *owner_refusal(const struct uplink *uplink, const struct identity *willing)
