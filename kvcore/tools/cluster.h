@@ -54,6 +54,7 @@ struct node_view {
     char address[ROSTER_ADDRESS_BYTES];
     struct standing standing;
     bool serves;      /* as the primary of a shard, or alone */
+    bool loads;       /* its data; then the fields below are not known */
     bool has_log;     /* on a disk */
     uint64_t node_id; /* of its data directory */
     uint64_t nodes, used_bytes, max_bytes;

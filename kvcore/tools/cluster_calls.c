@@ -161,7 +161,9 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
     char word[32];
     bool is_alone = strcmp(reply_text(info, "replication.role", word, sizeof word), "alone") == 0;
     view->serves = (is_alone || view->standing.serves) && !reply_number(info, "persistence.loading");
-    view->has_log = find_field(info, "persistence.log_bytes");
+    reply_text(info, "persistence.mode", word, sizeof word);
+    view->has_log = strncmp(word, "log", 3) == 0;
+    view->loads = reply_number(info, "persistence.loading");
     view->node_id = strtoull(reply_text(info, "persistence.node", word, sizeof word), NULL, 16);
     view->nodes = reply_number(info, "keyspace.nodes");
     view->used_bytes = reply_number(info, "memory.used_bytes");

@@ -97,8 +97,8 @@ static void check_move(struct inspection *inspection, const struct map_move *mov
         return;
     }
     find(inspection, "fault",
-         "the move of %u slots from shard %u to shard %u is stuck, since its source %s: `kv cluster cancel %u` ends it",
-         slot_set_count(&move->slots), move->from, move->to, source ? "does not get on" : "does not serve", move->from);
+         "the move from shard %u to shard %u is stuck, since its source %s: `kv cluster cancel %u` ends it", move->from,
+         move->to, source ? "does not get on" : "does not serve", move->from);
     inspection->may_pass |= source != NULL;
 }
 

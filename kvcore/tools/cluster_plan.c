@@ -35,6 +35,7 @@ struct draft {
     uint16_t places[SLOTS]; /* of each slot's owner */
     uint16_t sizes[SLOTS];  /* of each group, at its lowest slot */
     int counts[SHARDS_MAX], shares[SHARDS_MAX];
+    bool is_stuck[SHARDS_MAX]; /* above its share, with nothing but groups that fit nowhere else */
 };
 
 static unsigned place_of(const struct slot_map *map, uint32_t shard)
@@ -111,14 +112,29 @@ static void give_singles(struct draft *draft)
 /* The slots that do not divide evenly stay with the shards that have the most. */
 static void share_evenly(struct draft *draft)
 {
-    unsigned count = draft->map->shard_count;
+    unsigned count = draft->map->shard_count, sharers = count, slots = SLOTS;
+    for (unsigned place = 0; place < count; place++) {
+        sharers -= draft->is_stuck[place];
+        slots -= draft->is_stuck[place] ? (unsigned)draft->counts[place] : 0;
+    }
+    CHECK(sharers); /* not all can be above their shares */
     for (unsigned place = 0; place < count; place++) {
         unsigned richer = 0;
         for (unsigned other = 0; other < count; other++)
-            richer += draft->counts[other] > draft->counts[place] ||
-                      (draft->counts[other] == draft->counts[place] && other < place);
-        draft->shares[place] = (int)(SLOTS / count + (richer < SLOTS % count));
+            richer += !draft->is_stuck[other] && (draft->counts[other] > draft->counts[place] ||
+                                                  (draft->counts[other] == draft->counts[place] && other < place));
+        draft->shares[place] =
+            draft->is_stuck[place] ? draft->counts[place] : (int)(slots / sharers + (richer < slots % sharers));
     }
+}
+
+static bool mark_stuck(struct draft *draft)
+{
+    bool has_marked = false;
+    for (unsigned place = 0; place < draft->map->shard_count; place++)
+        if (lack_of(draft, place) < 0)
+            has_marked = draft->is_stuck[place] = true;
+    return has_marked;
 }
 
 /* A group goes only where that leaves the two shards closer to each other. */
@@ -142,10 +158,10 @@ void plan_rebalance(const struct slot_map *map, struct ties *ties, struct plan *
 {
     struct draft draft;
     draft_begin(&draft, map, ties);
-    do { /* each round makes the sum of the squares of the counts smaller */
+    do { /* each round makes the sum of the squares of the counts smaller, or leaves a shard out */
         share_evenly(&draft);
         give_singles(&draft);
-    } while (give_groups_that_help(&draft));
+    } while (give_groups_that_help(&draft) || mark_stuck(&draft));
     draft_end(&draft, ret_plan);
 }
 

@@ -52,7 +52,7 @@ static int count_node(struct cluster *cluster, struct census *census, const stru
     struct address parsed;
     if (!view->has_log)
         return cluster_fail(cluster, -ENOTSUP,
-                            "%s keeps no log: start it with --dir, and with the persistence `log` or `both`",
+                            "%s keeps no log: start it with --dir, and with the persistence `log` or `log+snapshots`",
                             view->address);
     snprintf(id, sizeof id, "%llx", (unsigned long long)view->node_id);
     if (json_object_get(census->ids, id))
@@ -100,7 +100,7 @@ static bool is_member(const struct node_view *view, const struct node_view *prim
 
 static int vet_replica(struct cluster *cluster, const struct node_view *view, const struct node_view *primary)
 {
-    if (is_member(view, primary))
+    if (is_member(view, primary) || (!view->serves && !view->standing.roster.shard)) /* or it asks to be let in */
         return 0;
     if (view->standing.roster.shard ||
         (view->cluster && (view->cluster != primary->cluster || is_in_map(cluster, view))))
@@ -115,12 +115,23 @@ static int vet_replica(struct cluster *cluster, const struct node_view *view, co
     return 0;
 }
 
+/* Waits while the node loads its data, or a copy of its primary's. */
+static int look_loaded(struct cluster *cluster, const char *address, struct node_view *ret_view)
+{
+    int64_t deadline_ms = cluster_now_ms() + CLUSTER_ASK_MS; /* it closes its connections when it becomes a replica */
+    int rc;
+    while (((rc = cluster_look(cluster, address, ret_view)) == 0 ? ret_view->loads : rc == -ECONNRESET) &&
+           cluster_pause(cluster, CLUSTER_PAUSE_MS, rc == 0 ? INT64_MAX : deadline_ms))
+        continue;
+    return rc;
+}
+
 /* The primary of the shard of the node that is named first. A node that does not run is not waited for. */
 static int find_named(struct cluster *cluster, const struct map_shard *shard, struct node_view *ret_primary)
 {
     char first[ROSTER_ADDRESS_BYTES];
     addresses_next(&(const char *){shard->addresses}, first);
-    int rc = cluster_look(cluster, first, ret_primary);
+    int rc = look_loaded(cluster, first, ret_primary);
     return rc < 0 || ret_primary->serves ? rc : cluster_find(cluster, first, cluster_deadline(cluster), ret_primary);
 }
 
@@ -135,7 +146,7 @@ static int vet_shards(struct cluster *cluster, const struct map_shard *shards, u
             rc = vet_primary(cluster, &primary, first_has_data && i == 0);
         bool is_named = false;
         for (const char *rest = shards[i].addresses; rc == 0 && addresses_next(&rest, address);) {
-            if ((rc = cluster_look(cluster, address, &view)) == 0 && (rc = count_node(cluster, &census, &view)) == 0)
+            if ((rc = look_loaded(cluster, address, &view)) == 0 && (rc = count_node(cluster, &census, &view)) == 0)
                 rc = vet_replica(cluster, &view, &primary);
             is_named |= rc == 0 && view.node_id == primary.node_id;
         }
@@ -197,7 +208,7 @@ static int form_shard(struct cluster *cluster, const struct map_shard *shard)
     for (const char *rest = shard->addresses; rc == 0 && addresses_next(&rest, address);) {
         const struct kv_request order = {
             .op = KV_OP_REPLICAOF, .name = bytes_of(primary.address), .options = KV_OPT_FORCE};
-        if ((rc = cluster_look(cluster, address, &view)) < 0 || view.node_id == primary.node_id)
+        if ((rc = look_loaded(cluster, address, &view)) < 0 || view.node_id == primary.node_id)
             continue;
         bool is_new = !view.standing.roster.shard;
         if (is_new && view.serves && (rc = vet_replica(cluster, &view, &primary)) == 0)

@@ -97,6 +97,33 @@ static void assert_names(int node, enum shard_cause cause)
     assert_int_equal(w.todo.swap->config.cause, cause);
 }
 
+/* --- shards of a cluster ------------------------------------------------------------------------------------------ */
+
+static void a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_monitor(void **state)
+{
+    static const struct monitor_settings of_map = {"shard-1", {"a:1"}, 1, 0, 500, true};
+    const struct roster watched = w.roster;
+    (void)state;
+    monitor_init(&w.monitor, &of_map, NULL, NULL, w.now_ms);
+    step();
+    monitor_answered(&w.monitor, &(struct roster){0}, w.now_ms);
+    for (int is_watched = 0; is_watched <= 1; is_watched++) {
+        w.nodes[A].roster = is_watched ? watched : (struct roster){0};
+        hear(A, 0);
+        pass(5000);
+        assert_true(monitor_is_dormant(&w.monitor));
+        assert_string_equal(w.monitor.note, "");
+        assert_string_equal(monitor_entrance(&w.monitor), "a:1");
+    }
+    w.nodes[A].roster.home = (struct roster_home){0};
+    hear(A, 0);
+    struct question question;
+    monitor_question(&w.monitor, A, &question);
+    assert_false(monitor_is_dormant(&w.monitor));
+    assert_true(question.offer.since);
+    assert_string_equal(w.monitor.note, "");
+}
+
 /* --- failing over ------------------------------------------------------------------------------------------------- */
 
 static void a_primary_is_missed_after_down_after_and_no_sooner(void **state)
@@ -374,6 +401,7 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
     const struct CMUnitTest tests[] = {
+        TEST(a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_monitor),
         TEST(a_primary_is_missed_after_down_after_and_no_sooner),
         TEST(a_sentinel_that_stood_still_does_not_blame_the_primary),
         TEST(a_primary_that_serves_another_epoch_is_missed),

@@ -1,0 +1,233 @@
+#!/usr/bin/env bats
+# kv cluster, and the sentinels that nodes run for it. KV_CLUSTER_LONG=yes adds the tests that wait for seconds.
+
+load ../lib
+load ../expect
+load ../shard
+load ../sentinel
+load ../cluster
+
+setup() {
+    if [[ $BATS_TEST_DESCRIPTION == *'keeps its sentinels'* ]]; then setup_sentinels; else setup_nodes; fi
+    export KV_STORE=kv+unix://$T/none # until a test has one
+}
+
+teardown() { teardown_nodes; }
+
+is_long() { [ -n "${KV_CLUSTER_LONG:-}" ] || skip "takes seconds: KV_CLUSTER_LONG=yes runs it"; }
+
+fill() { seq 300 | sed 's!.*!k&/v &!' | kv import --lines; }
+
+is_filled() { is "$(seq 300)" kv mget k{1..300}/v; }
+
+status_is() { [ "$(cluster_status "$1" | paste -sd' ')" = "$2" ]; }
+
+sentinel_of() { grep -oE 'the sentinel listens on kv://.*' "$T/$1.log" | tail -n 1 | sed 's!.*//!!'; }
+
+# hold NODE REQUEST...: a client that keeps what these requests give it, until `kill_node holder`.
+hold() {
+    : >"$T/holder.out"
+    /usr/bin/python3 "$KV_TOP/tests/rpc/holder.py" "$(address_of "$1")" "${@:2}" >"$T/holder.out" 3>&- &
+    NODE_PID[holder]=$!
+    wait_until grep -q held "$T/holder.out"
+}
+
+# interrupt COMMAND...: kills it later and later, until it ends by itself.
+interrupt() {
+    local ms status
+    for ((ms = 3; ms < 20000; ms += 1 + RANDOM % ms / 2)); do
+        status=0
+        timeout -s KILL "$((ms / 1000)).$(printf %03d $((ms % 1000)))" "$@" || status=$?
+        [ $status -eq 137 ] || return $status
+    done 2>&1
+    return 1
+}
+
+@test "a single node with data grows into a cluster, and shrinks back" {
+    for name in a b c d; do start_node $name; done
+    export KV_STORE=kv://$(address_of a)
+    fill
+    kv ln k1/v second-name
+    says 1 'is in no cluster' kv cluster status
+    says 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
+    status_is '.shards[].slot_count, ([.shards[].nodes] | min > 100), .sentinels[].state' '5462 5461 5461 true up up up'
+    is_filled
+    says 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
+    says 0 'have gone along' kv cluster move --to "$(address_of c)" --key k1
+    [ "$(shard_of second-name)" = 3 ]
+    says 0 'warning +shard 2 is one node' kv cluster check
+    says 0 'No shard is watched' kv -s "$(cluster_by_sentinels)" sentinel status
+    is 7 kv -s "$(cluster_by_sentinels)" get k7/v
+
+    kv cluster add --json "$(address_of d)" | is_json 'v["moved_slots"] == 4096'
+    says 0 'nothing was to be done' kv cluster rebalance
+    says 4 'the cluster has 4 shards' kv cluster dissolve
+    says 0 "$(address_of d) runs a sentinel" kv cluster remove 1
+    [ ! -e "$T/a/sentinel" ]
+    is_filled # by way of the removed shard
+    stop_node a
+    KV_STORE=kv://$(address_of d)
+    kv cluster remove 2
+    kv cluster remove "$(address_of c)"
+    says 4 'is the last one' kv cluster remove 4
+    status_is '.sentinels[].address' "$(sentinel_of d)"
+    kv cluster dissolve
+    says 1 'is in no cluster' kv cluster status
+    [ ! -e "$T/d/sentinel" ]
+    stop_node d
+    start_node d
+    is_filled
+    is 1 kv get second-name
+}
+
+@test "commands that are killed at any point are repeated" {
+    for name in a b c d; do start_node $name; done
+    export KV_STORE=kv://$(address_of a)
+    fill
+    interrupt kv cluster create "$(address_of a),$(address_of b)" "$(address_of c)"
+    interrupt kv cluster add "$(address_of d)"
+    status_is '.shards[] | .state, .slot_count' 'ok 5462 ok 5461 ok 5461'
+    interrupt kv cluster remove 2
+    status_is '(.shards[] | .shard, .slot_count), .sentinels[].state' '1 8192 3 8192 up up up'
+    kv cluster check
+    is_filled
+}
+
+@test "a shard fails over by itself, and its node's sentinel comes back with it" {
+    echo secret >"$T/password"
+    export KV_PASSWORD=secret
+    start_cluster 2 1 --password-file "$T/password"
+    key=$(key_of 2)
+    kv set "$key" value
+    kill_node n2a
+    is value kv get "$key"
+    [ "$(primary_of 2)" = n2b ]
+    move_key "$key" 1
+    start_node n2a --password-file "$T/password"
+    wait_until status_is '.shards[].state, .sentinels[].state' 'ok ok up up up'
+    is value kv get "$key"
+    says 4 'would serve the slots of its shard a second time' on n2a replicaof none
+    says 4 'password' env KV_PASSWORD=wrong kv cluster status
+}
+
+@test "what cannot become a cluster is refused before anything has changed" {
+    for name in a b; do start_node $name; done
+    start_node c --persistence none
+    a=$(address_of a) b=$(address_of b)
+    on b set key value
+    says 4 "$b has data, which only the first" kv cluster create "$a" "$b"
+    says 4 "$b has data, which it would lose" kv cluster create "$a,$b"
+    says 4 'are the same node' kv cluster create "$a" "localhost:${a#*:}"
+    says 4 'keeps no log' kv cluster create "$a" "$(address_of c)"
+    stop_node c
+    says 3 "$(address_of c): connection refused" kv cluster create "$a" "$(address_of c)"
+    says 2 'an address is missing' kv cluster create "$a,"
+    says 2 'create takes no --force' kv cluster create --force "$a"
+    says 2 'a key is named by --key' on a cluster move --to 1 name
+    [ ! -e "$T/a/sentinel" ]
+    kv cluster create "$a"
+    says 4 'belongs to another cluster' kv cluster create "$b" "$a"
+    says 1 'there is no shard 2' on a cluster move --to 2 0
+}
+
+@test "check finds a root that differs, and a move whose source is dead, which can be cancelled" {
+    CLUSTER_OPTIONS=--empty start_cluster 3
+    hold n1a --once '["setattr", "", {"mode": 488}]' '["setxattr", "", "user.a", "b"]'
+    start_shard 4
+    says 0 'the root of shard 4 has got' kv cluster add --empty "$(members_of 4)"
+    says 1 'fault +the root has another mode.* on shard 2' kv cluster check
+    kv cluster rebalance
+    kv cluster check
+
+    key=$(key_of 4)
+    kv set "$key" value
+    hold n4a "[\"lock\", \"$key\"]" # the move waits for it
+    kv cluster move --to 1 --key "$key" 3>&- &
+    NODE_PID[mover]=$!
+    wait_until status_is '.moves[] | .from, .to, .stage' '4 1 sending'
+    kill_node n4a
+    kill_node mover
+    says 1 'fault +the move from shard 4 to shard 1 is stuck' kv cluster check
+    says 0 '4 +down' kv cluster status
+    says 0 'is cancelled' kv cluster cancel
+    move_key "$(key_of 2)" 1
+    says 3 'shard 4 has no primary' kv --timeout 100ms cluster move --to 1 --key "$key"
+    start_node n4a
+    is value kv get "$key"
+    kv cluster check
+}
+
+@test "remove waits for a file without a name" {
+    start_cluster 2
+    key=$(key_of 2)
+    kv mkdir "$key"
+    hold n2a "[\"tmpfile\", \"$key\"]"
+    kv cluster remove 2 >"$T/remove.out" 2>&1 3>&- &
+    NODE_PID[remover]=$!
+    wait_until grep -q 'waiting until files without a name are closed: shard 2 has 1' "$T/remove.out"
+    kill_node holder
+    wait "${NODE_PID[remover]}"
+    status_is '.shards[].shard' 1
+}
+
+@test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
+    start_watched
+    kv -s "$WATCHED" set key value
+    start_shard 2 1
+    kv cluster create "$(address_of b)" "$(members_of 2)"
+    export KV_STORE=$WATCHED
+    status_is '.sentinels | length' 3
+    [ ! -e "$T/n2a/sentinel" ]
+    wait_until is $'cache\nshard-2' bash -c "kv -s kv+sentinel://$SENTINELS sentinel status --json | jq -r '.shards[].name'"
+    is value kv -s "kv+sentinel://$SENTINELS/cluster" get key
+    kv sentinel remove "$(address_of s3)"
+    kill_node s3
+    wait_until map_lacks "$(address_of s3)"
+}
+
+# The map that the sentinels have names that one no more.
+map_lacks() { ! grep -aF "$1" "$T/s1/register-cluster" | grep -qa cluster; }
+
+@test "a move that keeps being cancelled is reported with its reason" {
+    is_long
+    start_cluster 2
+    key=$(key_of 1)
+    kv set "$key" value
+    hold n1a "[\"lock\", \"$key\"]"
+    kv cluster move --to 2 --key "$key" 2>&1 | grep 'was cancelled 5 times, last because: .*lock'
+    kill_node holder
+    move_key "$key" 2
+}
+
+@test "a shard with a replica is removed, comes back as a new one, and is all that is left" {
+    is_long
+    start_cluster 2 1
+    fill
+    kv cluster remove 2
+    kv cluster add "$(members_of 2)"
+    is $'shard-1\nshard-3' bash -c "kv -s $(cluster_by_sentinels) sentinel status --json | jq -r '.shards[].name'"
+    kv cluster remove 1
+    on n1b cluster dissolve
+    on n2b cluster dissolve
+    KV_STORE=kv://$(members_of 2)
+    is_filled
+    on n2a failover
+    is_filled
+    [ -z "$(find "$T" -name duty)" ]
+    kv cluster create "$(members_of 2)" "$(members_of 1)"
+    is_filled
+}
+
+@test "a node serves although the port of its sentinel is taken, and starts that later" {
+    is_long
+    start_cluster 3
+    stop_node n3a
+    "$KV_BIN/kvcored" --listen "$(sentinel_of n3a)" >"$T/squatter.out" 2>&1 3>&- &
+    NODE_PID[squatter]=$!
+    wait_until node_is_ready squatter
+    start_node n3a
+    grep 'is tried again each second' "$T/n3a.log"
+    kv set "$(key_of 3)" value
+    stop_node squatter
+    wait_until status_is '.sentinels[].state' 'up up up'
+}
