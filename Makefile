@@ -91,7 +91,7 @@ all: $(PROGRAMS)
 help:
 	@echo 'make            build the programs into $(BIN)'
 	@echo 'make run        mount a store of your own at ./mnt, until make stop'
-	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover'
+	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover; SHARDS=3: with a cluster of shards'
 	@echo 'make check      all tests; TESTS="tests/mount/x.bats build/tests/unit/test_y" for some of them'
 	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
 	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
@@ -113,7 +113,7 @@ run: all
 	@KV_BIN='$(BIN)' scripts/run
 
 cluster: all
-	@KV_BIN='$(BIN)' scripts/cluster
+	@KV_BIN='$(BIN)' SHARDS='$(SHARDS)' scripts/cluster
 
 stop:
 	@scripts/stop
