@@ -38,6 +38,7 @@ struct courier {
     struct way ways[WAYS];
     unsigned sentinel, consults;
     uint64_t logged_failure, logged_since;
+    bool logged_trouble;
     int closing;
     void (*on_closed)(void *user);
     void *user;
@@ -88,6 +89,9 @@ static void tell_log(struct courier *courier)
     if (placement->map && placement->since != courier->logged_since)
         log_info("shard %u of a cluster, with %u slots by map %llu", placement->number,
                  slot_set_count(&placement->owned), (unsigned long long)placement->since);
+    if (cluster->trouble[0] && !courier->logged_trouble)
+        log_warning("%s; its old name waits until it does", cluster->trouble);
+    courier->logged_trouble = cluster->trouble[0];
     courier->logged_failure = cluster->failed_move;
     courier->logged_since = placement->since;
 }

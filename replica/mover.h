@@ -15,9 +15,9 @@
  * them happens. A shard that is not frozen needs no register to serve.
  *
  * FAILURES. The copy's progress is in memory only. A new primary of the source that finds a freeze cancels; one of the
- * target refuses the rest, so the source cancels. So it does if the target is silent, or a freeze lasts MOVER_FROZEN_MS.
- * Whoever has begun the move begins it again. Rejected: to go on where the old primary was, for which the source's log
- * would have to say what the target has.
+ * target refuses the rest, so the source cancels. So it does if the target is silent, or a freeze lasts
+ * MOVER_FROZEN_MS. Whoever has begun the move begins it again. Rejected: to go on where the old primary was, for which
+ * the source's log would have to say what the target has.
  *
  * A TRANSFER takes one file to another shard for a rename (kvcore/store/transfer.h). It is sent until the target has
  * said yes or no, by whoever is the primary.

@@ -5,7 +5,15 @@
 #include "kvcore/store/transfer.h"
 #include "replica/mover_parts.h"
 
-enum { REST_MS = 20 }; /* after two renames have met: time for the other one */
+#include <stdio.h>
+
+enum {
+    REST_MS = 20, /* after two renames have met: time for the other one */
+    PAUSE_MAX_MS = 200,
+    BYTES_PER_MS = 50000,       /* a file is not packed again sooner than so many bytes take a millisecond */
+    STEP_BYTES = 1 << 20,       /* no further file is packed in a step that has packed so much, ... */
+    UNDER_WAY_BYTES = 64 << 20, /* ... or while so much has no answer */
+};
 
 void sending_forget(struct sending *sending)
 {
@@ -25,13 +33,33 @@ static void end(struct mover *mover, struct sending *sending, int error, struct 
         sending->errand.again_ms = mover->now_ms + MOVER_FROZEN_MS;
 }
 
+static void pause_sending(struct mover *mover, struct sending *sending, struct bytes why)
+{
+    struct cluster *cluster = &mover->store->cluster;
+    sending->pause_ms = sending->pause_ms ? 2 * sending->pause_ms : MOVER_POLL_MS;
+    sending->errand.again_ms += sending->pause_ms + (int64_t)(sending->bytes / BYTES_PER_MS);
+    if (sending->pause_ms < PAUSE_MAX_MS / 2)
+        return;
+    sending->pause_ms = PAUSE_MAX_MS / 2;
+    snprintf(cluster->trouble, sizeof cluster->trouble, "shard %u does not take a file: %.*s",
+             placement_intent(mover_placement(mover), sending->number)->to, (int)why.len, why.data);
+}
+
 void sending_answered(struct mover *mover, struct sending *sending, const struct carried *carried,
                       const struct kv_reply *reply)
 {
     if (reply->error == -ENOSPC || reply->error == -EDQUOT)
         sending->given_up = reply->error;
-    if (!carried || carried->status == CARRIED_LATER)
+    if (!carried || carried->status == CARRIED_LATER) {
+        pause_sending(mover, sending,
+                      carried ? carried->text : bytes_of(reply->text[0] ? reply->text : error_text(reply->error)));
+        sending->probes = !carried;
         return;
+    }
+    if (sending->probes) {
+        sending->probes = false;
+        return;
+    }
     end(mover, sending, carried->error == -ENOENT && sending->given_up ? sending->given_up : carried->error,
         carried->text);
 }
@@ -50,27 +78,31 @@ static struct sending *find_or_begin(struct mover *mover, const struct intent *i
     free_one->number = intent->number;
     free_one->index = mover->store->state.index;
     free_one->position =
-        mover->move.export && mover->move.to == intent->to ? export_progress(mover->move.export).end : 0;
+        mover->move.exporter && mover->move.to == intent->to ? export_progress(mover->move.exporter).end : 0;
     return free_one;
 }
 
-static bool is_ready(struct mover *mover, const struct intent *intent, const struct sending *sending)
+static bool is_ready(struct mover *mover, const struct intent *intent, struct sending *sending)
 {
     struct store *store = mover->store;
-    const struct export *export = mover->move.export;
+    const struct exporter *exporter = mover->move.exporter;
     companions_dismiss_waiting(store, &(struct leaving){.id = intent->id});
+    if (companions_hindrance(store, &(struct leaving){.id = intent->id})) /* it was waiting when the intent began */
+        sending->given_up = -EXDEV;
     if (!mover->io->is_safe(mover->io->user, sending->index) || sending->recalls)
         return false;
-    if (export && export_progress(export).acknowledged < sending->position)
+    if (exporter && export_progress(exporter).acknowledged < sending->position)
         return false;
     return store_end_claims_if_due(store) || !sessions_may_claim_lock(&store->state.sessions, intent->id);
 }
 
-static void send_file(struct mover *mover, const struct intent *intent, struct sending *sending)
+/* Returns how many bytes it has packed. */
+static uint64_t send_file(struct mover *mover, const struct intent *intent, struct sending *sending)
 {
     struct buf bytes = {0};
-    struct carry carry = {0};
-    int rc = transfer_pack(mover->store, intent, &bytes, &carry);
+    struct carry carry = {.kind = CARRY_MAP};
+    int rc = sending->probes ? 0 : transfer_pack(mover->store, intent, &bytes, &carry);
+    sending->bytes = bytes.len;
     if (sending->given_up)
         carry.effects = carry.companions = (struct bytes){0};
     if (rc == 0)
@@ -78,6 +110,8 @@ static void send_file(struct mover *mover, const struct intent *intent, struct s
     else
         mover_wake_in(mover, MOVER_AGAIN_MS);
     buf_close(&bytes);
+    sending->probes |= !sending->errand.tag;
+    return sending->bytes;
 }
 
 static void end_rest(struct mover *mover)
@@ -94,6 +128,11 @@ static void end_rest(struct mover *mover)
 void sendings_step(struct mover *mover)
 {
     const struct placement *placement = mover_placement(mover);
+    uint64_t packed = 0, under_way = 0;
+    for (int i = 0; i < TRANSFERS_MAX; i++)
+        under_way += mover->sendings[i].errand.tag ? mover->sendings[i].bytes : 0;
+    if (!placement->intent_count)
+        mover->store->cluster.trouble[0] = '\0';
     for (uint32_t i = placement->intent_count; i-- > 0;) {
         const struct intent *intent = &placement->intents[i];
         struct sending *sending = find_or_begin(mover, intent);
@@ -102,10 +141,10 @@ void sendings_step(struct mover *mover)
         if (sending &&
             !slot_map_shard(placement->map, intent->to)) /* removed by force: to keep the file loses nothing */
             end(mover, sending, KV_MOVED, (struct bytes){0});
-        else if (sending && is_ready(mover, intent, sending))
-            send_file(mover, intent, sending);
-        else
+        else if (!sending || !is_ready(mover, intent, sending) || packed >= STEP_BYTES || under_way >= UNDER_WAY_BYTES)
             mover_wake_in(mover, MOVER_POLL_MS);
+        else
+            packed += send_file(mover, intent, sending);
     }
     end_rest(mover);
 }

@@ -24,7 +24,7 @@ struct move {
     enum move_step step;
     uint32_t to;
     uint64_t run;
-    struct export *export;
+    struct exporter *exporter;
     struct errand errand;
     bool is_taken;        /* the target has answered, so it has the map */
     struct wait *recalls; /* NULL: none are open */
@@ -43,7 +43,10 @@ struct sending {
     uint64_t position; /* the move's stream no longer has the file from here on */
     struct wait *recalls;
     struct errand errand;
-    int given_up; /* the target cannot take the file for this reason, and is only asked whether it has; 0: it can */
+    bool probes;      /* the target has not answered; the file is sent again once it has answered an empty message */
+    int64_t pause_ms; /* after the next answer that decides nothing; doubles */
+    uint64_t bytes;   /* of the errand */
+    int given_up;     /* the target cannot take the file for this reason, and is only asked whether it has; 0: it can */
 };
 
 struct mover {

@@ -17,8 +17,8 @@ void move_forget(struct mover *mover)
 {
     struct cluster *cluster = &mover->store->cluster;
     wait_disown_all(&mover->move.recalls);
-    export_free(mover->move.export);
-    cluster->export = NULL;
+    export_free(mover->move.exporter);
+    cluster->exporter = NULL;
     cluster->is_closing = false;
     mover->move = (struct move){0};
     for (int i = 0; i < TRANSFERS_MAX; i++)
@@ -59,7 +59,7 @@ static void begin(struct mover *mover, const struct map_move *wanted)
     enter(mover, MOVE_SENDING);
     if (store->state.placement.stage == STAGE_FROZEN)
         cancel(mover, "the source has changed its primary meanwhile");
-    else if (!(store->cluster.export = move->export = export_new(&store->state, &wanted->slots)))
+    else if (!(store->cluster.exporter = move->exporter = export_new(&store->state, &wanted->slots)))
         cancel(mover, "the source is out of memory");
 }
 
@@ -68,7 +68,7 @@ static void begin(struct mover *mover, const struct map_move *wanted)
 static void send_batch(struct mover *mover)
 {
     struct move *move = &mover->move;
-    struct export_progress progress = export_progress(move->export);
+    struct export_progress progress = export_progress(move->exporter);
     struct carry carry = {
         .kind = CARRY_BATCH, .number = move->number, .run = move->run, .position = progress.acknowledged};
     struct buf companions = {0};
@@ -78,7 +78,7 @@ static void send_batch(struct mover *mover)
     }
     if (!mover_may_send(mover, &move->errand))
         return;
-    carry.effects = export_batch(move->export, BATCH_BYTES);
+    carry.effects = export_batch(move->exporter, BATCH_BYTES);
     int rc = 0;
     if (move->step == MOVE_DELIVERING && carry.position + carry.effects.len == progress.end) {
         carry.kind = CARRY_LAST;
@@ -100,14 +100,14 @@ void move_answered(struct mover *mover, const struct carried *carried, const str
     struct bytes why = carried
                            ? carried->text
                            : bytes_of(reply->text[0] ? reply->text : error_text(reply->error ? reply->error : -EPROTO));
-    uint64_t before = export_progress(move->export).acknowledged;
+    uint64_t before = export_progress(move->exporter).acknowledged;
     snprintf(move->trouble, sizeof move->trouble, "%.*s", (int)why.len, why.len ? why.data : "");
     if (!carried)
         return;
     move->is_taken = true;
     if (carried->status == CARRIED_NO)
         cancel(mover, "shard %u refuses them: %.*s", move->to, (int)why.len, why.data);
-    else if (!export_acknowledge(move->export, carried->position))
+    else if (!export_acknowledge(move->exporter, carried->position))
         cancel(mover, "shard %u has lost what it had taken", move->to);
     else if (carried->status == CARRIED_YES && move->is_last)
         enter(mover, MOVE_GIVING);
@@ -129,7 +129,7 @@ static bool has_transfer(const struct mover *mover, const struct leaving *leavin
 /* What keeps the slots from being frozen now; NULL: nothing. */
 static const char *hindrance(struct mover *mover, const struct leaving *leaving, bool is_walked)
 {
-    struct export_progress progress = export_progress(mover->move.export);
+    struct export_progress progress = export_progress(mover->move.exporter);
     if (mover->move.recalls)
         return "a mount does not give up what it has cached";
     if (!store_end_claims_if_due(mover->store))
@@ -152,7 +152,7 @@ static void freeze(struct mover *mover, const struct leaving *leaving)
         cancel(mover, "the source cannot freeze the slots: %s", error_text(rc));
         return;
     }
-    export_finish(move->export);
+    export_finish(move->exporter);
     move->frozen_index = store->state.index;
     move->frozen_ms = mover->now_ms;
     enter(mover, MOVE_FROZEN);
@@ -232,8 +232,8 @@ void move_step(struct mover *mover)
     if (!move->number || move->step >= MOVE_GIVING)
         return;
     size_t bytes = move->errand.tag ? 2 * WALK_BYTES : WALK_BYTES; /* the next batch is made while one is under way */
-    bool is_walked = export_walk(move->export, bytes);
-    struct export_progress progress = export_progress(move->export);
+    bool is_walked = export_walk(move->exporter, bytes);
+    struct export_progress progress = export_progress(move->exporter);
     cluster->sent_nodes = progress.nodes;
     cluster->sent_bytes = progress.acknowledged;
     if (progress.failure) {

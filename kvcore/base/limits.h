@@ -98,7 +98,8 @@
 #define MOVE_BACKLOG_BYTES_MAX (256u << 20) /* changes of moving slots that wait to be sent; beyond: the move ends */
 #define TRANSFERS_MAX          64           /* files that one shard is renaming to others at a time */
 #define TRANSFER_BYTES_MAX     (64u << 20)  /* such a file, without its holes; a longer one gives EXDEV */
-#define PARKED_BYTES_MAX       (256u << 20) /* requests of all clients that wait for a slot or a file on its way */
+#define RECEIPTS_MAX           (16 * SHARDS_MAX) /* answers to such renames that one shard remembers */
+#define PARKED_BYTES_MAX       (256u << 20)      /* requests of all clients that wait for a slot or a file on its way */
 
 /* kvproxy */
 #define PROXY_WINDOW_BYTES       (4u << 20) /* one connection's requests under way, with the answers that they may bring */

@@ -111,7 +111,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         welcome.lease_ms = (int64_t)number_of(&reply, "lease_ms", LEASE_TERM_MS_MAX);
         welcome.session = number_of(&reply, "session", UINT64_MAX);
         welcome.resumed = number_of(&reply, "resumed", 1);
-        welcome.restarted = welcome.resumed && number_of(&reply, "restarted", 1);
+        welcome.restarted = number_of(&reply, "restarted", 1);
         welcome.takes_rounds = number_of(&reply, "rounds", 1);
     }
     *ret_welcome = welcome;

@@ -141,7 +141,7 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->lease_ms = line->hello.wants_lease ? welcome->lease_ms : 0;
     uplink->session = line->hello.wants_session ? welcome->session : 0;
     uplink->resumed = line->hello.wants_session && welcome->resumed;
-    uplink->restarted = uplink->resumed && welcome->restarted;
+    uplink->restarted = welcome->restarted;
     uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
     if (uplink_stands_by(uplink))
         uplink_expect(uplink);

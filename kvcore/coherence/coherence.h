@@ -118,8 +118,8 @@ void coherence_heard(struct coherence *coherence, struct member *member);
 void coherence_hasten(struct coherence *coherence, struct member *member, int64_t within_ms);
 
 /* Call these around each request. coherence_end grants the leases that the answer carries, and marks the answer
- * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL, and so may `request`, if nothing is to be granted.
- * -ENOMEM: the request must not run. */
+ * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL, and
+ * so may `request`, if nothing is to be granted. -ENOMEM: the request must not run. */
 int coherence_begin(struct coherence *coherence, struct member *member);
 void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect);
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply);

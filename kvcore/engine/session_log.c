@@ -6,7 +6,8 @@
  *   its covers change                4, what it has cached, what it has locked (cover_encode)
  *
  * Flags: 1 the client runs on the store's own host; 2 (in a snapshot) it has lapsed; 4 its covers stay as they
- * are, and are empty if it is new or had lapsed. Without that flag they have everything.
+ * are, and are empty if it is new or had lapsed. Without that flag they have everything. 8, 16: was_lapsed,
+ * was_unknown.
  *
  * A SESSION in a snapshot: varint: id; bytes: its event `begins`; varint: how many answers; of each varints: message
  * id, index, and bytes: the answer. An answer with the message id 0 is the event 4, which an older kvfs skips.
@@ -16,7 +17,14 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 
-enum { FLAG_SAME_HOST = 1, FLAG_LAPSED = 2, FLAG_COVERS = 4, KEY_BYTES = 8 };
+enum {
+    FLAG_SAME_HOST = 1,
+    FLAG_LAPSED = 2,
+    FLAG_COVERS = 4,
+    FLAG_WAS_LAPSED = 8,
+    FLAG_WAS_UNKNOWN = 16,
+    KEY_BYTES = 8
+};
 
 /* --- writing --- */
 
@@ -40,7 +48,8 @@ int session_event_encode(struct buf *out, enum session_event event, const struct
     if (event != SESSION_BEGINS)
         return buf_append(out, head, 1);
     head[1] = (char)((lasting->same_host ? FLAG_SAME_HOST : 0) | (lasting->lapsed ? FLAG_LAPSED : 0) |
-                     (has_covers(lasting) ? FLAG_COVERS : 0));
+                     (has_covers(lasting) ? FLAG_COVERS : 0) | (lasting->was_lapsed ? FLAG_WAS_LAPSED : 0) |
+                     (lasting->was_unknown ? FLAG_WAS_UNKNOWN : 0));
     char *at = put_varint(head + 2, lasting->lease_ms);
     put_u64(at, lasting->key);
     int rc = buf_append(out, head, (size_t)(at + KEY_BYTES - head));
@@ -104,6 +113,8 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
         lasting_reset_covers(lasting, event.data[1] & FLAG_COVERS);
     lasting->same_host = event.data[1] & FLAG_SAME_HOST;
     lasting->lapsed = event.data[1] & FLAG_LAPSED;
+    lasting->was_lapsed = event.data[1] & FLAG_WAS_LAPSED;
+    lasting->was_unknown = event.data[1] & FLAG_WAS_UNKNOWN;
     lasting->lease_ms = (uint32_t)lease_ms;
     memcpy(lasting->session.client, decode.at + KEY_BYTES, left - KEY_BYTES);
     lasting->session.client[left - KEY_BYTES] = '\0';

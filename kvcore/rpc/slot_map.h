@@ -1,8 +1,8 @@
 /* The slot map of a cluster: its shards, the owner of each slot, and the moves under way. Pure.
  *
- * The map is the value of the sentinels' register CLUSTER_REGISTER, and changes there alone, by compare-and-swap. Nodes,
- * proxies and clients have copies. Any version that the register has held may be passed on by anybody, and nobody
- * returns to an older one.
+ * The map is the value of the sentinels' register CLUSTER_REGISTER, and changes there alone, by compare-and-swap.
+ * Nodes, proxies and clients have copies. Any version that the register has held may be passed on by anybody, and
+ * nobody returns to an older one.
  *
  *   who              changes
  *   `kv cluster`     adds and removes shards without slots; begins a move; cancels one

@@ -31,8 +31,6 @@ static void free_request(struct parked_request *request)
 
 int parked_add(struct parked *parked, void *owner, const struct message *message)
 {
-    if (parked->bytes >= PARKED_BYTES_MAX)
-        return KV_BUSY;
     if (!parked->decoder && !(parked->decoder = decoder_new()))
         return -ENOMEM;
     struct parked_request *request = malloc(sizeof *request);

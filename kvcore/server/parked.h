@@ -28,7 +28,7 @@ void parked_init(struct parked *parked);
 /* No request may be left. */
 void parked_close(struct parked *parked);
 
-/* KV_BUSY: PARKED_BYTES_MAX is reached; -ENOMEM. */
+/* -ENOMEM. The caller minds PARKED_BYTES_MAX. */
 int parked_add(struct parked *parked, void *owner, const struct message *message);
 /* Drops all requests of an owner. */
 void parked_drop(struct parked *parked, const void *owner);

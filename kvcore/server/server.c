@@ -371,13 +371,19 @@ static uint64_t number_of(const struct message *message)
     return message->type == MESSAGE_REQUEST && message->id ? round << 32 | message->id : 0;
 }
 
-/* False: there is no room for it, and the reply that the store has made is its answer. */
-static bool park(struct peer *peer, const struct message *message)
+static void count_parked(struct server *server)
 {
-    struct server *server = peer->server;
-    bool is_parked = parked_add(&server->parked, peer, message) == 0;
     server->store->cluster.parked = server->parked.count;
-    return is_parked;
+    server->store->cluster.is_crowded = server->parked.bytes >= PARKED_BYTES_MAX;
+}
+
+/* An error would be no true answer, since a rename may be under way. */
+static void park(struct peer *peer, const struct message *message)
+{
+    int rc = parked_add(&peer->server->parked, peer, message);
+    count_parked(peer->server);
+    if (rc < 0)
+        conn_close(&peer->conn, rc);
 }
 
 static void cancel_parked(struct peer *peer, uint32_t id)
@@ -420,7 +426,9 @@ static void execute(struct peer *peer, const struct message *message)
     }
     if (outcome.deferred)
         answer_deferred(peer, message, outcome.deferred);
-    else if ((outcome.parks && park(peer, message)) || message->type != MESSAGE_REQUEST)
+    else if (outcome.parks)
+        park(peer, message);
+    else if (message->type != MESSAGE_REQUEST)
         return;
     else if (outcome.recalls)
         answer_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
@@ -431,7 +439,8 @@ static void execute(struct peer *peer, const struct message *message)
 static void run_parked(void *owner, const struct message *message)
 {
     struct peer *peer = owner;
-    if (peer->conn.closing) /* its session may have gone on over another connection */
+    peer->server->store->cluster.is_crowded = false; /* it has had its room */
+    if (peer->conn.closing)                          /* its session may have gone on over another connection */
         return;
     if (message)
         execute(peer, message);
@@ -448,7 +457,7 @@ static void unpark(struct server *server)
         server->placed = store->state.placement.changes;
         server->outboxes.asked_reads = UINT64_MAX; /* the lease may have ended since they came */
         parked_run(&server->parked, run_parked);
-        store->cluster.parked = server->parked.count;
+        count_parked(server);
         store_unparked(store);
     }
 }
@@ -568,7 +577,7 @@ static void peer_leave(struct peer *peer)
 {
     outbox_close(&peer->outbox);
     parked_drop(&peer->server->parked, peer);
-    peer->server->store->cluster.parked = peer->server->parked.count;
+    count_parked(peer->server);
     store_session_leave(peer->server->store, peer->session);
     wait_disown_all(&peer->waits);
     peer->session = NULL;

@@ -58,6 +58,12 @@ int carried_decode(struct bytes bytes, struct carried *ret_carried);
 
 struct exec;
 
+enum { CARRY_LATER = 1 };
+
+/* Makes the answer CARRIED_LATER. Returns CARRY_LATER. */
+int carry_later(struct carried *carried, const char *why);
+/* The words for an error that the running request has met. */
+struct bytes carry_reason(const struct exec *exec, int error);
 /* An expiry of the sender's as a time of this store's timeline. */
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns);
 /* The least lead with which this store's next versions are above the sender's. */

@@ -9,9 +9,9 @@
  *   companions.h  the sessions and locks that go along
  *   sweep.c       removes what has left
  *
- * NODES THAT NOBODY SEES. A target builds the arriving slots in its own tree, and a source removes its own only after the
- * move, little by little. No request reaches a node below a name whose slot is not open. So to open or close slots costs
- * the same for one key as for a million.
+ * NODES THAT NOBODY SEES. A target builds the arriving slots in its own tree, and a source removes its own only after
+ * the move, little by little. No request reaches a node below a name whose slot is not open. So to open or close slots
+ * costs the same for one key as for a million.
  */
 #ifndef KV_STORE_CLUSTER_H
 #define KV_STORE_CLUSTER_H
@@ -20,15 +20,16 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/store/placement.h"
 
-struct export;
+struct exporter;
 struct store;
 struct wait;
 
 struct cluster {
-    uint64_t terms;        /* how often the store has begun to lead */
-    struct export *export; /* NULL: no slots are being sent; borrowed */
-    bool is_closing;       /* the moving slots are about to freeze, so no transfer from them begins */
-    bool rests;            /* a transfer has met another one; none begins for a moment */
+    uint64_t terms;            /* how often the store has begun to lead */
+    struct exporter *exporter; /* NULL: no slots are being sent; borrowed */
+    bool is_closing;           /* the moving slots are about to freeze, so no transfer from them begins */
+    bool rests;                /* a transfer has met another one; none begins for a moment */
+    bool is_crowded;           /* set by the owner: it has no room to park more requests */
     struct {
         uint64_t move, run; /* whose stream is being received; 0: none */
         uint64_t position;  /* bytes of it so far */
@@ -39,6 +40,7 @@ struct cluster {
     /* For `info`: */
     uint64_t sent_nodes, sent_bytes, parked, failed_move;
     char failure[ERROR_TEXT_BYTES];
+    char trouble[ERROR_TEXT_BYTES]; /* why a transfer does not end; "": none has failed */
 };
 
 /* The store begins to lead: forgets all that an earlier term was doing. */
@@ -51,8 +53,8 @@ int store_freeze(struct store *store);
 /* Lets parked requests run again, although the placement has not changed. */
 void store_wake(struct store *store);
 
-/* Removes up to about `max` nodes of slots that the shard does not own, until cluster.is_swept. False: the log has no room
- * for that now. */
+/* Removes up to about `max` nodes of slots that the shard does not own, until cluster.is_swept. False: the log has no
+ * room for that now. */
 bool store_sweep(struct store *store, size_t max);
 
 /* What is about to leave this shard: some slots, or else one node. */

@@ -67,16 +67,16 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
 
 int exec_apply(struct exec *exec, struct effect *effect)
 {
-    struct export *export = exec->store->cluster.export;
+    struct exporter *exporter = exec->store->cluster.exporter;
     if (exec->store->follows)
         return KV_READONLY;
-    if (export)
-        export_before(export, effect);
+    if (exporter)
+        export_before(exporter, effect);
     int rc = state_apply(&exec->store->state, effect);
     if (rc < 0)
         return rc;
-    if (export)
-        export_after(export, effect);
+    if (exporter)
+        export_after(exporter, effect);
     exec->changed = exec->has_effects = true;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->found = NULL; /* the effect may have moved or freed the node */

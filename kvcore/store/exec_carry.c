@@ -13,7 +13,6 @@
 enum {
     SAME_TIME_NS = 100000000, /* timelines that differ by less are taken for equal, so that expiries stay exact */
     TREE_FACTOR = 3,          /* a batch takes at most so many times its bytes in the tree */
-    LATER = 1,
 };
 
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
@@ -31,11 +30,18 @@ uint64_t carry_lead(const struct exec *exec, const struct carry *carry)
     return carry->version > index ? carry->version - index : 0;
 }
 
-static int later(struct carried *carried, const char *why)
+int carry_later(struct carried *carried, const char *why)
 {
     carried->status = CARRIED_LATER;
     carried->text = bytes_of(why);
-    return LATER;
+    return CARRY_LATER;
+}
+
+struct bytes carry_reason(const struct exec *exec, int error)
+{
+    static const char prefix[] = "carry: ";
+    const char *text = exec->reply->error ? exec->reply->text : error_text(error);
+    return bytes_of(strncmp(text, prefix, sizeof prefix - 1) == 0 ? text + sizeof prefix - 1 : text);
 }
 
 /* --- the stream --- */
@@ -90,7 +96,7 @@ static int import(struct exec *exec, const struct carry *carry, struct effect *e
     if (effect->flags & EFFECT_HOLD || !(is_roots || stays_inside(exec, effect)))
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
-        return later(carried, "it still has a file that it has given to the source by a rename");
+        return carry_later(carried, "it still has a file that it has given to the source by a rename");
     effect->flags |= EFFECT_MOVED;
     effect->expires_ns = carry_expiry(exec, carry, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
@@ -125,7 +131,7 @@ static int import_last(struct exec *exec, const struct carry *carry, struct carr
     if (rc != 0)
         return rc;
     if (store_reaps(store))
-        return later(carried, "it is still removing an expired directory");
+        return carry_later(carried, "it is still removing an expired directory");
     exec_end(exec);
     exec->changed = false;
     if (store->state.placement.stage != STAGE_ARRIVED)
@@ -141,7 +147,7 @@ static int begin_import(struct exec *exec, const struct carry *carry, struct car
     if (exec->store->state.placement.stage != STAGE_NONE || carry->position)
         return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
     if (!cluster->is_swept)
-        return later(carried, "it is still removing slots that it no longer owns");
+        return carry_later(carried, "it is still removing slots that it no longer owns");
     int rc = exec_note(exec, placement_note_stage(&note, STAGE_ARRIVING, 0), &note);
     if (rc < 0)
         return rc;
@@ -165,9 +171,7 @@ static void receive_stream(struct exec *exec, const struct carry *carry, struct 
     bool is_bound = cluster->import.move == carry->number && cluster->import.run == carry->run;
     carried->position = is_bound ? cluster->import.position : 0;
     if (rc < 0)
-        *carried = (struct carried){.status = CARRIED_NO,
-                                    .error = rc,
-                                    .text = bytes_of(exec->reply->error ? exec->reply->text : error_text(rc))};
+        *carried = (struct carried){.status = CARRIED_NO, .error = rc, .text = carry_reason(exec, rc)};
 }
 
 /* --- the operation --- */

@@ -255,5 +255,6 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_text(fields, "cluster.failure", "%s", cluster->failure);
     fields_number(fields, "cluster.sweeping", !cluster->is_swept && !store->follows);
     fields_number(fields, "cluster.transfers", placement->intent_count);
+    fields_text(fields, "cluster.trouble", "%s", placement->intent_count ? cluster->trouble : "");
     fields_number(fields, "cluster.parked", cluster->parked);
 }

@@ -124,11 +124,21 @@ static bool is_crowded(const struct store *store)
     return store->coherence && store->coherence->farewells.bytes >= FAREWELL_BYTES_MAX / 2;
 }
 
+/* A file on its way to another shard must keep its name, also in a directory that has gone. */
+static bool holds_transfer(const struct store *store)
+{
+    const struct placement *placement = &store->state.placement;
+    for (uint32_t i = 0; i < placement->intent_count; i++) {
+        const struct node *node = tree_find(store->state.tree, placement->intents[i].id);
+        if (node && node_nlink(node) && tree_home(node) < 0)
+            return true;
+    }
+    return false;
+}
+
 size_t store_reap(struct store *store, size_t max)
 {
-    /* A file on its way to another shard must keep its name. */
-    if (!store->detached.count || store->state.placement.intent_count ||
-        !store_may_shrink(store, max * REAP_RECORD_BYTES))
+    if (!store->detached.count || holds_transfer(store) || !store_may_shrink(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);

@@ -8,6 +8,7 @@
 
 enum {
     CHECKED_AT_ONCE = 64,
+    CLOSED_MAX = 1024,     /* expired nodes on their way between shards that are passed over for another */
     CHECKED_MAX = 1 << 19, /* entries of one directory; to check so many takes about 50 ms */
 };
 
@@ -73,6 +74,12 @@ uint64_t store_expires_in_ms(const struct store *store)
     return next_ns > now_ns ? (uint64_t)(next_ns - now_ns + 999999) / 1000000 : 0;
 }
 
+static bool may_go(const void *user, uint64_t id)
+{
+    const struct store *store = user;
+    return !store->state.placement.map || gate_is_open(store, tree_find(store->state.tree, id));
+}
+
 size_t store_expire(struct store *store, size_t max)
 {
     if (store_expires_in_ms(store) > 0 || !store_may_shrink(store, max * RECORD_NAME_BYTES))
@@ -81,10 +88,10 @@ size_t store_expire(struct store *store, size_t max)
     exec_stamp(&exec);
     size_t removed = 0;
     uint64_t id;
-    while (removed < max && (id = expiry_due(store->state.tree, exec.timeline_ns))) {
+    while (removed < max && (id = expiry_due_among(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
         struct node *node = tree_find(store->state.tree, id);
         CHECK(node);
-        if (!gate_is_open(store, node) || exec_expire(&exec, node) < 0)
+        if (exec_expire(&exec, node) < 0)
             break;
         removed++;
     }

@@ -238,10 +238,13 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     int64_t now_ms = clock_mono_ms(store->options.clock);
     if (lasting && (!lasting->lapsed || !lasting->away))
         return 0;
-    int rc = lasting ? 0 : lasting_new(store, key, &lasting);
+    bool is_known = lasting;
+    int rc = is_known ? 0 : lasting_new(store, key, &lasting);
     if (rc < 0)
         return rc;
     sessions_before_change(sessions, lasting);
+    lasting->was_lapsed = is_known;
+    lasting->was_unknown |= !is_known;
     sessions_leave(sessions, lasting, now_ms);
     lasting_reset_covers(lasting, store->shared);
     set_client(&lasting->session, client);
@@ -327,6 +330,11 @@ int exec_HELLO(struct exec *exec)
     }
     if (lasting && leases)
         session->member.cover = &lasting->cached;
+    if (lasting && (lasting->was_lapsed || lasting->was_unknown)) {
+        resumed = !lasting->was_unknown;
+        lapsed |= lasting->was_lapsed;
+        lasting->was_lapsed = lasting->was_unknown = false;
+    }
     if (lasting)
         describe(exec, lasting, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->term_ms : 0);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});

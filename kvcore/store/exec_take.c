@@ -5,21 +5,14 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/parcel.h"
 
-enum { LATER = 1, RECEIPTS_MAX = 16 * SHARDS_MAX };
-
-static int later(struct carried *carried, const char *why)
-{
-    *carried = (struct carried){.status = CARRIED_LATER, .text = bytes_of(why)};
-    return LATER;
-}
-
 /* Two renames that want each other's files would wait for ever. So only the one from the lower shard waits. */
 static int meet_intent(const struct carry *carry, struct carried *carried)
 {
-    return carry->from < carry->to ? later(carried, "the new name is itself on its way to another shard") : KV_BUSY;
+    return carry->from < carry->to ? carry_later(carried, "the new name is itself on its way to another shard")
+                                   : KV_BUSY;
 }
 
-/* May the file have this name? 0, LATER, or the error to refuse it with. */
+/* May the file have this name? 0, CARRY_LATER, or the error to refuse it with. */
 static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place,
                  struct carried *carried)
 {
@@ -28,9 +21,9 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     if (gate == GATE_ELSEWHERE)
         return slot < 0 ? -ESTALE : KV_MOVED;
     if (gate == GATE_WAITS)
-        return later(carried, "the slot of the new name is moving");
+        return carry_later(carried, "the slot of the new name is moving");
     if (tree_find(exec->tree, id))
-        return later(carried, "it has not yet removed the file from when it had it before");
+        return carry_later(carried, "it has not yet removed the file from when it had it before");
     int rc = exec_place(exec, &carry->target, false, place);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
@@ -120,7 +113,7 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
     struct effect first;
     size_t at = 0;
     if (exec->store->state.placement.receipt_count >= RECEIPTS_MAX)
-        return later(carried, "it remembers too many renames");
+        return carry_later(carried, "it remembers too many renames");
     if (carry->effects.len == 0 || parcel_next(carry->effects, &at, &first) < 0)
         return -ENOENT;
     int rc = check(exec, carry, first.id, &place, carried);
@@ -137,10 +130,10 @@ int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_
     if (receipt && !receipt->error && coherence)
         coherence_await_everybody(coherence);
     int error = receipt ? receipt->error : decide(exec, carry, ret_carried);
-    if (error == LATER)
+    if (error == CARRY_LATER)
         return 0;
     *ret_carried = (struct carried){.status = error ? CARRIED_NO : CARRIED_YES, .error = error};
-    if (error && exec->reply->error)
-        ret_carried->text = bytes_of(exec->reply->text);
+    if (error)
+        ret_carried->text = carry_reason(exec, error);
     return note_receipt(exec, carry, error);
 }

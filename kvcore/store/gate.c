@@ -388,11 +388,12 @@ bool gate_passes(struct store *store, struct session *session, const struct kv_r
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
         exec_stamp(&exec);
-    int rc = judge(&exec);
+    bool is_under_way = (op == KV_OP_RENAME || op == KV_OP_LINK) && transfer_is_open(&exec);
+    int rc = is_under_way ? PARKS : judge(&exec);
     if (rc == PASSES)
         reply->text[0] = '\0';
-    outcome->parks = rc == PARKS;
-    if (outcome->parks)
+    outcome->parks = rc == PARKS && (is_under_way || !store->cluster.is_crowded);
+    if (rc == PARKS)
         kv_reply_fail(reply, KV_BUSY, "%s: that is on its way to another shard; try again", op_name(&exec));
     return rc == PASSES;
 }

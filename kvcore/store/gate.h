@@ -37,8 +37,8 @@ void cluster_info(const struct store *store, struct kv_fields *fields);
 
 /* --- sweep.c --- */
 
-/* Removes one name of a node that another shard has now, or never gave, with the node's holds and locks. `flags`: of the
- * effect. Without a `dentry` the node has no name. */
+/* Removes one name of a node that another shard has now, or never gave, with the node's holds and locks. `flags`: of
+ * the effect. Without a `dentry` the node has no name. */
 int exec_give_up(struct exec *exec, uint64_t id, const struct dentry *dentry, uint32_t flags);
 
 #endif

@@ -26,7 +26,8 @@ static uint64_t growth_of(const struct kv_request *request)
     return bytes;
 }
 
-/* A short message from another shard may use the reserve, too: that shard has frozen something until it has an answer. */
+/* A short message from another shard may use the reserve, too: that shard has frozen something until it has an
+ * answer. */
 static bool shrinks(const struct kv_request *request)
 {
     enum kv_op op = request->op;

@@ -81,14 +81,17 @@ TAILQ_HEAD(session_list, session);
 struct lasting {
     struct session session; /* first */
     uint64_t key;
-    uint64_t walk;     /* the last walk (session_walk.h) that has seen this session, or during which it began */
-    bool same_host;    /* the client runs on the server's kernel */
-    bool away;         /* the session has no connection */
-    bool leaves;       /* the client has said bye: the session ends with this connection */
-    bool lapsed;       /* the session has lost everything but its answers */
-    bool expected;     /* the store has restarted, and the client has not claimed yet */
-    uint32_t lease_ms; /* term of the session's leases; 0: it asked for none */
-    int64_t since_ms;  /* when the session was connected, or went away */
+    uint64_t walk;  /* the last walk (session_walk.h) that has seen this session, or during which it began */
+    bool same_host; /* the client runs on the server's kernel */
+    bool away;      /* the session has no connection */
+    bool leaves;    /* the client has said bye: the session ends with this connection */
+    bool lapsed;    /* the session has lost everything but its answers */
+    /* It has come along from another shard (companions.h), and its client's next `hello` is to learn that ... */
+    bool was_lapsed;             /* ... it had lapsed here before */
+    bool was_unknown;            /* ... it was not known here before, so its answers are gone if it had any */
+    bool expected;               /* the store has restarted, and the client has not claimed yet */
+    uint32_t lease_ms;           /* term of the session's leases; 0: it asked for none */
+    int64_t since_ms;            /* when the session was connected, or went away */
     struct cover cached, locked; /* where the session may have leases, and locks (exec_cover.c) */
     uint64_t covered_index;      /* the covers are committed with this record; 0: no record has changed them */
     int64_t review_ms;           /* when to see whether the covers can shrink */

@@ -167,9 +167,9 @@ struct store_outcome {
     /* The request was carried out before, and this is the whole message that answered it; the reply is empty. Borrowed
      * until the next request. Empty: the request is new. */
     struct bytes repeated;
-    /* The request must wait for a slot or a file that is on its way, and has done nothing that a second run would repeat.
-     * The caller executes it again when state.placement.changes has moved, before any newer request, and then calls
-     * store_unparked. A caller that cannot do that sends the reply, which is KV_BUSY. */
+    /* The request must wait for a slot or a file that is on its way, and has done nothing that a second run would
+     * repeat. The caller executes it again when state.placement.changes has moved, before any newer request, and then
+     * calls store_unparked. A caller that cannot do that sends the reply, which is KV_BUSY. */
     bool parks;
     struct lasting *session; /* the connection's session from now on; NULL: unchanged */
     void *killed;            /* a connection to close; NULL: none */

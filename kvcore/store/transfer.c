@@ -10,8 +10,6 @@
 
 #include <stdio.h>
 
-enum { VERDICTS_MAX = 4 * TRANSFERS_MAX };
-
 /* How a transfer has ended. */
 struct verdict {
     uint64_t session, message;
@@ -78,7 +76,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
     struct store *store = exec->store;
     struct tree_place from;
     struct buf note = {0};
-    int rc = store_admit(store, exec->session, request, exec->reply);
+    int rc = store->cluster.is_crowded ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
     exec_renew(exec);
     if (rc == 0)
         rc = exec_place(exec, &request->node, false, &from);
@@ -98,8 +96,8 @@ int transfer_begin(struct exec *exec, uint32_t to)
     intent.floor = floor_of(&store->state.placement, &intent);
     rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
     exec_end(exec);
-    if (rc == 0 && store->cluster.export)
-        export_withdraw(store->cluster.export, intent.id);
+    if (rc == 0 && store->cluster.exporter)
+        export_withdraw(store->cluster.exporter, intent.id);
     if (rc == 0)
         store->state.placement.intents[store->state.placement.intent_count - 1].asker = exec->session->id;
     return rc;
@@ -205,13 +203,32 @@ int transfer_end(struct store *store, uint64_t number, int error, struct bytes t
     exec_end(&exec);
     if (rc < 0)
         return rc;
-    if (error && store->cluster.export)
-        export_restore(store->cluster.export, intent.id);
+    if (error && store->cluster.exporter)
+        export_restore(store->cluster.exporter, intent.id);
     snprintf(verdict.text, sizeof verdict.text, "%.*s", (int)text.len, text.len ? text.data : "");
-    if (error != KV_MOVED && error != KV_BUSY && !remembers &&
-        store->cluster.verdicts.len < VERDICTS_MAX * sizeof verdict)
+    if (error != KV_MOVED && error != KV_BUSY && !remembers)
         (void)buf_append(&store->cluster.verdicts, &verdict, sizeof verdict);
     return 0;
+}
+
+static bool is_same_ref(const struct kv_ref *a, const struct kv_ref *b)
+{
+    return a->kind == b->kind && a->id == b->id && bytes_equal(a->name, b->name);
+}
+
+/* The old name may lead elsewhere by now, so the request is known by its number; a notification, which has none, by its
+ * new name. */
+bool transfer_is_open(const struct exec *exec)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct session *session = exec->session;
+    for (uint32_t i = 0; i < placement->intent_count; i++) {
+        const struct intent *intent = &placement->intents[i];
+        if ((intent->session ? intent->session : intent->asker) == session->id && intent->message == session->message &&
+            is_same_ref(&intent->target, &exec->request->target))
+            return true;
+    }
+    return false;
 }
 
 int transfer_verdict(struct exec *exec)
@@ -225,6 +242,8 @@ int transfer_verdict(struct exec *exec)
         return TRANSFER_UNKNOWN;
     verdict->session = 0;
     if (!verdict->error) {
+        if (exec->store->coherence) /* the removal was no part of a request */
+            coherence_await_all(exec->store->coherence);
         fill_reply(verdict, request->op == KV_OP_LINK, kv_tells_touched(request->op, request->options), exec->reply);
         return TRANSFER_ANSWERED;
     }

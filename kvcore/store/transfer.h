@@ -1,5 +1,5 @@
-/* Takes one file to another shard, for a rename or for the first name of a file from `tmpfile`. Pure. This is the source's
- * side; replica/mover.h sends the messages, and exec_take.c receives them.
+/* Takes one file to another shard, for a rename or for the first name of a file from `tmpfile`. Pure. This is the
+ * source's side; replica/mover.h sends the messages, and exec_take.c receives them.
  *
  *   source                                               target
  *   logs an INTENT: requests that meet the file wait
@@ -9,13 +9,13 @@
  *   removes its own, ends the intent, and stores   <──── answers when that is synced, and no cache has the old
  *   the client's answer, in one record
  *
- * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds the
- * stored answer or a verdict.
+ * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds
+ * the stored answer or a verdict.
  *
- * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal is a
- * receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a floor,
- * below which all intents to that target have ended: the target drops those receipts, and refuses those numbers. While
- * the target is down, the old name waits.
+ * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
+ * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a
+ * floor, below which all intents to that target have ended: the target drops those receipts, and refuses those numbers.
+ * While the target is down, the old name waits.
  */
 #ifndef KV_STORE_TRANSFER_H
 #define KV_STORE_TRANSFER_H
@@ -28,6 +28,9 @@
 /* Logs an intent for the running rename or link, or does nothing if it is too early for that. The request is parked
  * then. Negative: its answer. */
 int transfer_begin(struct exec *exec, uint32_t to);
+
+/* Has the running request an open intent already? */
+bool transfer_is_open(const struct exec *exec);
 
 enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
 

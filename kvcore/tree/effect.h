@@ -39,11 +39,11 @@ enum effect_kind {
     /* dir, name: a directory loses its name together with all its contents, and is held. Its entries can still be
      * removed, one by one, but none can be added. */
     EFFECT_DETACH,
-    /* id, mtime_ns, atime_ns, btime_ns; the effect's time is the ctime: a node from another shard gets the times and the
-     * version that it had there. */
+    /* id, mtime_ns, atime_ns, btime_ns; the effect's time is the ctime: a node from another shard gets the times and
+     * the version that it had there. */
     EFFECT_STAMP,
-    /* offset: a hash seed, length: an origin; source_offset: the least sequence of new ids. Prepares a tree for nodes of
-     * another one. A tree that has nodes must have that seed already, and no higher origin. */
+    /* offset: a hash seed, length: an origin; source_offset: the least sequence of new ids. Prepares a tree for nodes
+     * of another one. A tree that has nodes must have that seed already, and no higher origin. */
     EFFECT_ALIGN,
     EFFECT_PLACE, /* value: changes the store's place in its cluster (kvcore/store/placement.h), and not the tree */
 };
@@ -57,8 +57,8 @@ enum effect_flag {
     EFFECT_EXTEND = 8,   /* PUNCH: the size becomes at least offset + length */
     EFFECT_EXPIRED = 16, /* UNLINK, DETACH: the node, or all in it, has expired; only the history tells it */
     EFFECT_EVICTED = 32, /* UNLINK: the store was full; likewise */
-    /* The node is on its way between two shards, and no client sees it here. So the history and the caches are not told,
-     * and the root keeps its times. */
+    /* The node is on its way between two shards, and no client sees it here. So the history and the caches are not
+     * told, and the root keeps its times. */
     EFFECT_MOVED = 64,
     EFFECT_QUIET = 128, /* all nodes that exist keep their times and versions */
 };

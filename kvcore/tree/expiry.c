@@ -114,6 +114,35 @@ uint64_t expiry_due(const struct tree *tree, int64_t now_ns)
     return heap->count && next_ns(heap) <= now_ns ? heap->entries[0].id : 0;
 }
 
+struct search {
+    int64_t now_ns;
+    bool (*may_go)(const void *user, uint64_t id);
+    const void *user;
+    size_t left;
+};
+
+static uint64_t search_below(const struct expiry_heap *heap, struct search *search, size_t at)
+{
+    if (at >= heap->count || heap->entries[at].expires_ns > search->now_ns || search->left == 0)
+        return 0;
+    search->left--;
+    if (search->may_go(search->user, heap->entries[at].id))
+        return heap->entries[at].id;
+    uint64_t id = search_below(heap, search, 2 * at + 1);
+    return id ? id : search_below(heap, search, 2 * at + 2);
+}
+
+uint64_t expiry_due_among(const struct tree *tree, int64_t now_ns, bool (*may_go)(const void *user, uint64_t id),
+                          const void *user, size_t max)
+{
+    struct search search = {now_ns, may_go, user, max};
+    uint64_t id = expiry_due(tree, now_ns);
+    if (!id || may_go(user, id))
+        return id;
+    id = search_below(&tree->expiry.dirs, &search, 0);
+    return id ? id : search_below(&tree->expiry.files, &search, 0);
+}
+
 uint64_t expiry_next_file(const struct tree *tree)
 {
     const struct expiry_heap *files = &tree->expiry.files;

@@ -6,6 +6,8 @@
 
 #include "kvcore/base/mem.h"
 
+#include <stdbool.h>
+
 struct tree;
 struct node;
 
@@ -36,6 +38,10 @@ int64_t expiry_next_ns(const struct expiry *expiry);
 
 /* The id of an expired node, or 0. */
 uint64_t expiry_due(const struct tree *tree, int64_t now_ns);
+
+/* The same, of those that `may_go` lets go. Looks at `max` expired nodes at most. */
+uint64_t expiry_due_among(const struct tree *tree, int64_t now_ns, bool (*may_go)(const void *user, uint64_t id),
+                          const void *user, size_t max);
 
 /* The id of the next node to expire that is not a directory, or 0. */
 uint64_t expiry_next_file(const struct tree *tree);

@@ -104,8 +104,8 @@ bool tree_key_fits(const struct node *dir, struct bytes name);
 /* The slot of the node's first name. For the root and nameless nodes: the slot in which they were created. */
 unsigned tree_slot_of(const struct tree *tree, const struct node *node);
 
-/* The slot of the key that a name in `dir` has, or would have; and that of any key of a node. -1: no way leads there from
- * the root, or the node is the root. */
+/* The slot of the key that a name in `dir` has, or would have; and that of any key of a node. -1: no way leads there
+ * from the root, or the node is the root. */
 int tree_home_at(const struct node *dir, struct bytes name);
 int tree_home(const struct node *node);
 

@@ -274,14 +274,6 @@ static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state
 
 /* --- locks --- */
 
-static struct session *lasting_session(struct side *side, uint64_t key)
-{
-    assert_int_equal(run_at(side, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_SESSION, .session = key}),
-                     0);
-    assert_int_equal(side->pair->outcome.session->key, key);
-    return &side->pair->outcome.session->session;
-}
-
 static void a_lock_goes_along_with_its_slot_and_with_its_file(void **state)
 {
     struct pair *pair = *state;

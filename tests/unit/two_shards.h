@@ -1,5 +1,5 @@
-/* Two stores that are the shards 1 and 2 of a cluster, with their movers, a register, and a network that the test steps.
- * Shard 1 begins with all slots. Nothing fails here unless a test makes it; tests/sim has the faults. */
+/* Two stores that are the shards 1 and 2 of a cluster, with their movers, a register, and a network that the test
+ * steps. Shard 1 begins with all slots. Nothing fails here unless a test makes it; tests/sim has the faults. */
 #ifndef TESTS_UNIT_TWO_SHARDS_H
 #define TESTS_UNIT_TWO_SHARDS_H
 
@@ -252,6 +252,14 @@ static inline struct kv_attr attr_of(struct pair *pair, const char *key)
 {
     assert_int_equal(ask(pair, on_key(KV_OP_STAT, key)), 0);
     return pair->reply.attr;
+}
+
+static inline struct session *lasting_session(struct side *side, uint64_t key)
+{
+    assert_int_equal(run_at(side, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_SESSION, .session = key}),
+                     0);
+    assert_int_equal(side->pair->outcome.session->key, key);
+    return &side->pair->outcome.session->session;
 }
 
 #define PAIR_TEST(name) cmocka_unit_test_setup_teardown(name, pair_setup, pair_teardown)
