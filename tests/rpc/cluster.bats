@@ -8,7 +8,7 @@ load ../sentinel
 load ../cluster
 
 setup() {
-    if [[ $BATS_TEST_DESCRIPTION == *'keeps its sentinels'* ]]; then setup_sentinels; else setup_nodes; fi
+    if [[ $BATS_TEST_DESCRIPTION =~ keeps\ its\ sentinels|without\ a\ monitor ]]; then setup_sentinels; else setup_nodes; fi
     export KV_STORE=kv+unix://$T/none # until a test has one
 }
 
@@ -180,13 +180,14 @@ interrupt() {
     [ ! -e "$T/n2a/sentinel" ]
     wait_until is $'cache\nshard-2' bash -c "kv -s kv+sentinel://$SENTINELS sentinel status --json | jq -r '.shards[].name'"
     is value kv -s "kv+sentinel://$SENTINELS/cluster" get key
+    grep -qaF "$(address_of s3)" "$T/s1/register-cluster"
     kv sentinel remove "$(address_of s3)"
     kill_node s3
     wait_until map_lacks "$(address_of s3)"
 }
 
 # The map that the sentinels have names that one no more.
-map_lacks() { ! grep -aF "$1" "$T/s1/register-cluster" | grep -qa cluster; }
+map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 
 @test "a move that keeps being cancelled is reported with its reason" {
     is_long
@@ -230,4 +231,62 @@ map_lacks() { ! grep -aF "$1" "$T/s1/register-cluster" | grep -qa cluster; }
     kv set "$(key_of 3)" value
     stop_node squatter
     wait_until status_is '.sentinels[].state' 'up up up'
+}
+
+@test "sentinels without a monitor keep a cluster, and another one after that is dissolved" {
+    is_long
+    for name in s1 s2 s3; do printf '%s\n' "listen = {$(address_of $name)}" "dir = \"$T/$name\"" "sentinels = {$SENTINELS}" >"$T/$name.conf"; done
+    start_sentinel s1 s2 s3
+    CLUSTER_OPTIONS="--sentinels $SENTINELS" start_cluster 1 1
+    [ -z "$(find "$T" -name duty)" ]
+    fill
+    kv cluster dissolve
+    says 1 'know of no cluster' kv -s "kv+sentinel://$SENTINELS" cluster status
+    start_shard 2
+    kv cluster create --sentinels "$SENTINELS" "$(members_of 1)" "$(members_of 2)"
+    kill_node n1a
+    is_filled
+    status_is '.shards[].shard' '2 3'
+}
+
+@test "a replica, a sentinel and a whole shard are replaced as the manual says" {
+    is_long
+    start_cluster 3
+    start_node extra
+    kv cluster add "$(members_of 1),$(address_of extra)"
+    wait_until is shard-1 bash -c "kv sentinel status --json | jq -r '.shards[].name'"
+    key=$(key_of 3)
+    kill_node n3a
+    rm -r "$T/n3a"
+    start_node n3a
+    says 1 'is not shard 3' kv cluster check
+    says 4 'give those up' kv cluster add "$(members_of 3)"
+    kv cluster add --force "$(members_of 3)"
+    kv set "$key" value
+    kv sentinel remove "$(sentinel_of n3a)"
+    kv cluster rebalance
+    wait_until status_is '.sentinels[].state' 'up up up'
+    stop_node extra
+    wait_until on n1a forget "$(address_of extra)"
+    wait_until status_is '.shards[].state' 'ok ok ok'
+    kv cluster check
+}
+
+@test "slots keep moving while their sources, targets and sentinels are killed" {
+    is_long
+    start_cluster 3 1
+    seq 20000 | sed 's!.*!k& &!' | kv import --lines
+    for round in {1..6}; do
+        if ((round % 2)); then order=(move --to $((RANDOM % 3 + 1)) 0-16383); else order=(rebalance); fi
+        victim=$(primary_of $((round % 3 + 1)))
+        kv cluster "${order[@]}" 3>&- &
+        NODE_PID[mover]=$!
+        sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
+        kill_node "$victim"
+        wait "${NODE_PID[mover]}"
+        kv cluster check >/dev/null
+        start_node "$victim"
+        wait_until status_is '.shards[].state, ([.shards[].nodes] | add)' 'ok ok ok 20000'
+    done
+    is 20000 kv exists k{1..20000}
 }
