@@ -246,8 +246,8 @@ static int judge_listing(struct exec *exec)
 static int judge_watch(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    if (knows_part(exec))
-        return PASSES;
+    if (knows_part(exec) || (request->options & KV_OPT_MAP && request->options & KV_OPT_SINCE))
+        return PASSES; /* marks tell of what has moved */
     if (request->options & KV_OPT_MAP || request->node_count == 0)
         return refuse_part(exec);
     for (size_t i = 0; i < request->node_count; i++) {

@@ -267,6 +267,13 @@ void history_note(struct history *history, const struct tree *tree, const struct
 }
 
 /* If a request has more events than fit an answer, none of them is reported. */
+void history_note_mark(struct history *history, const struct effect *effect, const struct history_mark *mark)
+{
+    const struct key key = {.name = bytes_make((const char *)mark, sizeof *mark)};
+    if (history->max)
+        note(history, effect, HISTORY_MARK, false, &key, (struct bytes){0});
+}
+
 void history_end(struct history *history, uint64_t index)
 {
     history->index = index;
@@ -343,6 +350,14 @@ int history_next(const struct history *history, struct history_place *place, str
     *ret_event = (struct history_event){head.index, head.time_ns,        head.kind,
                                         head.dir,   {key, head.key_len}, {key + head.key_len, head.to_len}};
     return 1;
+}
+
+struct history_mark history_mark_of(const struct history_event *event)
+{
+    struct history_mark mark;
+    CHECK(event->kind == HISTORY_MARK && event->key.len == sizeof mark);
+    memcpy(&mark, event->key.data, sizeof mark);
+    return mark;
 }
 
 struct history_place history_here(const struct history *history)

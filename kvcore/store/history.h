@@ -12,6 +12,9 @@
  * without a key has no events: a file without a name, or one so deep that its key would be too long. A file with
  * several names has an event for each, up to HISTORY_NAMES_MAX.
  *
+ * A MARK stands where a shard of a cluster has gained or lost slots. By these a watcher of all shards puts their events in
+ * order (kvcore/client/watch_place.h).
+ *
  * All events of one request share its index, and a reader gets all or none of them: it reads to the end of an index and
  * later continues from there. If a part of an index's events is gone, the floor counts the whole index as gone.
  */
@@ -30,7 +33,8 @@
     X(EXCHANGE, "exchange") /* `key` and `to` have changed places */                                                   \
     X(REMOVE, "remove")                                                                                                \
     X(EXPIRE, "expire") /* removed because it, or everything in it, has expired */                                     \
-    X(EVICT, "evict")   /* removed because the store was full */
+    X(EVICT, "evict")   /* removed because the store was full */                                                       \
+    X(MARK, "mark")     /* has no key: see history_mark_of */
 
 enum history_kind {
 #define X(symbol, name) HISTORY_##symbol,
@@ -45,6 +49,14 @@ struct history_event {
     bool dir; /* the key is a directory's */
     struct bytes key;
     struct bytes to; /* RENAME, EXCHANGE; else empty */
+};
+
+struct history_mark {
+    uint64_t move;
+    uint64_t map, previous; /* versions of the map by which the shard's slots have changed: now, and the time before */
+    uint32_t from, to;
+    bool gives;   /* the shard is the source, ... */
+    bool emptied; /* ... and has no slots left */
 };
 
 struct history_block;
@@ -90,6 +102,8 @@ void history_close(struct history *history);
 /* Notes an effect that has just been applied to the tree. If there is no memory for its event, all events up to its
  * index count as gone. */
 void history_note(struct history *history, const struct tree *tree, const struct effect *effect);
+/* Notes the end of a move, which this effect has brought. */
+void history_note_mark(struct history *history, const struct effect *effect, const struct history_mark *mark);
 /* Call it when the request with this index has ended. */
 void history_end(struct history *history, uint64_t index);
 
@@ -108,6 +122,8 @@ int history_find(struct history *history, uint64_t since, struct history_place *
 /* Reads the next event, borrowed until the next change, and moves `place` behind it. 1; 0: there is none; -ERANGE: it
  * is gone. */
 int history_next(const struct history *history, struct history_place *place, struct history_event *ret_event);
+/* The contents of an event of the kind HISTORY_MARK. */
+struct history_mark history_mark_of(const struct history_event *event);
 /* The place behind all events. */
 struct history_place history_here(const struct history *history);
 

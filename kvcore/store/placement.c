@@ -144,9 +144,11 @@ static int apply_map(struct placement *placement, struct decode *decode)
         return rc == -ENOMEM ? rc : -EBADMSG;
     const struct map_move *move = slot_map_move_of(map, number);
     slot_map_slots_of(map, number, &owned);
-    if (number != placement->number)
+    if (number != placement->number) {
         placement->born = version;
-    if (number != placement->number || memcmp(&owned, &placement->owned, sizeof owned) != 0)
+        placement->since = 0;
+    }
+    if (memcmp(&owned, &placement->owned, sizeof owned) != 0)
         placement->since = map->version;
     if (!move || !placement->move || move->number != placement->move->number)
         placement->stage = STAGE_NONE;

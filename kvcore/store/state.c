@@ -1,5 +1,7 @@
 #include "kvcore/store/state.h"
 
+#include "kvcore/base/id.h"
+
 void state_init(struct store_state *state)
 {
     *state = (struct store_state){0};
@@ -8,8 +10,21 @@ void state_init(struct store_state *state)
 
 static int apply_place(struct store_state *state, const struct effect *effect)
 {
-    uint64_t lead = state->placement.lead;
+    const struct placement *placement = &state->placement;
+    uint64_t lead = placement->lead;
+    struct history_mark mark = {.previous = placement->since};
+    if (placement->move) {
+        mark.move = placement->move->number;
+        mark.from = placement->move->from;
+        mark.to = placement->move->to;
+    }
     int rc = placement_apply(&state->placement, effect->value);
+    if (mark.move && placement->since > mark.previous) {
+        mark.map = placement->since;
+        mark.gives = mark.from == placement->number;
+        mark.emptied = slot_set_count(&placement->owned) == 0;
+        history_note_mark(&state->history, effect, &mark);
+    }
     if (state->placement.lead != lead)
         state->names_index = effect->version + state->placement.lead - lead;
     return rc;
@@ -25,7 +40,9 @@ int state_apply(struct store_state *state, struct effect *effect)
     if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MOVED) &&
         (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_node)))
         state->names_index = effect->version; /* all nodes below have new keys, but keep their versions */
-    history_note(&state->history, state->tree, effect);
+    /* A change of the root is sent to every shard, and told by one. */
+    if (effect->id != ROOT_ID || !state->placement.map || slot_set_has(&state->placement.owned, 0))
+        history_note(&state->history, state->tree, effect);
     return 0;
 }
 

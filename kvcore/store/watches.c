@@ -14,6 +14,7 @@ enum { WATCH_IDLE_INDEXES = 16384, WATCH_IDLE_MS = 10000, SCAN_MAX = 1 << 16 };
 struct question {
     uint64_t since;
     uint32_t limit;
+    bool takes_marks; /* else the answers end where the shard has given slots away */
     size_t count;
     const struct bytes *prefixes;
 };
@@ -89,6 +90,24 @@ static int add_event(struct buf *rows, const struct history_event *event)
     return buf_append(rows, fields, count * sizeof *fields);
 }
 
+static int add_mark(struct buf *rows, const struct history_event *event)
+{
+    struct history_mark mark = history_mark_of(event);
+    const struct kv_field fields[] = {
+        {.name = "index", .number = event->index, .begins = true},
+        {.name = "move", .number = mark.move},
+        {.name = "source", .number = mark.from},
+        {.name = "target", .number = mark.to},
+        {.name = "emptied", .number = mark.emptied},
+    };
+    return buf_append(rows, fields, sizeof fields);
+}
+
+static bool ends_at(const struct question *question, const struct history_event *event)
+{
+    return event->kind == HISTORY_MARK && !question->takes_marks && history_mark_of(event).gives;
+}
+
 /* Gathers the events of whole requests, until there are enough or enough events were compared. *ret_index is the last
  * index that was read. -ERANGE, -ENOMEM. */
 static int gather(struct watches *watches, const struct question *question, struct buf *rows, uint64_t *ret_index)
@@ -102,15 +121,17 @@ static int gather(struct watches *watches, const struct question *question, stru
     if (rc < 0)
         return rc;
     while (history_next(history, &place, &event) > 0) {
-        if (event.index != index && (count >= question->limit || bytes >= WATCH_PAGE_BYTES || seen >= SCAN_MAX)) {
+        bool is_full = count >= question->limit || bytes >= WATCH_PAGE_BYTES || seen >= SCAN_MAX;
+        if (event.index != index && (is_full || ends_at(question, &event))) {
             *ret_index = index;
             return 0;
         }
         index = event.index;
         seen++;
-        if (!concerns(question, &event))
+        bool is_mark = event.kind == HISTORY_MARK;
+        if (is_mark ? !question->takes_marks : !concerns(question, &event))
             continue;
-        rc = add_event(rows, &event);
+        rc = is_mark ? add_mark(rows, &event) : add_event(rows, &event);
         if (rc < 0)
             return rc;
         count++;
@@ -263,6 +284,10 @@ static void tell(struct watches *watches, struct history_place place, uint64_t i
     struct history_event event;
     int rc = 0;
     while (watches->count && (rc = history_next(&watches->store->state.history, &place, &event)) > 0) {
+        if (event.kind == HISTORY_MARK) {
+            wake_all(watches, NULL, index);
+            continue;
+        }
         /* A directory takes everything below it along. */
         if (event.dir && (event.to.len || event.kind == HISTORY_EXPIRE)) {
             wake_all(watches, &event, index);
@@ -348,6 +373,69 @@ static int wait_for_news(struct exec *exec, const struct question *question)
     return 0;
 }
 
+/* Finds where a watcher begins to whom this shard is new: before the first mark after the watcher's map. */
+static int find_first_mark(struct exec *exec, uint64_t *ret_since)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    struct history *history = &exec->store->state.history;
+    uint64_t version = exec->request->map_version;
+    struct history_place place = {history->first, 0};
+    struct history_event event;
+    if (placement->map && placement->since <= version) {
+        *ret_since = history->index;
+        return 0;
+    }
+    while (history_next(history, &place, &event) > 0) {
+        if (event.kind != HISTORY_MARK || event.index <= placement->born || history_mark_of(&event).map <= version)
+            continue;
+        if (history_mark_of(&event).previous > version)
+            break;
+        *ret_since = event.index - 1;
+        return 0;
+    }
+    return kv_reply_fail(
+        exec->reply, -ERANGE,
+        "watch: what has happened at shard %u since it got slots is gone; read the keys anew and watch "
+        "from there, or keep more (watch-history)",
+        placement->number);
+}
+
+/* Refuses a watcher who knows one shard only, and has come to where that has given slots away. */
+static int check_next(struct exec *exec, const struct question *question)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    struct history *history = &exec->store->state.history;
+    struct history_place place;
+    struct history_event event;
+    if (history_find(history, question->since, &place) < 0 || history_next(history, &place, &event) <= 0 ||
+        !ends_at(question, &event))
+        return 0;
+    if (!placement->map)
+        return kv_reply_fail(
+            exec->reply, -ERANGE,
+            "watch: after index %llu keys were at other shards; read the keys anew and watch from there",
+            (unsigned long long)question->since);
+    kv_reply_fail(exec->reply, KV_MOVED,
+                  "watch: slots have moved after index %llu; ask all shards, with the option map",
+                  (unsigned long long)question->since);
+    exec->reply->stamp = placement->map->version;
+    return KV_MOVED;
+}
+
+/* Sets the index behind which the answer begins. */
+static int find_since(struct exec *exec, struct question *question)
+{
+    uint64_t given = exec->request->options & (KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_MAP);
+    if (exec->request->options & KV_OPT_CURSOR && !(given & KV_OPT_SINCE))
+        return kv_reply_fail(
+            exec->reply, -ERANGE,
+            "watch: a cursor is a place among several shards, and this is one node; read the keys anew "
+            "and watch from there");
+    if (given == (KV_OPT_SINCE | KV_OPT_MAP) && question->since == 0 && exec->request->map_version)
+        return find_first_mark(exec, &question->since);
+    return question->takes_marks ? 0 : check_next(exec, question);
+}
+
 int exec_WATCH(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -365,6 +453,7 @@ int exec_WATCH(struct exec *exec)
     struct question question = {.since = request->options & KV_OPT_SINCE ? request->offset
                                                                          : watches->store->state.history.index,
                                 .limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT,
+                                .takes_marks = request->options & KV_OPT_MAP,
                                 .count = request->node_count ? request->node_count : 1,
                                 .prefixes = prefixes};
     question.limit = question.limit < LISTING_MAX ? question.limit : LISTING_MAX;
@@ -375,8 +464,9 @@ int exec_WATCH(struct exec *exec)
             "watch: the store has begun anew since index %llu, which means something else now; read the "
             "keys anew and watch from there",
             (unsigned long long)question.since);
-    if (request->options & KV_OPT_MAP && question.since == 0 && exec->store->state.placement.map)
-        question.since = exec->store->state.placement.born;
+    rc = find_since(exec, &question);
+    if (rc < 0)
+        return rc;
     rc = answer(watches, &question, exec->reply, &exec->seen);
     if (rc == 1 && request->options & KV_OPT_SINCE)
         return wait_for_news(exec, &question);

@@ -172,6 +172,9 @@ static void mirror_apply(struct fixture *fixture, const struct history_event *ev
     snprintf(key, sizeof key, "%.*s", (int)event->key.len, event->key.data);
     snprintf(to, sizeof to, "%.*s", (int)event->to.len, event->to.data);
     switch (event->kind) {
+    case HISTORY_MARK: /* only a cluster has these */
+        fail();
+        break;
     case HISTORY_CREATE:
         mirror_add(fixture, key);
         break;
