@@ -15,6 +15,7 @@ struct own_watch {
     uint64_t lookups;
     bool asking;
     struct kv_request request; /* offset: the index of the last change in the file */
+    struct buf cursor;
     struct kv_ref key;
     struct buf text;
     size_t size; /* what the kernel may know of the text's length */
@@ -116,6 +117,7 @@ static void watch_free(struct own_watch *watch)
 {
     watch->fs->own.watches.files[watch->number] = NULL;
     buf_close(&watch->text);
+    buf_close(&watch->cursor);
     buf_close(&watch->bytes);
     free(watch);
 }
@@ -134,7 +136,7 @@ static bool take(struct own_watch *watch, const struct kv_reply *reply)
     }
     while (events_next(reply, &at, &event)) {
         if (!event.what.data) {
-            event_go_on(&watch->request, &event);
+            event_go_on(&watch->request, &event, &watch->cursor);
             continue;
         }
         watch->request.offset = event.index;

@@ -115,6 +115,8 @@ const struct slot_map *client_map(const struct client *client)
     return map && (map->cluster || map->shard_count > 1 || client->address.by_hash) ? map : NULL;
 }
 
+bool client_in_cluster(const struct client *client) { return client->in_cluster; }
+
 bool client_is_routed(const struct client *client) { return client->router; }
 
 void client_refresh_map(struct client *client, uint64_t version)
@@ -186,9 +188,17 @@ int client_route(struct client *client)
     const struct router_options router_options = {.timeout_ms = options->timeout_ms,
                                                   .for_mount = options->for_mount || options->on_lease};
     int rc = router_new(&members_router_ops, client, &router_options, &client->router);
-    if (rc == 0)
-        router_set_root(client->router, client->root);
-    return rc;
+    if (rc < 0)
+        return rc;
+    client->watchers = watchers_new(client->loop, client->router);
+    if (!client->watchers) {
+        router_free(client->router);
+        client->router = NULL;
+        return -ENOMEM;
+    }
+    router_set_watcher(client->router, watchers_backend(client->watchers));
+    router_set_root(client->router, client->root);
+    return 0;
 }
 
 static void client_discard(struct client *client)
@@ -201,7 +211,7 @@ static void client_discard(struct client *client)
 
 void client_settle(struct client *client)
 {
-    if (!client->timer_closed || !TAILQ_EMPTY(&client->members))
+    if (!client->timer_closed || client->watchers || !TAILQ_EMPTY(&client->members))
         return;
     void (*on_closed)(void *user) = client->on_closed;
     void *user = client->on_closed_user;
@@ -214,6 +224,13 @@ static void on_timer_closed(uv_handle_t *timer)
 {
     struct client *client = timer->data;
     client->timer_closed = true;
+    client_settle(client);
+}
+
+static void on_watchers_closed(void *user)
+{
+    struct client *client = user;
+    client->watchers = NULL;
     client_settle(client);
 }
 
@@ -277,8 +294,10 @@ void client_free(struct client *client, void (*on_closed)(void *user), void *use
     client->closing = true;
     client->on_closed = on_closed;
     client->on_closed_user = user;
-    if (client->router)
+    if (client->router) {
         router_stop(client->router, -ECANCELED);
+        watchers_free(client->watchers, on_watchers_closed, client);
+    }
     TAILQ_FOREACH(member, &client->members, list)
         member_close(member);
     uv_close((uv_handle_t *)&client->timer, on_timer_closed);
@@ -291,7 +310,11 @@ struct patience {
     bool over, closed;
 };
 
-static void on_patience_over(uv_timer_t *timer) { ((struct patience *)timer)->over = true; }
+static void on_patience_over(uv_timer_t *timer)
+{
+    ((struct patience *)timer)->over = true;
+    uv_stop(timer->loop);
+}
 
 static void on_patience_closed(uv_handle_t *handle) { ((struct patience *)handle)->closed = true; }
 
@@ -353,6 +376,7 @@ int client_await(struct client *client, uint32_t timeout_ms, char *ret_why, size
 
 struct waiting_call {
     struct kv_call call;
+    uv_loop_t *loop;
     struct reply_copy *answer;
     bool done;
 };
@@ -362,11 +386,12 @@ static void on_waited_for(struct kv_call *call, const struct kv_reply *reply)
     struct waiting_call *waiting = (struct waiting_call *)call;
     reply_copy_set(waiting->answer, reply);
     waiting->done = true;
+    uv_stop(waiting->loop); /* after a timer the turn would go on to wait for the sockets */
 }
 
 const struct kv_reply *client_call_at(struct client *client, uint32_t shard, const struct kv_request *request)
 {
-    struct waiting_call waiting = {.call.on_reply = on_waited_for, .answer = &client->answer};
+    struct waiting_call waiting = {.call.on_reply = on_waited_for, .loop = client->loop, .answer = &client->answer};
     uv_update_time(client->loop);
     const struct kv_reply *reply = shard ? client_submit_to(client, shard, request, &waiting.call)
                                          : submit(&client->backend, request, &waiting.call);

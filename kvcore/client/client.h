@@ -136,6 +136,9 @@ int client_leave_out(struct client *client, uint32_t shard, bool left_out);
 const struct kv_reply *client_submit_to(struct client *client, uint32_t shard, const struct kv_request *request,
                                         struct kv_call *call);
 
+/* Has the node last said that it is in a cluster? Also for a client that stays with this node. */
+bool client_in_cluster(const struct client *client);
+
 /* Does the client spread its requests, or is it about to? */
 bool client_is_routed(const struct client *client);
 

@@ -25,12 +25,28 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
             ret_event->to = field->text;
         else if (strcmp(field->name, "dir") == 0)
             ret_event->dir = field->number;
+        else if (strcmp(field->name, "cursor") == 0)
+            ret_event->cursor = field->text;
+        else if (strcmp(field->name, "move") == 0)
+            ret_event->move = field->number;
+        else if (strcmp(field->name, "source") == 0)
+            ret_event->from_shard = (uint32_t)field->number;
+        else if (strcmp(field->name, "target") == 0)
+            ret_event->to_shard = (uint32_t)field->number;
+        else if (strcmp(field->name, "emptied") == 0)
+            ret_event->emptied = field->number;
     } while (*at < reply->count && !reply->fields[*at].begins);
     return true;
 }
 
-void event_go_on(struct kv_request *request, const struct event *last)
+void event_go_on(struct kv_request *request, const struct event *last, struct buf *cursor)
 {
+    cursor->len = 0;
+    request->options &= ~(uint64_t)KV_OPT_CURSOR;
+    /* Without memory for the cursor, `history` leads to the client's recent cursors. */
+    if (last->cursor.len && buf_append(cursor, last->cursor.data, last->cursor.len) == 0)
+        request->options |= KV_OPT_CURSOR;
+    request->after = buf_bytes(cursor);
     request->options |= KV_OPT_SINCE | KV_OPT_HISTORY;
     request->offset = last->index;
     request->if_version = last->history;

@@ -46,6 +46,7 @@ static void on_identity(void *user, const struct identity *identity, bool is_new
     struct member *member = user;
     struct client *client = member->client;
     const struct router_claim claim = claim_of(identity);
+    client->in_cluster = identity->cluster && !identity->is_proxy;
     if (identity->is_proxy && (client->options.lasting || wants_lease(client)))
         begin_routing(client, ROUTER_NO_SHARD);
     else if (identity->cluster && !identity->is_proxy)
@@ -356,6 +357,7 @@ static void on_map(void *user, bool moved)
         describe(client, entry, text, sizeof text);
         channel_describe(member->channel, text, entry->number, bytes_of(entry->addresses));
     }
+    watchers_see_map(client->watchers);
     if (moved && client->until_ms)
         recall_root(client);
     if (client->options.on_map)

@@ -509,7 +509,8 @@ void route_admit(struct route *route)
         hold(route);
     } else if (route->pinned) {
         send_to(route, route->pinned);
-    } else if (route->request.op == KV_OP_WATCH && router->watcher) {
+    } else if (route->request.op == KV_OP_WATCH && router->watcher &&
+               (router->map->cluster || router->map->shard_count > 1)) {
         submit(route, NULL, &route->request);
     } else if (route->lane_count ? !keys_begin(route)
                                  : !root_begin(route) && !all_begin(route) && !relay_begin(route)) {

@@ -69,7 +69,7 @@ void router_tick(struct router *router);
 const struct kv_reply *router_submit_to(struct router *router, uint32_t shard, const struct kv_request *request,
                                         struct kv_call *call);
 
-/* KV_OP_WATCH goes to this backend from now on, once there is a map; without one it goes to a single shard. Borrows. */
+/* KV_OP_WATCH goes to this backend from now on, if the map is a cluster's or has several nodes. Borrows. */
 void router_set_watcher(struct router *router, struct backend *watcher);
 
 /* Callers see this directory as the root (root.h). */

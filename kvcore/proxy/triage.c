@@ -22,7 +22,7 @@ enum triage triage_of(const struct kv_request *request)
     case KV_OP_TMPFILE:
         return TRIAGE_HOLD;
     case KV_OP_WATCH:
-        return triage_waits(request) ? TRIAGE_WATCH : TRIAGE_PASS;
+        return TRIAGE_WATCH; /* the first one too: its client remembers the place that it gives */
     default:
         break;
     }

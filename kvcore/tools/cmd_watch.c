@@ -1,6 +1,6 @@
 /* kv watch: prints changes as they happen.
  *
- * Each answer ends with the index from which to continue. So no event is lost or printed twice, neither between two
+ * Each answer ends with the place from which to continue: an index, or with several shards a cursor. So no event is lost or printed twice, neither between two
  * requests nor while the server is away; then the client library repeats the request by itself.
  */
 #include "kvcore/tools/commands.h"
@@ -8,6 +8,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/ignored.h"
 #include "kvcore/client/events.h"
+#include "kvcore/client/watch_place.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/output.h"
 
@@ -18,6 +19,8 @@
 struct watch {
     struct tool *tool;
     struct kv_request request;
+    struct buf cursor;
+    bool places;   /* print the place behind each page */
     int64_t count; /* number of events still to print; 0: no limit */
     bool raw;      /* print keys without quotes where the line stays unambiguous */
     bool any;      /* an event was printed */
@@ -44,14 +47,32 @@ static void print_json(const struct event *event)
     fputc('\n', stdout);
 }
 
+/* What --since takes to go on behind the last row of an answer. The caller frees it. */
+static char *place_text(const struct event *last)
+{
+    char *text;
+    CHECK((last->cursor.len ? asprintf(&text, "%.*s", (int)last->cursor.len, last->cursor.data)
+                            : asprintf(&text, "%" PRIu64, last->index)) >= 0);
+    return text;
+}
+
+static void print_place(const struct watch *watch, const struct event *last)
+{
+    char *text = place_text(last);
+    printf(watch->tool->json ? "{\"event\":\"place\",\"place\":\"%s\"}\n" : "%s place\n", text);
+    free(text);
+}
+
 /* Prints the events of a page, and continues behind them. True: the requested number was printed. */
 static bool print_page(struct watch *watch, const struct kv_reply *reply)
 {
     struct event event;
     bool enough = false;
-    for (size_t at = 0; !enough && events_next(reply, &at, &event);) {
+    for (size_t at = 0; events_next(reply, &at, &event) && !(enough && event.what.data);) {
         if (!event.what.data) {
-            event_go_on(&watch->request, &event);
+            event_go_on(&watch->request, &event, &watch->cursor);
+            if (watch->places)
+                print_place(watch, &event);
             continue;
         }
         if (watch->tool->json)
@@ -85,11 +106,14 @@ static void on_timer(uv_timer_t *timer)
 static void on_state(void *user, bool is_connected, const char *why)
 {
     struct watch *watch = user;
-    if (is_connected && watch->lost)
+    bool has_place = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
+    if (is_connected && watch->lost && watch->request.options & KV_OPT_CURSOR)
+        tool_complain(watch->tool, "connected again, goes on where it was");
+    else if (is_connected && watch->lost)
         tool_complain(watch->tool, "connected again, goes on behind index %" PRIu64, watch->request.offset);
-    else if (!is_connected && watch->request.options & KV_OPT_SINCE && !watch->lost)
+    else if (!is_connected && has_place && !watch->lost)
         tool_complain(watch->tool, "%s; goes on when the server is back", why);
-    watch->lost = !is_connected && watch->request.options & KV_OPT_SINCE;
+    watch->lost = !is_connected && has_place;
 }
 
 static int connect_to(struct watch *watch, int64_t timeout_ms)
@@ -131,26 +155,41 @@ static int follow(struct watch *watch)
 
 /* --- the command ------------------------------------------------------------------------------------------------ */
 
-/* Prints the store's present index, for a later --since. */
+/* Prints the store's present place, for a later --since. */
 static int print_index(struct watch *watch)
 {
     const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
     int exit_code = tool_check(watch->tool, NULL, reply);
     struct event last;
     size_t at = 0;
-    if (exit_code == EXIT_OK && events_next(reply, &at, &last))
-        printf("%" PRIu64 "\n", last.index);
-    return exit_code;
+    if (exit_code != EXIT_OK || !events_next(reply, &at, &last))
+        return exit_code;
+    char *text = place_text(&last);
+    printf(watch->tool->json && last.cursor.len ? "\"%s\"\n" : "%s\n", text);
+    free(text);
+    return EXIT_OK;
+}
+
+/* An index, or a cursor. */
+static void parse_since(const struct args *args, const char *text, struct kv_request *request)
+{
+    struct watch_place place = {0};
+    request->after = bytes_of(text);
+    request->options = watch_place_decode(&place, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
+    watch_place_close(&place);
+    if (request->options == KV_OPT_SINCE)
+        request->offset = (uint64_t)args_integer(args, "--since", text, 0, INT64_MAX);
 }
 
 int run_watch(struct tool *tool, int argc, char **argv)
 {
-    enum { OPTION_TIMEOUT = 256, OPTION_INDEX, OPTION_RAW };
+    enum { OPTION_TIMEOUT = 256, OPTION_INDEX, OPTION_RAW, OPTION_PLACES };
     static const struct option options[] = {{"since", required_argument, NULL, 's'},
                                             {"count", required_argument, NULL, 'c'},
                                             {"timeout", required_argument, NULL, OPTION_TIMEOUT},
                                             {"index", no_argument, NULL, OPTION_INDEX},
                                             {"raw", no_argument, NULL, OPTION_RAW},
+                                            {"places", no_argument, NULL, OPTION_PLACES},
                                             ARGS_COMMON};
     struct args args;
     struct watch watch = {.tool = tool, .request = {.op = KV_OP_WATCH}};
@@ -160,8 +199,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
     for (int option; (option = args_next(&args)) != ARGS_END;)
         switch (option) {
         case 's':
-            watch.request.offset = (uint64_t)args_integer(&args, "--since", optarg, 0, INT64_MAX);
-            watch.request.options = KV_OPT_SINCE;
+            parse_since(&args, optarg, &watch.request);
             break;
         case 'c':
             watch.count = args_integer(&args, "--count", optarg, 1, INT64_MAX);
@@ -171,6 +209,9 @@ int run_watch(struct tool *tool, int argc, char **argv)
             break;
         case OPTION_RAW:
             watch.raw = true;
+            break;
+        case OPTION_PLACES:
+            watch.places = true;
             break;
         case OPTION_INDEX:
             only_index = true;
@@ -193,6 +234,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
         tool->client = NULL;
         uv_run(tool->loop, UV_RUN_DEFAULT);
     }
+    buf_close(&watch.cursor);
     free(prefixes);
     return exit_code;
 }
