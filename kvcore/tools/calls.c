@@ -10,6 +10,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     struct calls_slot *slot = (struct calls_slot *)call;
     reply_copy_set(&slot->copy, reply);
     slot->calls->under_way--;
+    tool_wake(slot->calls->tool);
 }
 
 int calls_init(struct calls *calls, struct tool *tool, size_t count)
@@ -49,5 +50,5 @@ void calls_submit(struct calls *calls, size_t slot, const struct kv_request *req
 void calls_wait(struct calls *calls)
 {
     while (calls->under_way)
-        uv_run(calls->tool->loop, UV_RUN_ONCE);
+        tool_wait(calls->tool);
 }

@@ -1,8 +1,12 @@
 /* Commands about the node itself: info, ping. */
 #include "kvcore/tools/commands.h"
 
+#include "kvcore/base/check.h"
+#include "kvcore/client/merge.h"
+#include "kvcore/rpc/reply_copy.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/output.h"
+#include "kvcore/tools/shards.h"
 
 #include <ctype.h>
 #include <inttypes.h>
@@ -54,7 +58,7 @@ static json_t *object_get_or_new(json_t *object, const char *name)
     return member;
 }
 
-static void info_print_json(const struct kv_reply *reply)
+static json_t *info_json(const struct kv_reply *reply)
 {
     json_t *root = json_object();
     for (size_t i = 0; i < reply->count; i++) {
@@ -65,24 +69,153 @@ static void info_print_json(const struct kv_reply *reply)
         json_t *value = field->text.data ? output_json_bytes(field->text) : json_integer((json_int_t)field->number);
         json_object_set_new(object, field_name(field->name), value);
     }
-    output_json(root);
+    return root;
+}
+
+/* --- info of several shards --- */
+
+#define SHARDS_SECTION "shards"
+
+/* The other sections are about a node, and sums of them would mean nothing. */
+static bool has_totals(struct bytes section)
+{
+    static const char *const sections[] = {"memory", "keyspace", "stats", "sessions", "locks", "clients", "net"};
+    for (size_t i = 0; i < sizeof sections / sizeof sections[0]; i++)
+        if (bytes_equal(section, bytes_of(sections[i])))
+            return true;
+    return false;
+}
+
+static const struct kv_field *field_of(const struct kv_reply *reply, const char *name)
+{
+    for (size_t i = 0; i < reply->count; i++)
+        if (strcmp(reply->fields[i].name, name) == 0)
+            return &reply->fields[i];
+    return NULL;
+}
+
+static json_t *shard_json(const struct shards *shards, const struct kv_reply *info)
+{
+    static const char *const names[] = {"keyspace.nodes", "memory.used_bytes", "memory.max_bytes",
+                                        "clients.connections", "stats.requests"};
+    json_t *line = json_pack("{ssss}", "address", shards->address, "state", info->error ? "down" : "up");
+    for (size_t i = 0; !info->error && i < sizeof names / sizeof names[0]; i++) {
+        const struct kv_field *field = field_of(info, names[i]);
+        json_object_set_new(line, field_name(names[i]), json_integer(field ? (json_int_t)field->number : 0));
+    }
+    return line;
+}
+
+/* Sums up the shards that answer, and adds a member to `lines` for each shard. */
+static int gather_shards(struct tool *tool, struct reply_copy *totals, json_t *lines)
+{
+    const struct kv_request request = {.op = KV_OP_INFO};
+    struct shards shards;
+    char name[32];
+    int worst = shards_begin(&shards, tool);
+    while (shards_next(&shards)) {
+        const struct kv_reply *info = tool_call(tool, &request);
+        snprintf(name, sizeof name, "shard%" PRIu32, tool->shard);
+        json_object_set_new(lines, name, shard_json(&shards, info));
+        if (info->error) {
+            int exit_code = tool_check(tool, NULL, info);
+            worst = exit_code > worst ? exit_code : worst;
+        } else if (totals->reply.count) {
+            merge_figures(totals->items, totals->reply.count, info);
+        } else {
+            CHECK(reply_copy_set(totals, info) == 0);
+        }
+    }
+    shards_end(&shards);
+    return worst;
+}
+
+static void take_totals(struct reply_copy *own, const struct kv_reply *totals)
+{
+    struct kv_field *fields = own->items;
+    for (size_t i = 0; i < own->reply.count; i++) {
+        const struct kv_field *total = field_of(totals, fields[i].name);
+        if (total && has_totals(bytes_make(fields[i].name, section_len(fields[i].name))))
+            fields[i].number = total->number;
+    }
+}
+
+/* "shard1:address=a:7400,state=up,nodes=7,..." */
+static void print_shards(json_t *lines)
+{
+    const char *name, *field;
+    json_t *line, *value;
+    puts("# Shards");
+    json_object_foreach(lines, name, line)
+    {
+        const char *before = ":";
+        fputs(name, stdout);
+        json_object_foreach(line, field, value)
+        {
+            if (json_is_string(value))
+                printf("%s%s=%s", before, field, json_string_value(value));
+            else
+                printf("%s%s=%" JSON_INTEGER_FORMAT, before, field, json_integer_value(value));
+            before = ",";
+        }
+        fputc('\n', stdout);
+    }
+}
+
+/* `lines`: of the shards; NULL: none are shown. */
+static void info_show(const struct tool *tool, const struct kv_reply *reply, json_t *lines)
+{
+    if (tool->json) {
+        json_t *root = info_json(reply);
+        if (lines)
+            json_object_set(root, SHARDS_SECTION, lines);
+        output_json(root);
+        return;
+    }
+    info_print(reply);
+    if (lines && reply->count)
+        fputc('\n', stdout);
+    if (lines)
+        print_shards(lines);
+}
+
+/* Shows the node's answer with totals in place of its own counts. */
+static int info_show_all(struct tool *tool, const struct kv_reply *reply, bool with_lines)
+{
+    struct reply_copy own = {0}, totals = {0};
+    json_t *lines = json_object();
+    CHECK(reply_copy_set(&own, reply) == 0);
+    int exit_code = gather_shards(tool, &totals, lines);
+    take_totals(&own, &totals.reply);
+    info_show(tool, &own.reply, with_lines ? lines : NULL);
+    json_decref(lines);
+    reply_copy_close(&totals);
+    reply_copy_close(&own);
+    return exit_code;
 }
 
 int run_info(struct tool *tool, int argc, char **argv)
 {
+    static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 1);
+    bool only_node = false;
+    args_begin(&args, tool, argc, argv, "", options);
+    while (args_next(&args) != ARGS_END)
+        only_node = true;
+    args_expect(&args, 0, 1);
+    bool only_lines = args.count && strcmp(args.words[0], SHARDS_SECTION) == 0;
     struct kv_request request = {.op = KV_OP_INFO};
     if (args.count)
         request.name = bytes_of(args.words[0]);
     const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, NULL, reply);
-    if (exit_code)
-        return exit_code;
-    if (tool->json)
-        info_print_json(reply);
-    else
-        info_print(reply);
+    bool several = !only_node && tool->client && (tool->address.by_hash || client_in_cluster(tool->client));
+    if (several && only_lines)
+        return info_show_all(tool, &(struct kv_reply){.kind = KV_REPLY_MAP}, true);
+    if (reply->error)
+        return tool_check(tool, NULL, reply);
+    if (several && (!args.count || has_totals(request.name)))
+        return info_show_all(tool, reply, !args.count);
+    info_show(tool, reply, NULL);
     return EXIT_OK;
 }
 

@@ -3,6 +3,7 @@
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
 #include "kvcore/tools/output.h"
+#include "kvcore/tools/shards.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -52,24 +53,52 @@ static int await_snapshot(struct tool *tool, uint64_t index)
     return exit_code;
 }
 
-int run_snapshot(struct tool *tool, int argc, char **argv)
+/* `address`: of the shard, to print before the index; "": there is only one. Adds the index to `all`. */
+static int take_snapshot(struct tool *tool, bool wait, const char *address, json_t *all)
 {
-    static const struct option options[] = {{"wait", no_argument, NULL, 'w'}, ARGS_COMMON};
-    struct args args;
-    bool wait = false;
-    args_begin(&args, tool, argc, argv, "w", options);
-    while (args_next(&args) != ARGS_END)
-        wait = true;
-    args_expect(&args, 0, 0);
     struct kv_request request = {.op = KV_OP_SNAPSHOT};
     const struct kv_reply *reply = tool_call(tool, &request);
     uint64_t index = reply->uint;
     int exit_code = tool_check(tool, NULL, reply);
     if (exit_code == EXIT_OK && wait)
         exit_code = await_snapshot(tool, index);
-    if (exit_code == EXIT_OK)
-        printf("%" PRIu64 "\n", index);
+    if (exit_code == EXIT_OK && *address && tool->json)
+        json_object_set_new(all, address, json_integer((json_int_t)index));
+    else if (exit_code == EXIT_OK)
+        printf("%s%s%" PRIu64 "\n", address, *address ? " " : "", index);
     return exit_code;
+}
+
+/* Goes on after a shard that fails. */
+static int take_snapshots(struct tool *tool, bool wait)
+{
+    struct shards shards;
+    json_t *all = json_object();
+    int worst = shards_begin(&shards, tool);
+    while (shards_next(&shards)) {
+        int exit_code = take_snapshot(tool, wait, shards.address, all);
+        worst = exit_code > worst ? exit_code : worst;
+    }
+    if (tool->json && shards.map)
+        output_json(json_incref(all));
+    json_decref(all);
+    shards_end(&shards);
+    return worst;
+}
+
+int run_snapshot(struct tool *tool, int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"wait", no_argument, NULL, 'w'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
+    struct args args;
+    bool wait = false, all = tool->address.by_hash;
+    args_begin(&args, tool, argc, argv, "w", options);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        wait |= option == 'w';
+        all |= option == 'a';
+    }
+    args_expect(&args, 0, 0);
+    return all ? take_snapshots(tool, wait) : take_snapshot(tool, wait, "", NULL);
 }
 
 int run_sync(struct tool *tool, int argc, char **argv)

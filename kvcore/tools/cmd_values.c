@@ -307,14 +307,20 @@ static const char *mset_culprit(struct tool *tool, char **words, int count, int 
 
 int run_mset(struct tool *tool, int argc, char **argv)
 {
+    static const struct option options[] = {{"split", no_argument, NULL, 'p'}, ARGS_COMMON};
     struct args args;
-    args_words(&args, tool, argc, argv, 2, 2 * REFS_MAX);
+    uint64_t split = 0;
+    args_begin(&args, tool, argc, argv, "", options);
+    while (args_next(&args) != ARGS_END)
+        split = KV_OPT_SPLIT;
+    args_expect(&args, 2, 2 * REFS_MAX);
     if (args.count % 2)
         args_fail(&args, "the last key has no value");
     size_t count = (size_t)args.count / 2;
     struct kv_ref *refs = tool_refs_new(args.words, args.count, 2);
     struct bytes *values = values_new(args.words, args.count);
-    struct kv_request request = {.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = count};
+    struct kv_request request = {
+        .op = KV_OP_MSET, .options = split, .nodes = refs, .values = values, .node_count = count};
     const struct kv_reply *reply = tool_call(tool, &request);
     free(values);
     free(refs);

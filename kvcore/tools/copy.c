@@ -102,7 +102,7 @@ static int copy_data(struct copy *copy, struct source *source, struct sink *sink
     return sink->end(sink, copy, item, rc);
 }
 
-static int copy_item(struct copy *copy, struct source *source, struct sink *sink, struct item *item)
+int copy_item(struct copy *copy, struct source *source, struct sink *sink, struct item *item)
 {
     int rc = item->link ? 0 : source->open(source, copy, item);
     if (rc == 0)

@@ -89,6 +89,9 @@ struct copy {
 /* 0, or the negative error that ended the copy. Does not close source and sink. */
 int copy_run(struct copy *copy, struct source *source, struct sink *sink);
 
+/* Copies one item that the source has returned, and does not count it. A negative error concerns only this item. */
+int copy_item(struct copy *copy, struct source *source, struct sink *sink, struct item *item);
+
 /* Reports and counts an item that has failed. */
 void copy_complain(struct copy *copy, const char *path, int rc, const char *text);
 
@@ -97,6 +100,8 @@ void copy_complain(struct copy *copy, const char *path, int rc, const char *text
 /* Reads from a store, everything below the key ("": the root). `into`: the machine's directory that receives the copy,
  * which is skipped if it lies on a mount of this store; NULL: the copy goes elsewhere. */
 struct source *source_store_new(struct tool *tool, const char *key, const char *into);
+/* Makes the key of a new source_store, which is no directory, its one item, in place of `next`. */
+int source_store_single(struct source *source, struct item *ret_item);
 /* Writes to a store, below the key. `empty`: nothing is there yet, so existing items need not be looked for. `sorted`:
  * items come in the order of their names, and a directory's whole contents directly after it. */
 struct sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted);

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/slot.h"
 #include "kvcore/tools/output.h"
 
 #include <stdlib.h>
@@ -119,6 +120,16 @@ static const char *next_for_directory(enum kv_op op)
     default:
         return NULL;
     }
+}
+
+const char *explain_apart(enum kv_op op, const char *from, const char *to)
+{
+    if (key_slot(bytes_of(from)) == key_slot(bytes_of(to)))
+        return NULL;
+    if (op == KV_OP_LINK)
+        return "kv ln -s makes a symbolic link, which may lead to any shard";
+    return "mv on a mount copies and removes; so do, for a directory, kv export FROM DIR, kv import DIR TO and kv rm "
+           "-r FROM";
 }
 
 const char *explain_next(enum kv_op op, const char *key, int code)

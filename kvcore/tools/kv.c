@@ -57,8 +57,11 @@ static const struct command commands[] = {
      VALUE_HELP "A gap before OFFSET reads as zeros and takes no memory.\n", run_setrange},
     {"mget", "KEY...", "Print the values of several keys, one a line",
      "A key that is missing is shown as (nil), in JSON as null.\n", run_mget},
-    {"mset", "KEY VALUE [KEY VALUE]...", "Give several keys their values, all at once or none",
-     "The keys must lie in one slot: their first components are equal, or bear the same {tag}.\n", run_mset},
+    {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Give several keys their values, all at once or none",
+     "Where the store has several shards the keys must lie on one, as they do if their first components are equal or\n"
+     "bear the same {tag}.\n\n"
+     "  --split    accept keys of several shards: each shard sets its own at once, and one may fail alone\n",
+     run_mset},
     {"expire", "KEY DURATION", "Let a key, or a directory with all in it, expire after this time", DURATION_HELP,
      run_expire},
     {"ttl", "[--ms] KEY", "Print the seconds until a key expires, -1 when it does not",
@@ -86,7 +89,8 @@ static const struct command commands[] = {
      "  -f, --force        a key that is not there is no error\n",
      run_rm},
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory, in one step",
-     "As rename(2): what TO was is replaced.\n\n"
+     "As rename(2): what TO was is replaced. Between two shards of a cluster only a file with one name can be "
+     "renamed.\n\n"
      "  -n, --no-replace    fail if there is TO\n"
      "  --exchange          let the two change places\n",
      run_mv},
@@ -128,7 +132,7 @@ static const struct command commands[] = {
      "  --repair OUT    write a copy that starts, with all up to the damage; what was given stays as it "
      "is\n" QUIET_HELP,
      run_check},
-    {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--index] [PREFIX]...",
+    {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
      "Print what changes, as it happens",
      "PREFIX is a key, or that of a directory with all that is below it; without one everything counts. Each line is\n"
      "INDEX EVENT KEY, with -> KEY behind it where two are concerned. An EVENT is create, change (of the value), "
@@ -138,12 +142,18 @@ static const struct command commands[] = {
      "  -c, --count N         end after N lines\n"
      "  --timeout DURATION    end after this time; exit code 1 if there were no lines, or fewer than N\n"
      "  --raw                 do not quote keys for a shell, save those with a line end; for `while read`\n"
+     "  --places              behind each batch of lines print `INDEX place`, for --since\n"
      "  --index               only print the INDEX at which the store stands, for --since\n\n"
+     "Each shard counts by itself: with several, --since takes only the longer texts that --index and --places print.\n"
      "While the server is away it waits, and goes on where it was. Exit code 5: what followed INDEX is forgotten.\n",
      run_watch},
-    {"info", "[SECTION]", "Show the server's figures, all or of one section", NULL, run_info},
-    {"clients", "[--kill SESSION]", "Show who is connected, or away for a moment",
+    {"info", "[--node] [SECTION]", "Show the server's figures, all or of one section",
+     "Of several shards the counts are totals, and the section shards has a line for each.\n\n"
+     "  --node    only those of the node that -s names\n",
+     run_info},
+    {"clients", "[--all | --kill SESSION]", "Show who is connected, or away for a moment",
      "LEASES, LOCKS and HELD (files without a name) are what the session has.\n\n"
+     "  --all             at the primaries of all shards, not only at the node that -s names\n"
      "  --kill SESSION    end it: it loses all that, and its connection\n",
      run_clients},
     {"locks", "[KEY]", "Show who has locks on files, and who waits for one",
@@ -207,9 +217,10 @@ static const struct command commands[] = {
      "  -q, --quiet         print nothing but errors\n",
      run_cluster},
     {"sync", "", "Wait until all that was changed is on the server's disk", NULL, run_sync},
-    {"snapshot", "[-w]", "Have the server write a snapshot of all it holds",
+    {"snapshot", "[-w] [--all]", "Have the server write a snapshot of all it holds",
      "It prints the index of the last change that the snapshot holds, and returns while it is being written.\n\n"
-     "  -w, --wait    return when it is on disk; on a terminal with a progress bar\n",
+     "  -w, --wait    return when it is on disk; on a terminal with a progress bar\n"
+     "  --all         at the primaries of all shards, not only at the node that -s names\n",
      run_snapshot},
     {"ping", "[-c COUNT] [-i DURATION]", "See whether the server answers",
      "  -c, --count COUNT          so many times, and print how long each took\n"

@@ -8,6 +8,9 @@
  * renamed when all answers say that it is complete. So nobody ever reads an incomplete file. Times are set last, so
  * that a file with the right mtime is complete.
  *
+ * SHARDS. A temporary name lies in the slot of the final one, so the rename stays on one shard. A further name of a file
+ * that lies on another shard becomes a copy of it, as with cp(1) between two file systems.
+ *
  * EXISTING ITEMS. If items come in the order of their names, as from a directory of the machine, they are compared with
  * the store's own listings in the same order. That takes one request for each page, and none below a directory that was
  * just made. Items in any other order are looked up one by one.
@@ -16,7 +19,10 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/slot.h"
+#include "kvcore/tools/id_paths.h"
 #include "kvcore/tools/listing.h"
+#include "kvcore/tools/output.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -65,6 +71,7 @@ struct sink_store {
     bool is_there;        /* a node with the current item's key exists, ... */
     struct kv_attr there; /* ... with these attributes */
     struct there *dirs;
+    struct id_paths copies; /* keys that became copies instead of links, by their slot and the original's id */
     size_t puts, put_bytes;
     char key[KEY_BYTES_MAX + 1];                /* key of the current item */
     char name[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
@@ -83,6 +90,7 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
 {
     struct put *put = (struct put *)call;
     struct copy *copy = put->store->copy;
+    tool_wake(put->store->tool);
     put->store->puts--;
     put->store->put_bytes -= put->bytes;
     if (reply->error && reply->error != put->forgiven) {
@@ -96,7 +104,7 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
 static void wait_for(struct sink_store *store, size_t puts, size_t bytes)
 {
     while (store->puts > puts || store->put_bytes > bytes)
-        uv_run(store->tool->loop, UV_RUN_ONCE);
+        tool_wait(store->tool);
 }
 
 /* Sends a request for the item with this path. `forgiven`: an error that does not count, or 0. */
@@ -269,6 +277,44 @@ static int make_dir(struct sink_store *store, const struct item *item)
     return rc < 0 ? rc : dir_enter(store, item, fresh);
 }
 
+/* Makes the current key a copy of `first`. */
+static int make_copy(struct sink_store *store, const struct item *item, const char *first)
+{
+    struct source *source = source_store_new(store->tool, first, NULL);
+    struct item original;
+    if (!source)
+        return -ENOMEM;
+    int rc = source_store_single(source, &original);
+    original.path = item->path;
+    if (rc == 0)
+        rc = copy_item(store->copy, source, &store->sink, &original);
+    source->close(source);
+    if (rc < 0)
+        return rc;
+    progress_clear(&store->copy->progress);
+    fprintf(stderr, "kv: %s ", store->tool->command->name);
+    output_name(stderr, bytes_of(store->key), true);
+    fputs(": is a copy, and no hard link, since ", stderr);
+    output_name(stderr, bytes_of(first), true);
+    fputs(" lies on another shard\n", stderr);
+    return 0;
+}
+
+/* Links two keys that may lie on different shards. */
+static int link_across(struct sink_store *store, const struct item *item, const char *first, struct kv_request *link)
+{
+    struct kv_attr attr;
+    wait_for(store, 0, 0);
+    int rc = tool_call(store->tool, link)->error;
+    if (rc != -EXDEV || (rc = tool_stat(store->tool, first, 0, &attr)) < 0)
+        return rc;
+    const char *copy = id_paths_meet(&store->copies, key_slot(link->target.name), attr.id, store->key);
+    if (!copy)
+        return make_copy(store, item, first);
+    link->node = tool_ref(copy);
+    return put(store, item->path, link, 0);
+}
+
 static int make_link(struct sink_store *store, const struct item *item)
 {
     char first[KEY_BYTES_MAX + 1];
@@ -277,6 +323,8 @@ static int make_link(struct sink_store *store, const struct item *item)
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
     struct kv_request link = {.op = KV_OP_LINK, .node = tool_ref(first), .target = tool_ref(store->key)};
+    if (key_slot(link.node.name) != key_slot(link.target.name))
+        return link_across(store, item, first, &link);
     return put(store, item->path, &link, 0);
 }
 
@@ -322,8 +370,11 @@ static int store_make(struct sink *sink, struct copy *copy, const struct item *i
 static int begin_temporary(struct sink_store *store, const struct item *item)
 {
     size_t dir_len = (size_t)(last_name(store->key) - store->key);
-    snprintf(store->name, sizeof store->name, "%.*s.kv-%ld-%u", (int)dir_len, store->key, (long)getpid(),
-             store->temporary++);
+    unsigned slot = key_slot(bytes_of(store->key));
+    long pid = getpid();
+    do /* in the root, one of about 16384 numbers fits */
+        snprintf(store->name, sizeof store->name, "%.*s.kv-%ld-%u", (int)dir_len, store->key, pid, store->temporary++);
+    while (key_slot(bytes_of(store->name)) != slot);
     struct kv_request create = {
         .op = KV_OP_CREATE, .node = tool_ref(store->name), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
     int rc = put(store, item->path, &create, 0);
@@ -410,6 +461,7 @@ static void store_close(struct sink *sink)
     wait_for(store, 0, 0);
     while (store->dirs)
         dir_leave(store);
+    id_paths_close(&store->copies);
     free(store);
 }
 

@@ -47,6 +47,7 @@ struct source_store {
     struct kv_attr attr; /* of the current item */
     char target[SYMLINK_BYTES_MAX + 1];
     const struct kv_reply *value, *names; /* replies for the current item, if they came with the page */
+    struct reply_copy single;             /* the value of a single item */
     struct id_paths links;
     struct item_xattr *xattrs;
     size_t xattr_count;
@@ -245,6 +246,20 @@ static int take_entry(struct source_store *store, struct copy *copy, size_t at, 
         return 0;
     }
     return 1;
+}
+
+int source_store_single(struct source *source, struct item *ret_item)
+{
+    struct source_store *store = (struct source_store *)source;
+    int rc = tool_stat(store->tool, store->key, 0, &store->attr);
+    if (rc < 0)
+        return rc;
+    struct kv_request value = {.op = S_ISLNK(store->attr.mode) ? KV_OP_READLINK : KV_OP_READ,
+                               .node = kv_ref_id(store->attr.id),
+                               .length = PAGE_VALUE_BYTES};
+    reply_copy_set(&store->single, tool_call(store->tool, &value));
+    store->value = &store->single.reply;
+    return fill_item(store, ret_item);
 }
 
 static bool is_gone(int code) { return code == -ENOENT || code == -ESTALE; }
@@ -446,6 +461,7 @@ static void store_close(struct source *source)
     while (store->level)
         level_leave(store);
     xattrs_clear(store);
+    reply_copy_close(&store->single);
     id_paths_close(&store->links);
     free(store->extents);
     free(store);

@@ -93,9 +93,9 @@ static bool concerns_node(enum kv_op op)
  * every member of a shard would have to write down. */
 static bool only_reads(const struct command *command)
 {
-    static const char *const readers[] = {"get",   "exists", "getrange", "mget",     "ttl",    "ls",
-                                          "tree",  "stat",   "readlink", "export",   "dump",   "locks",
-                                          "watch", "sync",   "bench",    "failover", "forget", "sentinel"};
+    static const char *const readers[] = {"get",   "exists",   "getrange", "mget",     "ttl",   "ls",      "tree",
+                                          "stat",  "readlink", "export",   "dump",     "locks", "watch",   "sync",
+                                          "bench", "failover", "forget",   "sentinel", "info",  "clients", "snapshot"};
     for (size_t i = 0; i < sizeof readers / sizeof readers[0]; i++)
         if (strcmp(command->name, readers[i]) == 0)
             return true;
@@ -137,7 +137,20 @@ const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *req
     }
     tool->last_op = request->op;
     struct kv_request asked = tool_request(tool, request);
-    return client_call(tool->client, &asked);
+    return client_call_at(tool->client, tool->shard, &asked);
+}
+
+void tool_wait(struct tool *tool)
+{
+    tool->waits = true;
+    uv_run(tool->loop, UV_RUN_ONCE);
+    tool->waits = false;
+}
+
+void tool_wake(struct tool *tool)
+{
+    if (tool->waits)
+        uv_stop(tool->loop);
 }
 
 /* The server's text without the operation's name at the front, since the message already names the command. */
@@ -231,6 +244,8 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
     say_why(tool, key, to, &failed);
     const char *next = failed.error == KV_READONLY && !tool->replica ? NULL /* the text says what is missing */
                                                                      : explain_next(tool->last_op, key, failed.error);
+    if (failed.error == -EXDEV && to && tool->client && client_map(tool->client))
+        next = explain_apart(tool->last_op, key, to);
     if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
         next = "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
                "kv replicas shows the members";

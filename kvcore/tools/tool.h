@@ -40,6 +40,8 @@ struct tool {
     const char *durability; /* level that each change requests; NULL: the server's */
     uv_loop_t *loop;
     struct client *client; /* made by the first tool_call */
+    uint32_t shard;        /* the only one that tool_call asks; 0: any that has to answer (shards.h) */
+    bool waits;            /* in tool_wait */
     enum kv_op last_op;    /* of the last tool_call */
 };
 
@@ -54,6 +56,11 @@ struct kv_request tool_request(const struct tool *tool, const struct kv_request 
 
 /* Runs one request and returns its reply, borrowed until the next call. Connects first if needed. */
 const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *request);
+
+/* For requests that were submitted to the client's backend: runs one turn of the loop, which waits for news. Their
+ * callbacks have to call tool_wake, or the turn goes on waiting after a reply that a timer has brought. */
+void tool_wait(struct tool *tool);
+void tool_wake(struct tool *tool);
 
 /* The exit code for a command that got this reply: EXIT_OK, or after an error a message. The message says what failed,
  * on which key (may be NULL), why, and if possible what to do next. */
