@@ -133,6 +133,15 @@ static bool claims_lock(const struct exec *exec)
     return exec->request->op == KV_OP_LOCK && exec->session->lasting && exec->session->lasting->expected;
 }
 
+static bool is_within(const struct node *dir, const struct node *above)
+{
+    while (dir && dir != above) {
+        const struct dentry *name = node_first_dentry(dir);
+        dir = name ? name->dir : NULL;
+    }
+    return dir;
+}
+
 /* Does the request meet a file that is on its way to another shard? */
 static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
 {
@@ -150,6 +159,8 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
         const struct node *file = tree_find(exec->tree, placement->intents[i].id);
         const struct dentry *name = file ? node_first_dentry(file) : NULL;
         if (file && (file == node || (name && sees_entries && name->dir == node)))
+            return true;
+        if (name && op == KV_OP_RENAME && is_within(name->dir, node)) /* the old name must stay what it is */
             return true;
         if (name && went_astray && (S_ISLNK(file->mode) || rc == -ENOTDIR)) /* perhaps the way has led through it */
             return true;

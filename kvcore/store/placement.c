@@ -115,17 +115,6 @@ static void leave(struct placement *placement)
     placement->changes = changes;
 }
 
-/* Shards that have left the cluster send nothing any more. */
-static void drop_strangers(struct placement *placement)
-{
-    size_t kept = 0;
-    for (size_t i = 0; i < placement->receipt_count; i++)
-        if (slot_map_shard(placement->map, placement->receipts[i].from) ||
-            placement->receipts[i].from >= placement->map->next_number)
-            placement->receipts[kept++] = placement->receipts[i];
-    placement->receipt_count = kept;
-}
-
 static int apply_map(struct placement *placement, struct decode *decode)
 {
     uint32_t number = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
@@ -157,7 +146,6 @@ static int apply_map(struct placement *placement, struct decode *decode)
     placement->number = number;
     placement->move = move;
     placement->owned = owned;
-    drop_strangers(placement);
     derive(placement);
     return 0;
 }

@@ -38,7 +38,7 @@ struct intent {
     uint64_t asker;            /* its session of any kind, on the node that began the transfer; not stored */
 };
 
-/* What this shard has answered to another one's intent. */
+/* What this shard has answered to another one's intent. It outlasts that shard's removal, as a late message may. */
 struct receipt {
     uint32_t from;
     uint64_t number;

@@ -172,6 +172,31 @@ static void versions_and_ids_only_rise_across_moves(void **state)
     }
 }
 
+static void a_sparse_file_does_not_grow_by_a_move(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request write = on_key(KV_OP_WRITE, "m");
+    write.value = bytes_of("far");
+    write.offset = 1 << 20;
+    put(pair, "m", "near");
+    assert_int_equal(ask(pair, write), 0);
+    uint64_t stored = attr_of(pair, "m").stored;
+    move_key(pair, "m");
+    assert_in_range(attr_of(pair, "m").stored, 1, stored);
+}
+
+static void slots_come_back_from_a_shard_whose_ids_began_lower(void **state)
+{
+    struct pair *pair = *state;
+    pair->sides[1].store.state.tree->origin = 2;
+    put(pair, "stays", "x");
+    put(pair, "m", "y");
+    move_key(pair, "m");
+    move_key(pair, "m");
+    assert_ptr_equal(owner_of(pair, "m"), pair->sides);
+    expect_contents(pair, "m", "y");
+}
+
 static void a_time_to_live_stays_although_the_clocks_differ(void **state)
 {
     struct pair *pair = *state;
@@ -340,6 +365,44 @@ static void readers_of_the_old_name_and_its_directory_wait(void **state)
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_GET, "d/b")), 0);
 }
 
+static void a_rename_keeps_to_its_file_while_the_way_there_changes(void **state)
+{
+    struct pair *pair = *state;
+    struct side *side = pair->sides;
+    struct kv_request link = on_key(KV_OP_SYMLINK, "way");
+    link.value = bytes_of("d/e");
+    move_key(pair, "m");
+    put(pair, "d/e/a", "1");
+    assert_int_equal(ask(pair, link), 0);
+    side->session.message = 1;
+    run_at(side, on_keys(KV_OP_RENAME, "way/a", "m"));
+    run_as(side, &side->peer, on_keys(KV_OP_RENAME, "d", "other"));
+    assert_true(pair->outcome.parks);
+    assert_int_equal(run_as(side, &side->peer, on_key(KV_OP_UNLINK, "way")), 0);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "way/a", "m")), 0);
+    expect_contents(pair, "m", "1");
+}
+
+static void a_late_file_from_a_removed_shard_is_not_taken_again(void **state)
+{
+    struct pair *pair = *state;
+    struct buf late = {0};
+    put(pair, "m", "1");
+    move_key(pair, "m");
+    for (run_at(&pair->sides[1], on_keys(KV_OP_RENAME, "m", "back")); !late.len; pair_step(pair))
+        if (pair->sides[1].tag)
+            assert_int_equal(buf_append(&late, pair->sides[1].message.data, pair->sides[1].message.len), 0);
+    pair_settle(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_UNLINK, "back")), 0);
+    move_key(pair, "m");
+    pair->map->version++;
+    assert_int_equal(slot_map_remove(pair->map, 2), 0);
+    pair_tell_map(pair);
+    run_as(pair->sides, &pair->sides[0].peer, (struct kv_request){.op = KV_OP_CARRY, .value = buf_bytes(&late)});
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "back")), -ENOENT);
+    buf_close(&late);
+}
+
 /* --- snapshots --- */
 
 static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
@@ -473,6 +536,8 @@ int main(void)
         PAIR_TEST(an_id_that_stays_behind_is_not_given_again),
         PAIR_TEST(the_source_keeps_nothing_and_names_the_owner),
         PAIR_TEST(versions_and_ids_only_rise_across_moves),
+        PAIR_TEST(a_sparse_file_does_not_grow_by_a_move),
+        PAIR_TEST(slots_come_back_from_a_shard_whose_ids_began_lower),
         PAIR_TEST(a_time_to_live_stays_although_the_clocks_differ),
         PAIR_TEST(nobody_sees_slots_that_are_arriving),
         PAIR_TEST(a_root_is_listed_only_for_who_knows_its_slots),
@@ -484,6 +549,8 @@ int main(void)
         PAIR_TEST(a_file_replaces_one_of_another_shard_and_keeps_its_id),
         PAIR_TEST(a_refused_rename_leaves_both_files),
         PAIR_TEST(readers_of_the_old_name_and_its_directory_wait),
+        PAIR_TEST(a_rename_keeps_to_its_file_while_the_way_there_changes),
+        PAIR_TEST(a_late_file_from_a_removed_shard_is_not_taken_again),
         PAIR_TEST(a_snapshot_leaves_out_what_arrives_meanwhile),
         PAIR_TEST(the_notes_of_a_snapshot_rebuild_every_stage),
         PAIR_TEST(a_stream_that_names_another_slot_is_refused),
