@@ -74,7 +74,7 @@ PROGRAMS := $(if $(wildcard kvcore/server/main.c),$(BIN)/kvcored) \
 	$(if $(wildcard fsd/main.c),$(BIN)/kvfs $(BIN)/mount.kvfs)
 # What several tests of a folder share (a model, say) lies beside them, under a name without test_ or fuzz_.
 LIBTESTS := $(BUILD)/libtests.a
-SHARED := $(filter-out $(foreach kind,unit/test_% sim/test_% sim/simulate.o fuzz/fuzz_%,$(BUILD)/obj/tests/$(kind)), \
+SHARED := $(filter-out $(foreach kind,unit/test_% sim/test_% sim/simulate.o sim/simulate_% fuzz/fuzz_%,$(BUILD)/obj/tests/$(kind)), \
 	$(call objects,tests/unit/*.c tests/sim/*.c tests/fuzz/*.c))
 UNIT_TESTS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/unit/test_*.c tests/sim/test_*.c))
 FUZZERS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/fuzz/fuzz_*.c))
@@ -101,6 +101,7 @@ help:
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
 	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
 	@echo 'make simulate SEEDS=n      shards with faults of every kind, under virtual time, on all cores'
+	@echo 'make simulate KIND=cluster      the same for clusters whose slots move'
 	@echo 'make fuzz       every fuzz target, $(FUZZ_SECONDS) seconds each (FUZZ_SECONDS=n)'
 	@echo 'make bench      measure, against peers too'
 	@echo 'make lint, make fmt      check the style; put the format right'
@@ -157,7 +158,7 @@ failover: all
 
 # Whole shards under virtual time; SEED=n begins with that one.
 SEEDS ?= 10000
-simulate: $(BUILD)/tests/sim/simulate
+simulate: $(BUILD)/tests/sim/simulate$(if $(filter cluster,$(KIND)),_cluster)
 	@$< '$(SEEDS)' $(SEED)
 
 # Not part of check: it makes whole systems of Debian. RELEASES="trixie" takes some of them.

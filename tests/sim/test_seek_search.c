@@ -1,5 +1,6 @@
 /* Every order of events while a client seeks a file by its id (docs/protocol.md, "Clusters"), and renames and moves
- * take the file from shard to shard. It is never called gone, unless a rule is left out. KV_TELL=1 prints the histories.
+ * take the file from shard to shard. It is never called gone, unless a rule is left out. KV_TELL=1 prints the
+ * histories.
  *
  * There are two maps. The second has one more shard, and the client begins with the first.
  */

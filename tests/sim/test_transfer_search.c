@@ -1,8 +1,8 @@
 /* Every order of events while files are renamed between three shards, in a model of kvcore/store/transfer.h. The rules
  * hold, and each one that is left out is missed. KV_TELL=1 prints the histories.
  *
- * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any later
- * time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
+ * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
+ * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
  * (test_move_search.c has the steps).
  *
  * A rename takes effect when the target's yes is safe. Whatever can be read has to agree with that order, so both names

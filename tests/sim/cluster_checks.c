@@ -1,0 +1,232 @@
+/* The checks that look into the stores. BALLAST is files of every kind that nobody touches: they make a move take
+ * several batches, and have to arrive as they were. */
+#include "kvcore/base/crc32c.h"
+#include "kvcore/tree/chunk.h"
+#include "kvcore/tree/xattr.h"
+#include "tests/sim/cluster_parts.h"
+#include "tests/unit/tree_dump.h"
+
+struct ballast {
+    char key[32];
+    uint32_t digest;
+};
+
+struct birth {
+    uint64_t id;
+    int64_t btime_ns;
+};
+
+static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
+
+/* --- ballast ------------------------------------------------------------------------------------------------------ */
+
+static uint32_t digest_value(uint32_t digest, const struct node *node)
+{
+    const struct chunk *chunk;
+    if (!(node->flags & NODE_ROPE))
+        return crc32c(digest, node_inline(node), node->inline_len);
+    for (uint64_t number = 0; (chunk = rope_next_chunk(&node_ext(node)->rope, number, &number)); number++)
+        digest = crc32c(crc32c(digest, &number, sizeof number), chunk->bytes, chunk->length);
+    return digest;
+}
+
+/* 0: there is no such file. */
+static uint32_t digest_of(const struct tree *tree, const char *name)
+{
+    static struct tree_place place;
+    struct bytes xattr, value;
+    if (tree_walk(tree, bytes_of(name), false, 0, &place) < 0 || !place.node)
+        return 0;
+    const struct node *node = place.node;
+    const uint64_t attrs[] = {node->id,       node->version,       node->mode,          node->uid,
+                              node->gid,      node_nlink(node),    node_size(node),     node->mtime_ns,
+                              node->btime_ns, node_ctime_ns(node), node_atime_ns(node), node->flags & NODE_EXPIRES};
+    uint32_t digest = crc32c(0, attrs, sizeof attrs);
+    for (size_t at = 0; node_ext(node) && xattrs_next(node_ext(node)->xattrs, &at, &xattr, &value);)
+        digest = crc32c(crc32c(digest, xattr.data, xattr.len), value.data, value.len);
+    return (S_ISREG(node->mode) || S_ISLNK(node->mode) ? digest_value(digest, node) : digest) | 1;
+}
+
+static void load(struct primary *primary, struct kv_request request)
+{
+    struct kv_reply reply;
+    primary_execute(primary, &request, &reply);
+    if (reply.error)
+        sim_fail("loading the ballast: %s", reply.text);
+}
+
+static void watch(const char *name)
+{
+    struct ballast ballast = {0};
+    snprintf(ballast.key, sizeof ballast.key, "%s", name);
+    CHECK(buf_append(&sim.ballast, &ballast, sizeof ballast) == 0);
+}
+
+static void load_file(struct primary *primary, const char *name)
+{
+    static char noise[200000];
+    char other[32];
+    unsigned kind = sim_below(12), length = sim_below(kind ? 300 : sizeof noise - 100);
+    for (size_t i = noise[1] ? sizeof noise : 0; i < sizeof noise; i++)
+        noise[i] = (char)(i * i % 251);
+    struct kv_request request = {
+        .op = KV_OP_SET, .node = key(name), .value = bytes_make(noise + sim_below(100), length)};
+    load(primary, request);
+    watch(name);
+    snprintf(other, sizeof other, "%s'", name);
+    static const enum kv_op ops[] = {KV_OP_WRITE, KV_OP_WRITE, KV_OP_SETXATTR, KV_OP_EXPIRE, KV_OP_SETATTR, KV_OP_LINK};
+    if (kind >= sizeof ops / sizeof *ops || (ops[kind] == KV_OP_LINK && !strchr(name, '/')))
+        return;
+    request.op = ops[kind];
+    request.options = request.op == KV_OP_SETATTR ? KV_OWNER_OPTIONS | KV_OPT_ATIME : 0;
+    request.offset = 1000000 + ((uint64_t)sim_below(1000) << 26);
+    request.name = bytes_of("user.ballast");
+    request.target = key(other);
+    request.mode = 04711, request.uid = 5, request.gid = 6, request.atime_ns = 7;
+    load(primary, request);
+}
+
+void checks_load_ballast(struct primary *primary)
+{
+    static const char *const dirs[] = {"d0/s/t", "d1/s/t", "d2/s/t", "d0/z/y", "d1/z/y", "d2/z/y"};
+    char name[32];
+    for (size_t i = 0; i < sizeof dirs / sizeof *dirs; i++)
+        load(primary, (struct kv_request){.op = KV_OP_MKDIR, .options = KV_OPT_PARENTS, .node = key(dirs[i])});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .node = key("l0"), .value = bytes_of("f0")});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .node = key("l1"), .value = bytes_of("d1/s/t/b")});
+    load(primary, (struct kv_request){.op = KV_OP_SET, .node = key("c0"), .value = bytes_of("0")});
+    load(primary, (struct kv_request){.op = KV_OP_SET, .node = key("c1"), .value = bytes_of("0")});
+    load(primary, (struct kv_request){
+                      .op = KV_OP_MKNOD, .options = KV_OPT_MODE, .node = key("d0/z/fifo"), .mode = S_IFIFO | 0600});
+    static const char *const watched[] = {"l0", "l1", "d0/z", "d0/z/y", "d0/z/fifo", "d1/z", "d2/z/y"};
+    for (size_t i = 0; i < sizeof watched / sizeof *watched; i++)
+        watch(watched[i]);
+    for (unsigned i = 0, count = 3 + sim_below(sim_below(8) ? 20 : 400); i < count; i++) {
+        snprintf(name, sizeof name, i < 3 ? "b%u" : i % 2 ? "d%u/z/%u" : "d%u/z/y/%u", i % 3, i);
+        load_file(primary, name);
+    }
+    for (struct ballast *one = (void *)sim.ballast.data; (char *)one < sim.ballast.data + sim.ballast.len; one++)
+        one->digest = digest_of(primary->store.state.tree, one->key);
+}
+
+static void check_ballast(const struct primary *primary, const char *top)
+{
+    for (const struct ballast *one = (void *)sim.ballast.data; (char *)one < sim.ballast.data + sim.ballast.len; one++)
+        if (strncmp(one->key, top, 2) == 0 && one->digest != digest_of(primary->store.state.tree, one->key))
+            sim_fail("%s is not what it was, at shard %u", one->key, primary->shard->number);
+}
+
+/* --- owners ------------------------------------------------------------------------------------------------------- */
+
+/* What a primary would answer counts only if its records are committed. */
+static bool serves(struct primary *primary, const char *top)
+{
+    struct kv_reply reply;
+    if (!primary || primary->log.len || !primary->store.state.placement.map)
+        return false;
+    struct store_outcome outcome =
+        primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .node = key(top)}, &reply);
+    return !outcome.parks && reply.error != KV_MOVED;
+}
+
+void checks_probe(bool is_final)
+{
+    for (unsigned i = 0; i < SIM_TOPS && !sim.is_measuring; i++) {
+        uint32_t server = 0, owner = sim.map->owners[key_slot(bytes_of(sim_tops[i]))];
+        for (uint32_t number = 1; sim.shards[number]; number++) {
+            if (!serves(sim.shards[number]->primary, sim_tops[i]))
+                continue;
+            if (number != owner)
+                sim_fail("shard %u serves %s, which belongs to shard %u", number, sim_tops[i], owner);
+            server = number;
+        }
+        struct sim_shard *shard = sim.shards[server];
+        if (server && (is_final || shard != sim.servers[i]))
+            check_ballast(shard->primary, sim_tops[i]);
+        if (server)
+            sim.servers[i] = shard;
+        else if (is_final)
+            sim_fail("nobody serves %s", sim_tops[i]);
+    }
+}
+
+/* --- ids, replicas, leftovers ------------------------------------------------------------------------------------- */
+
+void checks_birth(const struct kv_attr *attr)
+{
+    const struct birth birth = {attr->id, attr->btime_ns}, *first = (void *)sim.births.data;
+    for (size_t i = sim.births.len / sizeof birth; i-- > 0;) {
+        if (first[i].id != birth.id)
+            continue;
+        if (first[i].btime_ns != birth.btime_ns)
+            sim_fail("two files have had the id %" PRIx64, birth.id);
+        return;
+    }
+    CHECK(buf_append(&sim.births, &birth, sizeof birth) == 0);
+}
+
+/* All records of the primary must be committed. */
+void checks_replay(struct sim_shard *shard)
+{
+    struct store replica;
+    const struct store_state *state = &shard->primary->store.state;
+    struct buf notes[2] = {0};
+    sim_shard_load(shard, &replica);
+    tree_verify(state->tree);
+    char *live = tree_dump(state->tree), *replayed = tree_dump(replica.state.tree);
+    CHECK(placement_to_notes(&state->placement, &notes[0]) == 0);
+    CHECK(placement_to_notes(&replica.state.placement, &notes[1]) == 0);
+    if (tree_dump_compare(live, replayed) || !bytes_equal(buf_bytes(&notes[0]), buf_bytes(&notes[1])))
+        sim_fail("the records of shard %u make another store than its primary has", shard->number);
+    free(live);
+    free(replayed);
+    buf_close(&notes[0]);
+    buf_close(&notes[1]);
+    store_close(&replica);
+}
+
+/* A new primary lets a mount hold the node in its last stored answer, also if the mount has released that just before
+ * the failover. The node then stays until the session ends. */
+static bool is_held_again(const struct primary *primary, uint64_t id)
+{
+    const struct session *session;
+    TAILQ_FOREACH(session, &primary->store.all_sessions, all)
+        if (primary->shard->epoch > 1 && radix_find(&session->held, id))
+            return true;
+    return false;
+}
+
+static bool is_swept(const struct primary *primary)
+{
+    const struct tree *tree = primary->store.state.tree;
+    char name[KEY_BYTES_MAX];
+    if (primary->log.len)
+        return false;
+    if (!STAILQ_EMPTY(&primary->parked)) {
+        sim_say("shard %u still has a parked request", primary->shard->number);
+        return false;
+    }
+    for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->node_count; slot++) {
+        const struct node *node;
+        for (uint64_t at = 0; (node = tree_next(tree, (unsigned)slot, at, &at)); at++, seen++) {
+            int len = tree_key_of(node, name);
+            bool belongs =
+                len > 0 && sim.map->owners[key_slot(bytes_make(name, (size_t)len))] == primary->shard->number;
+            if (!len || (len < 0 && is_held_again(primary, node->id)) ||
+                (belongs && !locks_has(&primary->store.locks, node->id)))
+                continue;
+            sim_say("shard %u still has %s%" PRIx64 " %.*s", primary->shard->number, belongs ? "a lock on " : "",
+                    node->id, len < 0 ? 0 : len, name);
+            return false;
+        }
+    }
+    return true;
+}
+
+bool checks_is_swept(void)
+{
+    for (uint32_t number = 1; sim.shards[number]; number++)
+        if (!sim.shards[number]->primary || !is_swept(sim.shards[number]->primary))
+            return false;
+    return true;
+}
