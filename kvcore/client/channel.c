@@ -210,6 +210,7 @@ static void send_waiting(struct channel *channel)
     struct conn *conn = uplink_conn(&channel->uplink);
     bool sent = false;
     while ((pending = TAILQ_FIRST(&table->waiting)) && may_send(channel, conn)) {
+        conn_reuse_buffer(conn);
         int rc = append_request(channel, conn, pending);
         if (rc < 0) {
             pending_end(table, pending, rc);
@@ -512,8 +513,12 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         return refuse(channel, channel->refused, channel->uplink.why);
     if (channel->options.from_replica && (kv_op_info(request->op)->flags & KV_OP_W || request->op == KV_OP_LOCK))
         return refuse(channel, KV_READONLY, "it is only read here, from a replica");
-    struct kv_request rooted = root_request(channel->root, request);
-    int rc = pending_add(&channel->table, &rooted, call, call->patient ? 0 : deadline_from_now(channel), &pending);
+    struct kv_request rooted;
+    if (channel->root) {
+        rooted = root_request(channel->root, request);
+        request = &rooted;
+    }
+    int rc = pending_add(&channel->table, request, call, call->patient ? 0 : deadline_from_now(channel), &pending);
     if (rc == KV_BUSY)
         return refuse(channel, rc, "too many requests wait for an answer already");
     if (rc == -E2BIG)

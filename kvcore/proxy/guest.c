@@ -8,7 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { FIRST_ANSWER_BYTES = PROXY_WINDOW_BYTES / 64 };
+enum {
+    FIRST_ANSWER_BYTES = PROXY_WINDOW_BYTES / 64,
+    FIRST_OUTPUT_BYTES = 1800, /* the short answers to a pipeline fit, so the buffer need not grow for each */
+};
 
 /* --- answers --- */
 
@@ -18,7 +21,9 @@ size_t guest_answer(struct asker asker, const struct kv_reply *reply)
     if (!asker.listens || asker.guest->closed)
         return 0;
     size_t before = conn->out.len;
-    int rc = encode_reply(&conn->out, asker.id, reply);
+    int rc = conn->out.data ? 0 : buf_reserve(&conn->out, FIRST_OUTPUT_BYTES);
+    if (rc == 0)
+        rc = encode_reply(&conn->out, asker.id, reply);
     if (rc == -E2BIG)
         guest_refuse(asker, rc, "the answer is longer than a message may be (%u bytes); ask for less at a time",
                      MESSAGE_BYTES_MAX);

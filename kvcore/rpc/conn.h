@@ -130,6 +130,16 @@ int conn_init(struct conn *conn, struct conn_hub *hub, bool unix_socket, const s
 /* Begins to read. After an error the caller must still close the connection. */
 int conn_start(struct conn *conn);
 
+/* Gives a connection without output the buffer that was sent last, which saves growing a new one. For output that is
+ * made outside a batch. */
+static inline void conn_reuse_buffer(struct conn *conn)
+{
+    if (conn->out.data)
+        return;
+    conn->out = conn->hub->spare;
+    conn->hub->spare = (struct buf){0};
+}
+
 /* Sends as much of `out` as the socket takes now; libuv sends the rest later. Never fails: a broken connection is
  * reported by on_close. */
 void conn_flush(struct conn *conn);

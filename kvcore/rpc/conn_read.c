@@ -188,10 +188,7 @@ static size_t handle_batch(struct conn *conn, const char *data, size_t len)
 {
     int error = 0;
     conn->in_batch = true;
-    if (!conn->out.data) {
-        conn->out = conn->hub->spare;
-        conn->hub->spare = (struct buf){0};
-    }
+    conn_reuse_buffer(conn);
     size_t taken =
         conn->handler->on_ahead ? handle_ahead(conn, data, len, &error) : handle_singly(conn, data, len, &error);
     conn->in_batch = false;
