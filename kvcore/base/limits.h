@@ -102,7 +102,7 @@
 #define PARKED_BYTES_MAX       (256u << 20)      /* requests of all clients that wait for a slot or a file on its way */
 
 /* kvproxy */
-#define PROXY_WINDOW_BYTES       (4u << 20) /* one connection's requests under way, with the answers that they may bring */
+#define PROXY_WINDOW_BYTES       (4u << 20)   /* one connection's requests under way, with their likely answers */
 #define PROXY_REQUEST_BYTES_MAX  (1ull << 30) /* requests under way, of all connections together */
 #define PROXY_TIMEOUT_MS_DEFAULT 30000
 

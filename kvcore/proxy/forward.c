@@ -90,16 +90,6 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     guest_go_on(guest);
 }
 
-/* The option `round` counts the message ids of a lasting session. A guest has none, and the proxy counts its own. */
-static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
-{
-    if (!(request->options & KV_OPT_ROUND))
-        return backend_submit(backend, request, call);
-    struct kv_request plain = *request;
-    plain.options &= ~(uint64_t)KV_OPT_ROUND;
-    return backend_submit(backend, &plain, call);
-}
-
 void forward_begin(struct asker asker, const struct kv_request *request)
 {
     struct guest *guest = asker.guest;
@@ -125,8 +115,14 @@ void forward_begin(struct asker asker, const struct kv_request *request)
     proxy->request_bytes += bytes;
     proxy->passed++;
     ++*(forward->window_bytes ? &proxy->passing : &proxy->waiting);
-    const struct kv_reply *reply =
-        submit(client_backend(guest->own ? guest->own : proxy->pool), request, &forward->call);
+    struct kv_request plain;
+    if (request->options & KV_OPT_ROUND) { /* it counts a lasting session's message ids, and the proxy has its own */
+        plain = *request;
+        plain.options &= ~(uint64_t)KV_OPT_ROUND;
+        request = &plain;
+    }
+    struct backend *store = client_backend(guest->own ? guest->own : proxy->pool);
+    const struct kv_reply *reply = backend_submit(store, request, &forward->call);
     if (reply)
         forward_end(forward, reply);
 }

@@ -9,8 +9,8 @@
  * could tell a thin client so. A guest that has asked for a lock or a nameless file is therefore closed then, as it
  * would be by the node itself.
  *
- * BACK-PRESSURE. A guest is not read from while its requests under way fill PROXY_WINDOW_BYTES. Each counts with its own
- * bytes and with those of the guest's longest recent answer, so a client that fetches long values and does not read
+ * BACK-PRESSURE. A guest is not read from while its requests under way fill PROXY_WINDOW_BYTES. Each counts with its
+ * own bytes and with those of the guest's longest recent answer, so a client that fetches long values and does not read
  * them has few under way. Requests that wait for other clients do not count: the guest must be able to cancel them.
  */
 #ifndef KV_PROXY_GUEST_H

@@ -53,9 +53,8 @@ struct proxy {
     struct tunnels tunnels;
 };
 
-/* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed, and
- * both must stay until the loop has ended. After an error (-ENOMEM, libuv's) the
- * proxy closes by itself. */
+/* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed,
+ * and both must stay until the loop has ended. After an error (-ENOMEM, libuv's) the proxy closes by itself. */
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings);
 
 /* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */

@@ -38,7 +38,7 @@ void scouts_start(struct scouts *scouts, uv_loop_t *loop);
 /* The struct must stay until the loop has ended, and the backend must end its calls. */
 void scouts_close(struct scouts *scouts);
 
-/* Where the primary of a shard listens. False, with a sentence in `why`: that is not known yet, and is being found out. */
+/* Where the primary of a shard listens. False, with a sentence in `why`: that is still being found out. */
 bool scouts_find(struct scouts *scouts, uint32_t shard, struct tunnel_end *ret_end, char *why, size_t why_bytes);
 
 /* Appends the map that a store outside any cluster is given: one shard, in the cluster 0. -ENOMEM. */

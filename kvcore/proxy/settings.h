@@ -24,8 +24,8 @@ struct proxy_settings {
     enum log_level log_level;
 };
 
-/* Exits after --help and --version, and with a message if the proxy cannot run so: status 2 for a mistake on the command
- * line, else 1. */
+/* Exits after --help and --version, and with a message if the proxy cannot run so: status 2 for a mistake on the
+ * command line, else 1. */
 void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings);
 
 #endif

@@ -260,7 +260,8 @@ def moves(rig: Rig, disk: Disk, cluster: Cluster, options: Namespace, report: Re
     first = len(report.rows)
     keys = max(1, int(MOVED_KEYS * min(1, options.scale)) // PER_DIRECTORY) * PER_DIRECTORY
     name, others = cluster.name_at(1, "moved"), cluster.name_at(1, "others")
-    fill(*durable.host_port(cluster.address), lambda numbers: kvcored_mset(name.encode() + b"/", numbers), keys)
+    host, port = durable.host_port(cluster.address)
+    fill(host, port, lambda numbers: kvcored_mset(name.encode() + b"/", numbers), keys)
     peer = RedisCluster(rig, disk, keys)
     seen = []
     for number in range(min(options.rounds, MOVE_ROUNDS_MAX)):
