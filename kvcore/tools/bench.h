@@ -8,6 +8,9 @@
  * for a whole test, with message ids 0 to P-1, so ids in flight on a connection are unique. Sending a batch means
  * copying these bytes. With -r the 12 digits of each key are then overwritten in the copy. The digits' offsets are
  * found by encoding the batch twice, with different digits, and comparing.
+ *
+ * With several shards each of the C is a client of the library instead, with a connection to each shard. That costs the
+ * generator more, but each key goes where it belongs, also while slots move.
  */
 #ifndef KV_TOOLS_BENCH_H
 #define KV_TOOLS_BENCH_H
@@ -25,7 +28,7 @@ enum {
 };
 
 struct bench_options {
-    struct address address; /* of one node */
+    struct address address; /* of one node, which may be part of a cluster; or kv+hash:// */
     bool replica;           /* which may be a replica */
     uint32_t timeout_ms;    /* give up after so long without any answer; 0: never */
     unsigned clients;

@@ -284,8 +284,9 @@ int run_bench(struct tool *tool, int argc, char **argv)
     command.options = (struct bench_options){
         .clients = 50, .pipeline = 1, .value_bytes = 64, .requests = 100000, .prefix = "", .seed = 1};
     arguments_parse(tool, argc, argv, &command);
-    int exit_code =
-        tool->address.other_count || tool->address.by_sentinels ? node_find(tool, &command.options.address) : EXIT_OK;
+    int exit_code = (tool->address.other_count || tool->address.by_sentinels) && !tool->address.by_hash
+                        ? node_find(tool, &command.options.address)
+                        : EXIT_OK;
     if (exit_code)
         return exit_code;
     command.list = json_array();

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/socket_path.h"
+#include "kvcore/client/client.h"
 
 #include <netdb.h>
 #include <stdarg.h>
@@ -15,7 +16,14 @@ enum { CONNECTING_MAX = 128, PROGRESS_MS = 250 };
 
 enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_GREETING, CLIENT_READY, CLIENT_RETRYING, CLIENT_GONE };
 
+struct bench_call {
+    struct kv_call call;
+    struct bench_client *client;
+};
+
 struct bench_client {
+    struct client *routed; /* not NULL: this has the requests, and not `conn` */
+    struct bench_call *calls;
     struct conn conn;
     uv_connect_t connect;
     struct bench *bench;
@@ -34,6 +42,9 @@ struct bench {
     struct addrinfo *address; /* the address in use, of those found */
     struct bench_client *clients;
     unsigned started, ready;
+    bool has_shards;
+    struct buf encoded;      /* with shards: the batch that is being submitted ... */
+    struct decoder *decoder; /* ... and what takes it apart */
     uint64_t chance;
     int error; /* the error that ends the run */
     char why[ERROR_TEXT_BYTES];
@@ -61,6 +72,27 @@ __attribute__((format(printf, 3, 4))) static void give_up(struct bench *bench, i
 
 /* --- a run ------------------------------------------------------------------------------------------------------ */
 
+static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply);
+
+static int batch_submit(struct bench_client *client, unsigned count)
+{
+    struct bench *bench = client->bench;
+    const size_t *ends = bench->batch->ends;
+    struct message message;
+    for (unsigned i = 0; i < count; i++) {
+        size_t start = i ? ends[i - 1] : 0;
+        int rc = message_decode(bench->decoder, bytes_make(bench->encoded.data + start, ends[i] - start), &message);
+        if (rc < 0 || message.error)
+            return rc < 0 ? rc : message.error;
+        client->calls[i] = (struct bench_call){.call.on_reply = on_routed_answer, .client = client};
+        const struct kv_reply *refusal =
+            backend_submit(client_backend(client->routed), &message.request, &client->calls[i].call);
+        if (refusal)
+            return refusal->error;
+    }
+    return 0;
+}
+
 static void batch_send(struct bench_client *client, uint64_t now_ns)
 {
     struct bench *bench = client->bench;
@@ -68,9 +100,13 @@ static void batch_send(struct bench_client *client, uint64_t now_ns)
     unsigned count = left < bench->batch->count ? (unsigned)left : bench->batch->count;
     if (count == 0)
         return;
-    int rc = bench_batch_append(bench->batch, count, bench->options.keyspace, &bench->chance, &client->conn.out);
+    bench->encoded.len = 0;
+    int rc = bench_batch_append(bench->batch, count, bench->options.keyspace, &bench->chance,
+                                client->routed ? &bench->encoded : &client->conn.out);
+    if (rc == 0 && client->routed)
+        rc = batch_submit(client, count);
     if (rc < 0) {
-        give_up(bench, rc, "no memory for a batch");
+        give_up(bench, rc, "a batch cannot be sent: %s", error_text(rc));
         return;
     }
     bench->issued += count;
@@ -90,10 +126,26 @@ static void error_count(struct bench_result *result, enum kv_op op, const struct
     }
 }
 
-static void on_answer(struct bench_client *client, const struct message *message)
+static void answer_count(struct bench_client *client, const struct kv_reply *reply, uint64_t now_ns)
 {
     struct bench *bench = client->bench;
     struct bench_result *result = bench->result;
+    histogram_add(&result->latency_ns, now_ns - client->sent_ns);
+    if (reply->error)
+        error_count(result, bench->batch->op, reply);
+    result->answered++;
+    if (--client->outstanding > 0)
+        return;
+    batch_send(client, now_ns);
+    if (result->answered == bench->requests) {
+        bench->end_ns = now_ns;
+        uv_stop(&bench->loop);
+    }
+}
+
+static void on_answer(struct bench_client *client, const struct message *message)
+{
+    struct bench *bench = client->bench;
     struct kv_reply reply;
     if (client->outstanding == 0 || message->type != MESSAGE_RESPONSE || message->id >= bench->batch->count ||
         decode_result(bench->hub.decoder, bench->batch->op, 0, &reply) < 0) {
@@ -102,17 +154,16 @@ static void on_answer(struct bench_client *client, const struct message *message
     }
     if (!client->now_ns)
         client->now_ns = uv_hrtime();
-    histogram_add(&result->latency_ns, client->now_ns - client->sent_ns);
-    if (reply.error)
-        error_count(result, bench->batch->op, &reply);
-    result->answered++;
-    if (--client->outstanding > 0)
-        return;
-    batch_send(client, client->now_ns);
-    if (result->answered == bench->requests) {
-        bench->end_ns = client->now_ns;
-        uv_stop(&bench->loop);
-    }
+    answer_count(client, &reply, client->now_ns);
+}
+
+static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct bench_client *client = ((struct bench_call *)call)->client;
+    if (reply->error == -ECONNREFUSED)
+        give_up(client->bench, reply->error, "%s", reply->text);
+    if (!client->bench->error)
+        answer_count(client, reply, uv_hrtime());
 }
 
 /* --- connections ------------------------------------------------------------------------------------------------ */
@@ -133,7 +184,9 @@ static void on_hello_answer(struct bench_client *client, const struct message *m
         return;
     }
     client->state = CLIENT_READY;
-    if (++bench->ready == bench->options.clients)
+    for (size_t i = 0; i < reply.count; i++)
+        bench->has_shards |= bench->ready == 0 && strcmp(reply.fields[i].name, "cluster") == 0;
+    if (++bench->ready == bench->options.clients || bench->has_shards)
         uv_stop(&bench->loop);
     else
         connect_more(bench);
@@ -165,6 +218,10 @@ static void on_close(struct conn *conn, int error)
         bench->address = bench->address->ai_next;
         *client = (struct bench_client){0};
         connect_more(bench);
+        return;
+    }
+    if (bench->has_shards) { /* it has only told us so */
+        client->state = CLIENT_GONE;
         return;
     }
     bool nonsense = error == -EPROTO || error == -E2BIG;
@@ -250,6 +307,29 @@ static void connect_more(struct bench *bench)
     }
 }
 
+/* `statfs` makes each client connect to all shards before the clock runs. */
+static void connect_routed(struct bench *bench)
+{
+    const struct kv_request statfs = {.op = KV_OP_STATFS};
+    const struct client_options options = {.name = "kv bench",
+                                           .timeout_ms = bench->options.timeout_ms,
+                                           .fail_fast = true,
+                                           .from_replica = bench->options.replica};
+    bench->decoder = decoder_new();
+    CHECK(bench->decoder);
+    for (unsigned i = 0; i < bench->options.clients && !bench->error; i++) {
+        struct bench_client *client = &bench->clients[i];
+        client->bench = bench;
+        client->calls = calloc(bench->options.pipeline, sizeof *client->calls);
+        int rc = client->calls ? client_new(&bench->loop, &bench->options.address, &options, &client->routed) : -ENOMEM;
+        const struct kv_reply *reply = rc == 0 ? client_call(client->routed, &statfs) : NULL;
+        if (!reply)
+            give_up(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
+        else if (reply->error)
+            give_up(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
+    }
+}
+
 /* --- noticing silence --------------------------------------------------------------------------------------------- */
 
 static void progress_show(struct bench *bench, uint64_t now_ns)
@@ -264,7 +344,8 @@ static void progress_show(struct bench *bench, uint64_t now_ns)
 static void on_tick(uv_timer_t *timer)
 {
     struct bench *bench = timer->data;
-    uint64_t now_ns = uv_hrtime(), answered = bench->hub.bytes_in;
+    uint64_t now_ns = uv_hrtime(),
+             answered = bench->has_shards && bench->result ? bench->result->answered : bench->hub.bytes_in;
     if (bench->options.progress && bench->result)
         progress_show(bench, now_ns);
     if (answered != bench->seen_answered) {
@@ -319,10 +400,15 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, ch
     CHECK(conn_hub_init(&bench->hub, &bench->loop) == 0);
     uv_timer_init(&bench->loop, &bench->timer);
     bench->timer.data = bench;
-    if (resolve(bench) == 0)
+    bench->has_shards = options->address.by_hash;
+    if (!bench->has_shards && resolve(bench) == 0)
         connect_more(bench);
-    if (!bench->error)
+    if (!bench->has_shards && !bench->error)
         watch(bench);
+    if (bench->has_shards && bench->ready)
+        conn_close(&bench->clients[0].conn, 0);
+    if (bench->has_shards)
+        connect_routed(bench);
     if (bench->error) {
         int code = bench->error;
         snprintf(ret_why, why_bytes, "%s", bench->why);
@@ -343,9 +429,11 @@ int bench_run(struct bench *bench, const char *name, const struct bench_batch *b
     bench->requests = requests;
     bench->issued = 0;
     bench->start_ns = uv_hrtime();
+    uv_update_time(&bench->loop);
     for (unsigned i = 0; i < bench->options.clients; i++) {
         batch_send(&bench->clients[i], uv_hrtime());
-        conn_flush(&bench->clients[i].conn);
+        if (!bench->has_shards)
+            conn_flush(&bench->clients[i].conn);
     }
     int rc = watch(bench);
     ret_result->elapsed_ns = bench->end_ns - bench->start_ns;
@@ -358,7 +446,10 @@ int bench_run(struct bench *bench, const char *name, const struct bench_batch *b
 void bench_close(struct bench *bench)
 {
     bench->error = bench->error ? bench->error : -ECANCELED;
-    for (unsigned i = 0; i < bench->started; i++)
+    for (unsigned i = 0; i < bench->options.clients; i++)
+        if (bench->clients[i].routed)
+            client_free(bench->clients[i].routed, NULL, NULL);
+    for (unsigned i = 0; i < bench->started && !bench->has_shards; i++)
         if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE)
             conn_close(&bench->clients[i].conn, -ECANCELED);
     uv_close((uv_handle_t *)&bench->timer, NULL);
@@ -371,6 +462,10 @@ void bench_close(struct bench *bench)
     CHECK(uv_loop_close(&bench->loop) == 0);
     if (bench->found)
         freeaddrinfo(bench->found);
+    for (unsigned i = 0; i < bench->options.clients; i++)
+        free(bench->clients[i].calls);
+    buf_close(&bench->encoded);
+    decoder_free(bench->decoder);
     free(bench->clients);
     free(bench);
 }
