@@ -82,7 +82,7 @@ static void on_lease(void *user, bool held)
     struct feed *feed = user;
     recalls_held(&feed->recalls, held);
     if (held)
-        releases_send(&feed->fs->releases); /* nodes that the kernel has forgotten while the server was away */
+        releases_send(&feed->fs->releases);   /* nodes that the kernel has forgotten while the server was away */
     else if (!client_is_routed(feed->client)) /* the other shards' questions still need an answer */
         gone_forget(&feed->fs->gone);
 }

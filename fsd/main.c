@@ -247,7 +247,8 @@ static int await_server(const struct options *options, struct client *client)
 static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     const struct options *options = &kvfs->options;
-    struct client_options client_options = {.name = "kvfs", .timeout_ms = options->timeout_ms, .for_mount = true};
+    struct client_options client_options = {
+        .name = "kvfs", .timeout_ms = options->timeout_ms, .for_mount = true, .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;
     feed_from_server(&kvfs->feed, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {

@@ -8,6 +8,7 @@
 #include "fsd/ops.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
 
 enum {
     COOKIE_DOT = 1,
@@ -93,6 +94,8 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         kernel_attr_read(kernel, true);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
+    if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
+        log_warning("the root cannot be listed: %s", reply->text); /* it names the shard, which errno cannot */
     if (rc < 0) {
         fuse_reply_err(call->req, fs_errno(call, rc));
         return NULL;

@@ -396,7 +396,8 @@ int options_parse(int argc, char **argv, bool is_root, struct options *ret_optio
         goto err_options;
     options.mount_flags |= options.from_replica ? MS_RDONLY : 0;
     options.foreground |= options.debug;
-    options.timeout_ms = parse.soft ? parse.timeo_s * 1000 : 0;
+    options.timeo_ms = parse.timeo_s * 1000;
+    options.timeout_ms = parse.soft ? options.timeo_ms : 0;
     *ret_options = options;
     return 0;
 

@@ -18,6 +18,7 @@ struct options {
     char mountpoint[4096]; /* absolute */
     struct attr_view view;
     uint32_t timeout_ms; /* of each request; 0 (hard): requests wait for the server */
+    uint32_t timeo_ms;   /* the option timeo, also with hard: see router_options.root_wait_ms */
     bool foreground;
     bool debug;
     bool nonempty;

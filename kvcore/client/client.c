@@ -186,7 +186,8 @@ int client_route(struct client *client)
 {
     const struct client_options *options = &client->options;
     const struct router_options router_options = {.timeout_ms = options->timeout_ms,
-                                                  .for_mount = options->for_mount || options->on_lease};
+                                                  .for_mount = options->for_mount || options->on_lease,
+                                                  .root_wait_ms = options->root_wait_ms};
     int rc = router_new(&members_router_ops, client, &router_options, &client->router);
     if (rc < 0)
         return rc;

@@ -67,7 +67,8 @@ struct client_options {
     /* Use the node at the address, whatever its part in a shard: for questions about the node itself. Through
      * sentinels that is the primary. Requests are not routed to other shards. */
     bool this_node;
-    bool for_mount; /* see router_options; leases imply this */
+    bool for_mount;        /* see router_options; leases imply this */
+    uint32_t root_wait_ms; /* see router_options */
     /* Called when the client gets connected or disconnected, and when the first attempt fails. `why` is a sentence for
      * a log. May be NULL. */
     void (*on_state)(void *user, bool connected, const char *why);

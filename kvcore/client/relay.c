@@ -98,6 +98,8 @@ void router_shard_lapsed(struct router_shard *shard)
     relayed_lapse(&shard->router->questions, shard);
     if (!backend_connected(shard->backend))
         relayed_lapse(&shard->router->recalls, shard);
+    else if (shard->in_map)
+        root_mark_silent(shard);
 }
 
 void router_tell(struct router *router, const struct kv_request *request)

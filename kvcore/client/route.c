@@ -452,9 +452,21 @@ static void fail_as_removed(struct route *route)
     route_finish_soon(route, &reply);
 }
 
+static void fail_as_overdue(struct route *route)
+{
+    const struct map_shard *entry = slot_map_shard(route->router->map, route->waited_for);
+    route_fail(route, -ETIMEDOUT, "shard %u (%s) has not answered for %g s", route->waited_for,
+               entry ? entry->addresses : "removed", route->router->options.root_wait_ms / 1000.0);
+}
+
 static void send_to(struct route *route, struct router_shard *shard)
 {
     struct router *router = route->router;
+    route->waited_for = root_overdue_shard(route, shard);
+    if (route->waited_for) {
+        fail_as_overdue(route);
+        return;
+    }
     if (!shard->backend && !shard->in_map) {
         fail_as_removed(route);
         return;
@@ -644,6 +656,8 @@ static void judge(struct route *route, const struct kv_reply *reply)
         learn(route, reply);
     if (route->taken_back && reply->error == KV_MOVED && !stamped) {
         taken_back(route);
+    } else if (route->waited_for && reply->error == -ETIMEDOUT) {
+        fail_as_overdue(route);
     } else if (route->pinned || (!route->call && !route->parent)) {
         if (stamped && route->at && reply->error != -ESTALE)
             router_heard_of(route->at, reply->stamp);

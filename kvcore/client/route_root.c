@@ -29,9 +29,12 @@ static void on_probed(struct route *route, const struct kv_reply *reply)
     route->pinned->silent = false;
 }
 
-static void mark_silent(struct router_shard *shard)
+void root_mark_silent(struct router_shard *shard)
 {
     static const struct kv_request stat = {.op = KV_OP_STAT};
+    if (shard_is_lively(shard))
+        shard->lively_ms = router_now_ms(shard->router);
+    router_wake_soon(shard->router);
     if (!shard->silent)
         shard->silent = route_errand(shard, &stat, on_probed, 0);
 }
@@ -63,7 +66,7 @@ bool lenient_is_over(struct route *parent, const struct route *part, bool has_so
     const struct route *each;
     TAILQ_FOREACH(each, &parent->parts, sibling) {
         if (!part && is_lenient && each->state == ROUTE_SENT)
-            mark_silent(each->pinned);
+            root_mark_silent(each->pinned);
         if (each->state == ROUTE_DONE)
             has_some = has_some || !each->answer.reply.error;
         else
@@ -75,6 +78,60 @@ bool lenient_is_over(struct route *parent, const struct route *part, bool has_so
         return false;
     }
     return !parent->open || (is_lenient && has_some && !awaits);
+}
+
+/* --- not waiting for ever ---------------------------------------------------------------------------------------- */
+
+static int64_t overdue_ms(const struct router_shard *shard)
+{
+    uint32_t wait_ms = shard->router->options.root_wait_ms;
+    return wait_ms && shard->in_map && !shard_is_lively(shard) ? shard->lively_ms + wait_ms : INT64_MAX;
+}
+
+static bool is_overdue(const struct router_shard *shard)
+{
+    return overdue_ms(shard) != INT64_MAX && overdue_ms(shard) <= router_now_ms(shard->router) &&
+           any_is_lively(shard->router);
+}
+
+static bool is_name_in_root(const struct kv_ref *ref) { return ref && ref->kind == KV_REF_NAME && ref->id == ROOT_ID; }
+
+static bool locks_root(const struct route *route)
+{
+    const struct kv_request *request = &route->request;
+    const struct kv_ref *node = route_node(request);
+    if (is_name_in_root(node) || is_name_in_root(route_target(request)))
+        return true;
+    return node && ref_is_root(node) && (request->op == KV_OP_READDIR || kv_op_info(request->op)->flags & KV_OP_W);
+}
+
+uint32_t root_overdue_shard(const struct route *route, const struct router_shard *shard)
+{
+    const struct kv_ref *target = route_target(&route->request);
+    if (!route->router->options.root_wait_ms || !route->router->map || !locks_root(route))
+        return 0;
+    if (!is_overdue(shard) && target)
+        shard = route_shard_of(route->router, target);
+    return is_overdue(shard) ? shard->number : 0;
+}
+
+void root_tick(struct router *router)
+{
+    const struct router_shard *shard;
+    struct route *route;
+    bool any_overdue = false;
+    TAILQ_FOREACH(shard, &router->shards, list) {
+        if (overdue_ms(shard) > router_now_ms(router))
+            router_wake_by(router, overdue_ms(shard));
+        else
+            any_overdue = true;
+    }
+    if (!any_overdue)
+        return;
+    TAILQ_FOREACH(shard, &router->shards, list)
+        TAILQ_FOREACH(route, &shard->legs, queue)
+            if (!route->ending && (route->waited_for = root_overdue_shard(route, shard)))
+                route_end(route, -ETIMEDOUT);
 }
 
 /* --- attributes ------------------------------------------------------------------------------------------------- */

@@ -118,6 +118,8 @@ struct router_shard *router_attach(struct router *router, uint32_t number, struc
 
 void router_shard_up(struct router_shard *shard)
 {
+    if (shard->down)
+        router_wake_soon(shard->router); /* others may be overdue now that one answers */
     shard->down = false;
     shard->ups++;
 }
@@ -126,6 +128,8 @@ void router_shard_down(struct router_shard *shard)
 {
     if (!shard->down)
         router_wake_soon(shard->router);
+    if (shard_is_lively(shard))
+        shard->lively_ms = router_now_ms(shard->router);
     shard->down = true;
     root_forget(shard);
 }
@@ -459,6 +463,7 @@ void router_tick(struct router *router)
     struct router_shard *shard;
     router->wake_ms = INT64_MAX;
     routes_tick(router);
+    root_tick(router);
     TAILQ_FOREACH(shard, &router->shards, list)
         if (!shard->in_map && !router->stopped)
             tend(shard, false);

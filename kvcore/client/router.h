@@ -49,6 +49,10 @@ struct router_options {
     /* Connects to all shards, not only to those that are needed. And stat of the root and statfs do without a shard
      * that is down or silent, since a kernel asks for them on its way to any name. */
     bool for_mount;
+    /* Not 0: when a shard has been down or silent for so long while others answer, requests about the root or a name in
+     * it end with -ETIMEDOUT if they need that shard. A kernel holds the root's lock while such a request waits, and so
+     * would keep everybody from the other shards' names. */
+    uint32_t root_wait_ms;
 };
 
 /* The router begins without a map: give it one, or attach a shard to read it from. Borrows `ops`. -ENOMEM. */

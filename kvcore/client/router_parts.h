@@ -78,13 +78,14 @@ struct route {
     int64_t due_ms;              /* HELD: not before this; PARENT: when to call on_part, 0: never */
     int64_t deadline_ms;         /* 0: none */
     unsigned redirects, detours;
-    int ending;      /* not 0: the route was cancelled with this code */
-    bool withdrawn;  /* the caller wants it not to be carried out */
-    bool taken_back; /* the router has cancelled the attempt, to make another */
-    bool rechecked;  /* the map was read again after a refused connection */
-    bool is_final;   /* READY: the answer is the router's own, and is not to be judged */
-    bool singly;     /* each key needs a request of its own */
-    bool continued;  /* of a listing: a later part has the same shard's next page */
+    int ending;          /* not 0: the route was cancelled with this code */
+    bool withdrawn;      /* the caller wants it not to be carried out */
+    bool taken_back;     /* the router has cancelled the attempt, to make another */
+    bool rechecked;      /* the map was read again after a refused connection */
+    bool is_final;       /* READY: the answer is the router's own, and is not to be judged */
+    uint32_t waited_for; /* not 0: the route is ended since this shard is overdue (root_wait_ms) */
+    bool singly;         /* each key needs a request of its own */
+    bool continued;      /* of a listing: a later part has the same shard's next page */
     enum lane_use lane_use;
     uint32_t lane_count;
     uint16_t *lanes;
@@ -114,10 +115,11 @@ struct router_shard {
     struct backend *backend; /* NULL: not open */
     uint32_t slots;          /* how many it owns */
     bool in_map;
-    bool down;     /* as last reported */
-    bool silent;   /* it has left a question about the root without an answer, and has one more (route_root.c) */
-    bool fetching; /* it has been asked for the map */
-    uint32_t ups;  /* connections so far */
+    bool down;         /* as last reported */
+    bool silent;       /* it has left a question about the root without an answer, and has one more (route_root.c) */
+    bool fetching;     /* it has been asked for the map */
+    uint32_t ups;      /* connections so far */
+    int64_t lively_ms; /* if it is down or silent: since when */
     struct route_list legs;
     size_t leg_count;
     struct kv_attr root;     /* its part of the root, as last told; id 0: none. `leased`: still true */
@@ -282,6 +284,12 @@ void seek_start(struct route *route);
 bool root_begin(struct route *route);
 /* Notes what a shard's answer says of the root, and puts the whole root into its `touched`. */
 void root_learn(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
+/* The shard has stopped to answer, perhaps: it counts as silent until it has. */
+void root_mark_silent(struct router_shard *shard);
+/* The number of a shard that the route has waited for too long, if it goes to `shard` (root_wait_ms); else 0. */
+uint32_t root_overdue_shard(const struct route *route, const struct router_shard *shard);
+/* Ends the routes of which that is so. */
+void root_tick(struct router *router);
 /* What the shard has told of the root may be out of date. */
 void root_forget(struct router_shard *shard);
 /* For parents that can do without silent shards. Adds a part for each shard that `wanted` names and that answers, or
