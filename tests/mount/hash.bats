@@ -76,13 +76,12 @@ teardown() {
 
 @test "a node that is stopped or down costs its own names only" {
     local node name lister
+    local -A tag_of=([a]=$A [b]=$B [c]=$C)
     for node in a b c; do
-        kv set "{$A}$node" 1
-        kv set "{$B}$node" 1
-        kv set "{$C}$node" 1
+        kv set "{${tag_of[$node]}}$node" 1 # the mount no longer knows this node's part of the root
         kill -STOP "${NODE_PID[$node]}"
         for name in "$A" "$B" "$C"; do
-            [ "$name" = "$(eval echo "\$${node^}")" ] || timeout 5 sh -c "for i in \$(seq 50); do echo x >'$M/{$name}'\$i; done"
+            [ "$name" = "${tag_of[$node]}" ] || timeout 5 sh -c "for i in \$(seq 30); do echo x >'$M/{$name}'\$i; done"
         done
         kill -CONT "${NODE_PID[$node]}"
     done

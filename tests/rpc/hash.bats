@@ -19,8 +19,9 @@ setup() {
 teardown() { teardown_nodes; }
 
 fill() {
-    local key
-    for key in "${KEYS[@]}"; do kv set "$key" "v$key"; done
+    local key pairs=()
+    for key in "${KEYS[@]}"; do pairs+=("$key" "v$key"); done
+    kv mset --split "${pairs[@]}"
 }
 
 first_on() { on "$1" ls | sed -n 1p; }
@@ -61,4 +62,9 @@ first_on() { on "$1" ls | sed -n 1p; }
     is "v$kept" kv get "$kept"
     says 3 "$(address_of b)" kv get "$lost"
     says 3 "$(address_of b)" kv ls
+}
+
+@test "kv bench spreads its keys" {
+    kv bench -t set,get,mset,ls -c 3 -P 4 -n 600 -r 100
+    [[ $(on a ls) == *key:* && $(on b ls) == *key:* && $(on c ls) == *key:* ]]
 }

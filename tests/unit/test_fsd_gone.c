@@ -120,6 +120,21 @@ static void more_than_fit_one_request_are_kept_in_several(void **state)
     assert_true(fixture->count <= REFS_MAX);
 }
 
+static void a_request_that_never_ends_holds_questions_up_for_two_hurries(void **state)
+{
+    struct fixture *fixture = *state;
+    unsigned era = gone_tells(&fixture->gone);
+    for (uint64_t number = 1; number <= 3; number++) {
+        inodes_add(&fixture->inodes, number + 10);
+        ask(fixture, number, number + 10);
+        assert_true(gone_hurry(&fixture->gone));
+        assert_int_equal(fixture->number, number - 1);
+    }
+    assert_false(gone_hurry(&fixture->gone));
+    assert_int_equal(fixture->total, 3);
+    gone_told(&fixture->gone, era);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)
@@ -128,6 +143,7 @@ int main(void)
         TEST(what_an_answer_on_its_way_tells_of_is_kept),
         TEST(requests_that_never_pause_hold_no_answer_up),
         TEST(questions_of_a_session_that_has_ended_are_forgotten),
+        TEST(a_request_that_never_ends_holds_questions_up_for_two_hurries),
         TEST(more_than_fit_one_request_are_kept_in_several),
     };
     return cmocka_run_group_tests_name("fsd gone", tests, NULL, NULL);
