@@ -40,6 +40,7 @@ struct channel {
     int64_t ping_sent_ms;
     enum told told; /* the state that on_state was last told */
     bool ever_up;
+    bool is_greeted; /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
     bool is_routed;  /* a router stands before it, whose caller may trust the leases of other channels */
     bool has_locked; /* it keeps asking who its node is, since a cluster may move the lock to another shard */
     bool given_up;   /* channel_give_up was called */
@@ -205,7 +206,7 @@ static void send_waiting(struct channel *channel)
 {
     struct pending_table *table = &channel->table;
     struct pending *pending;
-    if (!uplink_is_up(&channel->uplink))
+    if (!uplink_is_up(&channel->uplink) || channel->is_greeted)
         return;
     struct conn *conn = uplink_conn(&channel->uplink);
     bool sent = false;
@@ -353,7 +354,11 @@ static void on_up(struct uplink *uplink)
     struct channel *channel = uplink->owner;
     struct address_node node;
     struct text why = {0};
+    channel->is_greeted = true;
     channel->on_identity(channel->options.user, &uplink->served, true);
+    channel->is_greeted = false;
+    if (channel->closing)
+        return;
     text_add(&why, "connected to %s", channel->text);
     if (uplink->in_shard && uplink_node(uplink, &node))
         text_add(&why, ", at %s port %d", node.host, node.port);

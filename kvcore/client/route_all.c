@@ -16,29 +16,47 @@ struct row {
 
 static bool is_in_map(const struct router_shard *shard) { return shard->in_map; }
 
-/* The fields are those of the first shard that has answered. */
-static void finish_figures(struct route *parent)
+/* The fields are those of the first shard. */
+static void finish_info(struct route *parent)
 {
-    const struct route *part;
-    struct kv_reply reply = {0};
-    struct kv_field *fields = NULL;
-    TAILQ_FOREACH(part, &parent->parts, sibling) {
-        if (part->state != ROUTE_DONE || part->answer.reply.error)
-            continue;
-        if (fields) {
-            merge_figures(fields, reply.count, &part->answer.reply);
-            continue;
-        }
-        reply = part->answer.reply;
-        fields = part->answer.items;
-    }
-    route_finish(parent, &reply);
+    struct route *first = TAILQ_FIRST(&parent->parts);
+    for (const struct route *part = first; (part = TAILQ_NEXT(part, sibling));)
+        merge_figures(first->answer.items, first->answer.reply.count, &part->answer.reply);
+    route_finish(parent, &first->answer.reply);
 }
 
+static void on_figures(struct route *route, const struct kv_reply *reply)
+{
+    if (!reply->error)
+        reply_copy_set(&route->pinned->figures, reply);
+}
+
+void all_ask_figures(struct router_shard *shard)
+{
+    static const struct kv_request statfs = {.op = KV_OP_STATFS};
+    route_errand(shard, &statfs, on_figures, router_now_ms(shard->router) + 1);
+}
+
+/* A shard that does not answer counts as it last was, so that a moment's delay does not shrink the store. */
 static void on_statfs(struct route *parent, struct route *part)
 {
-    if (lenient_is_over(parent, part, false))
-        finish_figures(parent);
+    const struct router_shard *shard;
+    struct reply_copy whole = {0};
+    if (part)
+        on_figures(part, &part->answer.reply);
+    if (!lenient_is_over(parent, part, false))
+        return;
+    TAILQ_FOREACH(shard, &parent->router->shards, list) {
+        if (!shard->in_map || !shard->figures.items || whole.reply.error)
+            continue;
+        if (whole.items)
+            merge_figures(whole.items, whole.reply.count, &shard->figures.reply);
+        else
+            reply_copy_set(&whole, &shard->figures.reply);
+    }
+    whole.reply.kind = KV_REPLY_MAP;
+    route_finish(parent, &whole.reply);
+    reply_copy_close(&whole);
 }
 
 static int compare_rows(const void *a, const void *b)
@@ -105,7 +123,7 @@ static void on_part(struct route *parent, struct route *part)
     else if (parent->open)
         return;
     else if (kind == KV_REPLY_MAP)
-        finish_figures(parent);
+        finish_info(parent);
     else if (kind == KV_REPLY_ROWS)
         finish_rows(parent);
     else

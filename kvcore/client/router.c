@@ -122,6 +122,8 @@ void router_shard_up(struct router_shard *shard)
         router_wake_soon(shard->router); /* others may be overdue now that one answers */
     shard->down = false;
     shard->ups++;
+    if (shard->router->options.for_mount && shard->number != ROUTER_NO_SHARD && !shard->figures.items)
+        all_ask_figures(shard);
 }
 
 void router_shard_down(struct router_shard *shard)
@@ -515,6 +517,7 @@ void router_free(struct router *router)
     routes_close(router);
     while ((shard = TAILQ_FIRST(&router->shards))) {
         TAILQ_REMOVE(&router->shards, shard, list);
+        reply_copy_close(&shard->figures);
         free(shard);
     }
     relay_close(router);

@@ -122,9 +122,10 @@ struct router_shard {
     int64_t lively_ms; /* if it is down or silent: since when */
     struct route_list legs;
     size_t leg_count;
-    struct kv_attr root;     /* its part of the root, as last told; id 0: none. `leased`: still true */
-    uint64_t root_broken_at; /* router->breaks when the lease on that part last ended */
-    uint64_t answered;       /* inside relay.c: the number that the shard is about to be answered */
+    struct kv_attr root;       /* its part of the root, as last told; id 0: none. `leased`: still true */
+    uint64_t root_broken_at;   /* router->breaks when the lease on that part last ended */
+    struct reply_copy figures; /* its last answer to statfs */
+    uint64_t answered;         /* inside relay.c: the number that the shard is about to be answered */
     TAILQ_ENTRY(router_shard) list;
 };
 
@@ -303,6 +304,8 @@ bool lenient_is_over(struct route *parent, const struct route *part, bool has_so
 /* --- route_all.c --- */
 
 bool all_begin(struct route *route);
+/* Asks for the shard's `figures`, in a later tick. */
+void all_ask_figures(struct router_shard *shard);
 
 /* --- relay.c --- */
 

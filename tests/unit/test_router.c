@@ -627,6 +627,22 @@ static void a_recall_during_a_listing_of_the_root_takes_its_leases(void **state)
     assert_false(ended(page, 0)->entries[0].attr.leased);
 }
 
+static void statfs_counts_a_silent_shard_as_it_last_was(void **state)
+{
+    const struct kv_field total = {.name = "bytes_total", .number = 100};
+    const struct kv_reply figures = {.fields = &total, .count = 1};
+    (void)state;
+    begin(7, true);
+    router_shard_up(world.fakes[3].shard);
+    pass(1);
+    answer(3, KV_OP_STATFS, figures);
+    struct result *statfs = ask((struct kv_request){.op = KV_OP_STATFS});
+    answer(1, KV_OP_STATFS, figures);
+    answer(2, KV_OP_STATFS, figures);
+    pass(1000);
+    assert_int_equal(ended(statfs, 0)->fields[0].number, 300);
+}
+
 /* --- sessions --- */
 
 static void each_shard_gets_its_own_tickets_back(void **state)
@@ -703,6 +719,7 @@ int main(void)
         TEST(a_silent_shard_delays_the_root_once),
         TEST(what_locks_the_root_does_not_wait_for_a_shard_for_ever),
         TEST(a_recall_during_a_listing_of_the_root_takes_its_leases),
+        TEST(statfs_counts_a_silent_shard_as_it_last_was),
         TEST(each_shard_gets_its_own_tickets_back),
         TEST(a_node_is_kept_and_released_at_the_shard_that_asked),
         TEST(a_node_must_be_the_shard_that_the_map_says),
