@@ -42,7 +42,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     is "$(printf '%s\n' "${names[@]}")" ls "$OTHER"
     is 151 sh -c "find '$M' -printf '%i\n' | sort -u | wc -l"
     is 152 stat -c %h "$OTHER"
-    is $((3 * $(figure n1a memory max_bytes))) sh -c "df -B1 --output=size '$M' | tail -n 1 | tr -d ' '"
+    is $((3 * 100 << 20)) sh -c "df -B1 --output=size '$M' | tail -n 1 | tr -d ' '"
     chmod 750 "$M"
     is 750 stat -c %a "$OTHER"
     mkdir -p "$M/$K1/sub"
