@@ -10,134 +10,6 @@ enum { REDIRECT_WAIT_LAST_MS = 64 }; /* the wait after a redirect that leads now
 
 static void on_leg(struct kv_call *leg, const struct kv_reply *reply);
 
-/* --- where things are ------------------------------------------------------------------------------------------- */
-
-const struct kv_ref *route_node(const struct kv_request *request)
-{
-    const char *args = kv_op_info(request->op)->args;
-    if (args[args[0] == '?'] == 'n')
-        return &request->node;
-    return request->node_count ? &request->nodes[0] : NULL;
-}
-
-const struct kv_ref *route_target(const struct kv_request *request)
-{
-    bool has_two = request->op == KV_OP_RENAME || request->op == KV_OP_LINK || request->op == KV_OP_COPY;
-    return has_two ? &request->target : NULL;
-}
-
-static uint16_t lane_of(const struct kv_ref *ref)
-{
-    if (ref_goes_by_id(ref))
-        return (uint16_t)(SLOTS + (ref->id * 0x9e3779b97f4a7c15ull >> 40) % SLOTS);
-    return ref->kind == KV_REF_ID ? 0 : (uint16_t)key_slot(ref->name);
-}
-
-struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref)
-{
-    if (!ref_goes_by_id(ref))
-        return router_shard(router, router->map->owners[lane_of(ref)]);
-    const struct place *place = places_find(&router->places, ref->id);
-    struct router_shard *seen = place ? router_shard(router, place->shard) : NULL;
-    if (seen && (seen->in_map || (seen->backend && !seen->down))) /* a removed shard keeps its nameless files */
-        return seen;
-    return router_shard(router, router->map->owners[id_slot(ref->id) % SLOTS]);
-}
-
-void route_learn(const struct router_shard *shard, uint64_t id)
-{
-    struct router *router = shard->router;
-    if (!router->map || id == ROOT_ID)
-        return;
-    if (router->map->owners[id_slot(id) % SLOTS] == shard->number) {
-        places_remove(&router->places, places_find(&router->places, id));
-        return;
-    }
-    struct place *place = places_add(&router->places, id);
-    if (place)
-        place->shard = shard->number;
-}
-
-/* Where a route that is not spread over shards goes now. */
-static struct router_shard *destination_of(const struct route *route)
-{
-    const struct router *router = route->router;
-    const struct kv_ref *node = route_node(&route->request);
-    enum kv_op op = route->request.op;
-    if (route->lane_count && route->lanes[0] < SLOTS)
-        return router_shard(router, router->map->owners[route->lanes[0]]);
-    if (!node)
-        return router_any_shard(router, router->origin);
-    struct router_shard *shard = route_shard_of(router, node);
-    bool any_knows = ref_is_root(node) && (op == KV_OP_GETXATTR || op == KV_OP_LISTXATTR);
-    return any_knows ? router_any_shard(router, shard) : shard;
-}
-
-/* --- lanes ------------------------------------------------------------------------------------------------------ */
-
-static bool takes_long(const struct kv_request *request)
-{
-    const struct kv_op_info *info = kv_op_info(request->op);
-    return info->flags & KV_OP_T && (request->options & KV_OPT_WAIT || !(info->options & KV_OPT_WAIT));
-}
-
-/* A request that may wait for long is in no lane, since it would hold up the others. Nor is one for the root, which is
- * on every shard. */
-static void lanes_find(struct route *route)
-{
-    const struct kv_request *request = &route->request;
-    const struct kv_ref *node = route_node(request), *target = route_target(request);
-    route->lane_count = 0;
-    if (!node || takes_long(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
-        return;
-    for (size_t i = 0; i < request->node_count; i++)
-        route->lanes[route->lane_count++] = lane_of(&request->nodes[i]);
-    if (request->node_count || ref_is_root(node))
-        return;
-    route->lanes[route->lane_count++] = lane_of(node);
-    if (target)
-        route->lanes[route->lane_count++] = lane_of(target);
-}
-
-static void lanes_use(struct route *route, enum lane_use use)
-{
-    struct router *router = route->router;
-    for (uint32_t i = 0; i < route->lane_count; i++) {
-        struct lane *lane = &router->lanes[route->lanes[i]];
-        lane->held += (use == LANE_HELD) - (route->lane_use == LANE_HELD);
-        lane->flying += (use == LANE_FLYING) - (route->lane_use == LANE_FLYING);
-        if (use == LANE_FLYING)
-            lane->shard = (uint16_t)route->at->number;
-    }
-    route->lane_use = use;
-}
-
-/* The route leaves its lanes for good, which may free routes that are held. */
-static void lanes_leave(struct route *route)
-{
-    struct router *router = route->router;
-    for (uint32_t i = 0; i < route->lane_count && route->lane_use != LANE_NONE; i++)
-        if (router->lanes[route->lanes[i]].held)
-            router_wake_soon(router);
-    lanes_use(route, LANE_NONE);
-}
-
-static void lanes_set_careful(const struct route *route, bool careful)
-{
-    for (uint32_t i = 0; i < route->lane_count; i++)
-        route->router->lanes[route->lanes[i]].careful = careful;
-}
-
-static bool lanes_are_free(const struct route *route, const struct router_shard *shard)
-{
-    for (uint32_t i = 0; i < route->lane_count; i++) {
-        const struct lane *lane = &route->router->lanes[route->lanes[i]];
-        if (lane->held || (lane->flying && (lane->careful || lane->shard != (uint16_t)shard->number)))
-            return false;
-    }
-    return true;
-}
-
 /* --- life ------------------------------------------------------------------------------------------------------- */
 
 static void copy_bytes(char **at, struct bytes *bytes)
@@ -526,7 +398,7 @@ void route_admit(struct route *route)
         submit(route, NULL, &route->request);
     } else if (route->lane_count ? !keys_begin(route)
                                  : !root_begin(route) && !all_begin(route) && !relay_begin(route)) {
-        struct router_shard *shard = destination_of(route);
+        struct router_shard *shard = route_destination(route);
         if (lanes_are_free(route, shard))
             send_to(route, shard);
         else
@@ -620,7 +492,7 @@ static void moved(struct route *route, const struct kv_reply *reply)
     if (is_known && route->request.op == KV_OP_MSET && !(route->request.options & KV_OPT_SPLIT) &&
         keys_are_spread(route))
         keys_refuse(route);
-    else if (is_known && !route->redirects++ && destination_of(route) != route->at)
+    else if (is_known && !route->redirects++ && route_destination(route) != route->at)
         route_again(route);
     else
         route_again_later(route, route->at, reply);
@@ -717,7 +589,7 @@ void route_take_back(struct route *route, bool anyway)
 {
     if (route->ending || route->taken_back)
         return;
-    if (!anyway && (route->pinned || !may_go_elsewhere(route) || destination_of(route) == route->at))
+    if (!anyway && (route->pinned || !may_go_elsewhere(route) || route_destination(route) == route->at))
         return;
     route->taken_back = true;
     backend_cancel(route->at->backend, &route->leg, KV_MOVED);
@@ -774,7 +646,7 @@ static void expire(struct router *router, int64_t now_ms)
     struct route *route;
     while ((route = TAILQ_FIRST(&router->deadlines)) && route->deadline_ms <= now_ms) {
         deadline_stop(route);
-        if (route->state != ROUTE_SENT || !takes_long(&route->request))
+        if (route->state != ROUTE_SENT || !route_takes_long(&route->request))
             route_end(route, -ETIMEDOUT);
     }
     if (route)

@@ -1,7 +1,8 @@
 /* What the files of the router share.
  *
  *   router.c       life, the shards, the map
- *   route.c        one request from submit to reply: where it goes, when, and what follows from the answer
+ *   route.c        one request from submit to reply, and what follows from a shard's answer
+ *   route_way.c    where it goes, and when
  *   route_keys.c   requests with several keys
  *   route_seek.c   ids that are not where they were expected
  *   route_root.c   the root's attributes and its listing
@@ -248,6 +249,22 @@ void route_await_parts(struct route *parent, route_on_part *on_part, int64_t due
 /* The error of the first part that has one. NULL: none has. */
 const struct kv_reply *route_parts_error(const struct route *parent);
 
+/* --- route_way.c --- */
+
+/* Fills in the route's lanes. It must not count in any. */
+void lanes_find(struct route *route);
+/* LANE_FLYING: at route->at. */
+void lanes_use(struct route *route, enum lane_use use);
+/* The route leaves its lanes for good, which may free routes that are held. */
+void lanes_leave(struct route *route);
+void lanes_set_careful(const struct route *route, bool careful);
+/* May the route be sent to this shard now? */
+bool lanes_are_free(const struct route *route, const struct router_shard *shard);
+
+/* May a shard take any time to answer? */
+bool route_takes_long(const struct kv_request *request);
+/* Where a route that is not spread over shards goes now. Needs a map. */
+struct router_shard *route_destination(const struct route *route);
 /* The shard at which the node is expected. Needs a map. */
 struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref);
 /* The node by which a request is routed: its first. NULL: it has none. */
