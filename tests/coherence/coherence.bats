@@ -33,3 +33,7 @@ act() {
 @test "... also when sentinels fail over a primary that is killed or stands still, and no lock is held twice" {
     act --seconds 6 --lease 5 --replicas 2 --sentinels --faults primary pause
 }
+
+@test "... also on a cluster, with names on several shards, while slots move and primaries are killed" {
+    act --seconds 4 --lease 5 --shards 3 --replicas 1 --faults move move primary
+}

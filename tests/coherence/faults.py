@@ -11,6 +11,9 @@
              killed; whoever was killed is started again, and all are in sync at the end
     host     the primary and a mount are killed together, and another node is promoted
     frozen   the primary is killed while a mount's daemon is stopped, and another node is promoted
+    move     of a cluster: the slot of one of the round's names moves to another shard. Where this is among the faults, half
+             of the others have a move beside them
+    proxy    kvproxy is killed and started again
 
 With sentinels nobody is promoted by hand: they fail the primary over.
 """
@@ -20,8 +23,9 @@ import time
 
 from rig import await_for
 
-KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen")
-KEEP_LOCKS = ("handover", "primary", "pause", "replica")  # no mount is cut off from whichever node serves
+KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen", "move",
+         "proxy")
+KEEP_LOCKS = ("handover", "primary", "pause", "replica", "move")  # no mount is cut off from whichever node serves
 NEED_ROOT = ("cut", "link")
 
 
@@ -33,8 +37,24 @@ class Faults:
         """One of them; says what it was."""
         kind = self.chance.choice(self.kinds)
         mounts = [mount for mount in self.rig.mounts if kind != "link" or mount.namespace]
+        finish = None
+        if self.rig.shards:
+            self.rig.aim(self.chance)
+        if kind != "move" and "move" in self.kinds and self.chance.random() < 0.5:
+            finish = self.rig.move_beside(random.Random(self.chance.random()))
         time.sleep(self.chance.uniform(0, 0.1))
-        return kind + " " + (getattr(self, kind)(self.chance.choice(mounts)) or "")
+        said = getattr(self, kind)(self.chance.choice(mounts)) or ""
+        if finish:
+            finish()
+        return f"{kind} {said}" + " beside a move" * bool(finish)
+
+    def move(self, _):
+        return ", ".join(self.rig.move(self.chance) for _ in range(self.chance.randint(1, 3)))
+
+    def proxy(self, _):
+        self.rig.proxy.kill()
+        self.rig.proxy.wait()
+        self.rig.start_proxy()
 
     def a_while(self):
         """Often less than a lease, often more."""
@@ -75,7 +95,7 @@ class Faults:
     def promote(self, gone):
         """One of the others has everything, since each change is with two of three."""
         others = [node for node in self.rig.nodes if node is not gone]
-        if self.rig.sentinels:
+        if self.rig.watched:
             await_for(lambda: self.rig.serving(others), "the sentinels do not fail over")
             return
         self.chance.shuffle(others)

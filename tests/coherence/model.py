@@ -30,6 +30,17 @@ OVER = 0  # the same at the end, where the store may have nothing yet
 UNKNOWN = "UNKNOWN"  # the error of a call that may have happened, or may yet
 
 
+def is_in_root(round_name):
+    """Such a round has no directory of its own: its name stands before each of its names, in the store's root."""
+    return round_name.endswith("-")
+
+
+def key_in(round_name, path):
+    if is_in_root(round_name):
+        return round_name + "/".join(path) if path else ""
+    return "/".join((round_name,) + path)
+
+
 class Call(NamedTuple):
     """One call, when it has returned. `number` is positive and nobody else's; times are CLOCK_MONOTONIC, in ns."""
 
@@ -139,7 +150,7 @@ def may_see(call, fact, value):
         return call.what == "read" and not call.error and (
             value is None or len(value) == len(call.result) or OVER in call.result or HOLE in call.result or
             any(map(operator.eq, value, call.result)))
-    return call.what in ("stat", "seek", "access") and not call.error
+    return (call.what in ("stat", "seek", "access") and not call.error) or call.error == "EXDEV"
 
 
 def beginning():
@@ -382,6 +393,8 @@ def kinds_of(world, call, place):
             yield "none"
         if node is not None and node in world.facts:
             yield world.facts[node].kind
+            if any(before and before.links > 1 for before in world.seen(node, call.start)):
+                yield "linked"
             if any(below is not None for below in world.seen((node, BELOW), call.start)):
                 yield "full"
 
@@ -408,11 +421,15 @@ EXPLAINED_BY = {
     "ENOTDIR": {"file", "+file", "file on the way", "+file on the way"},
     "EPERM": {"dir"},
 }
+# Between shards (shards.py says whether it was): a file with one name is renamed all the same.
+APART = {"rename": {"dir", "linked"}, "link": {"dir", "file"}}
 EXPLAINED_FOR_MAKES = {**EXPLAINED_BY, "ENOENT": {"none on the way"}, "EEXIST": {"file", "dir"}}
 
 
 def error(world, call):
     reasons = (EXPLAINED_FOR_MAKES if call.what in MAKES else EXPLAINED_BY).get(call.error)
+    if call.error == "EXDEV":
+        reasons = APART.get(call.what)
     if reasons is None:
         return call.error == "EINVAL" and call.what == "rename"  # below itself
     sights = found(world, call, call.path) | {"+" + sight for sight in found(world, call, call.other)}

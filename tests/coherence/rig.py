@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 
-from model import HELD
+from model import HELD, is_in_root, key_in
 
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
@@ -91,8 +91,8 @@ class Namespace:
 class Node:
     """A kvcored with a directory of its own. It listens at the same ports each time."""
 
-    def __init__(self, rig, number):
-        self.rig, self.number, self.ports, self.process = rig, number, [0, 0], None
+    def __init__(self, rig, number, follows):
+        self.rig, self.number, self.follows, self.ports, self.process = rig, number, follows, [0, 0], None
 
     @property
     def address(self):
@@ -106,7 +106,7 @@ class Node:
             command += ["--listen", f"{rig.namespace.here}:{self.ports[1]}"]
         if rig.replicas and not rig.watched:  # an acknowledged change is with two of them
             command += ["--min-in-sync", "2"]
-        if self.number:
+        if self.follows:
             command += ["--replica-of", rig.nodes[0].address]
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=rig.log, text=True)
         ready = self.process.stdout.readline()
@@ -131,6 +131,8 @@ class Node:
 
 
 class Rig:
+    shards = ()  # see shards.py
+
     def __init__(self, mounts, lease_s, link=False, replicas=0, watched=False):
         self.folder = tempfile.mkdtemp(prefix="kvfs-coherence.")
         self.log = open(f"{self.folder}/log", "w+", encoding="utf-8")
@@ -151,11 +153,14 @@ class Rig:
             raise
         return self
 
-    def start_nodes(self):
+    def write_password(self):
         with open(f"{self.folder}/password", "w", encoding="ascii") as file:
             file.write(PASSWORD)
+
+    def start_nodes(self):
+        self.write_password()
         for number in range(1 + self.replicas):
-            node = Node(self, number)
+            node = Node(self, number, follows=number > 0)
             node.start()
             self.nodes.append(node)
         self.await_all_in_sync()
@@ -203,17 +208,27 @@ class Rig:
         places = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
         return f"kv://:{PASSWORD}@" + ",".join(places)
 
+    def all_nodes(self):
+        return self.nodes
+
+    def key_addresses(self):
+        return [f"kv://{node.address}" for node in self.all_nodes()]
+
+    def processes(self):
+        return [node.process for node in self.all_nodes()[::-1]] + list(self.sentinels.values())
+
     def make_folder(self, name):
         """As model.py has it at the beginning."""
         env = {**os.environ, "KV_STORE": self.address_for(None)}
-        subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
+        if not is_in_root(name):
+            subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
         for held in HELD:
-            subprocess.run([f"{BIN}/kv", "set", f"{name}/{held}", ""], env=env, check=True, stdout=subprocess.DEVNULL)
+            subprocess.run([f"{BIN}/kv", "set", key_in(name, (held,)), ""], env=env, check=True, stdout=subprocess.DEVNULL)
 
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:
             subprocess.run(["fusermount3", "-u", "-z", mount.path], check=False)
-        for process in [each.process for each in self.mounts + self.nodes[::-1]] + list(self.sentinels.values()):
+        for process in [mount.process for mount in self.mounts] + self.processes():
             process.terminate()
             try:
                 process.wait(10)

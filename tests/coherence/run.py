@@ -7,8 +7,11 @@ A server and the mounts are started for it, and ended. The processes act in roun
 changing top-level names; while one runs, the history of the last is checked (search.py, by the rules of model.py). What
 cannot be is shown as the few calls that it follows from, and the exit status is 1. A seed gives the same calls again,
 though not their moments: a race may take a few runs to come back. What can go wrong meanwhile is in faults.py.
+
+On a cluster (--shards) two of three rounds have their names in the root itself, so that these lie on different shards.
 """
 import argparse
+import collections
 import multiprocessing
 import os
 import random
@@ -20,7 +23,8 @@ import exclusion
 import faults
 import search
 from rig import PASSWORD, Rig
-from worker import ByKey, ByMount, Worker
+from shards import ClusterRig
+from worker import ByKey, ByMount, ByShard, Worker
 
 ROUND_S = 0.3
 TOPS = 4  # top-level names that the rounds take turns below
@@ -42,8 +46,8 @@ class Actors:
         never = multiprocessing.Value("b", 0, lock=False)
         makers = [(f"{mount.name}.{i + 1}", ByMount(mount.path, f"{mount.name}{i}"), mount)
                   for mount in rig.mounts for i in range(options.workers)]
-        nodes = [f"kv://{node.address}" for node in rig.nodes]
-        makers += [(f"kv.{i + 1}", ByKey(nodes, PASSWORD), None) for i in range(options.keys)]
+        by_key = ByShard if options.shards and not options.proxy else ByKey
+        makers += [(f"kv.{i + 1}", by_key(rig.key_addresses(), PASSWORD), None) for i in range(options.keys)]
         self.pipes = {}
         for number, (who, by, mount) in enumerate(makers):
             ours, theirs = multiprocessing.Pipe()
@@ -72,6 +76,13 @@ class Actors:
         return calls
 
 
+def check_apart(rig, name, fault, calls):
+    """The model says which kinds of node may give EXDEV; this says where."""
+    for call in calls:
+        if call.error == "EXDEV" and not (rig.shards and call.other and rig.may_be_apart(name, call, calls)):
+            raise SystemExit(f"\nround {name}{fault and f' ({fault})'}: EXDEV within one shard: {call}")
+
+
 def check(name, fault, calls, options):
     """False: it could not be decided. Who is cut off for longer than a lease loses locks without a word, so they are looked
     at where nothing went wrong, or only with a node of a shard."""
@@ -92,6 +103,7 @@ def check(name, fault, calls, options):
         print("\n".join("  " + line for line in search.excerpt(calls, violation.call)))
         again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
         again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
+        again += f" SHARDS={options.shards}" * bool(options.shards) + " PROXY=yes" * options.proxy
         again += f" LEASE={options.lease:g}"
         print(f"\nTo look for it again: make coherence SECONDS={options.seconds:g} SEED={options.seed}{again}")
         raise SystemExit(1) from None
@@ -107,11 +119,19 @@ def options_of_command_line():
     parser.add_argument("--lease", type=float, default=1, help="the server's --lease, in seconds (1)")
     parser.add_argument("--replicas", type=int, default=0, help="of the store: 2 for the faults that are about them (0)")
     parser.add_argument("--sentinels", action="store_true", help="three of them watch the store, which needs replicas")
+    parser.add_argument("--shards", type=int, default=0, help="the store is a cluster of so many, each with --replicas")
+    parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"one a round, of these: {' '.join(faults.KINDS)}")
     options = parser.parse_args()
     if options.sentinels and not options.replicas:
         parser.error("--sentinels needs --replicas")
+    if options.shards < 2 and (options.shards or options.proxy or "move" in options.faults):
+        parser.error("a cluster, --proxy and the fault move need --shards 2 or more")
+    if "proxy" in options.faults and not options.proxy:
+        parser.error("the fault proxy needs --proxy")
+    if options.shards and "link" in options.faults:
+        parser.error("the fault link is for one shard; tests/failover has clusters on several hosts")
     if os.geteuid() != 0 and set(options.faults) & set(faults.NEED_ROOT):
         parser.error(f"only root can do these: {' '.join(faults.NEED_ROOT)}")
     return options
@@ -127,6 +147,8 @@ def rounds(rig, options):
         number += 1
         # Every other round has a new top-level name, which no mount has looked below yet.
         name = f"r{number}" if number % 2 else f"top{number // 2 % TOPS}/r{number}"
+        if options.shards and number % 3:
+            name = f"r{number}-"
         rig.make_folder(name)
         actors.begin(name)
         fault = striking.strike() if options.faults else ""
@@ -142,14 +164,22 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
-    with Rig(options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as rig:
+    across = collections.Counter()
+    with ClusterRig(options) if options.shards else Rig(
+            options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as rig:
         for name, fault, calls in rounds(rig, options):
+            check_apart(rig, name, fault, calls)
+            across.update(call.error for call in calls if options.shards and call.what == "rename" and
+                          call.error in (None, "EXDEV") and rig.may_be_apart(name, call, ()))
             undecided += not check(name, fault, calls, options)
             count, done = count + len(calls), done + 1
             kind = fault.partition(" ")[0]
             for call in calls:  # the key clients here are simple: they stay with a stopped primary until it wakes
                 where = (kind + " " if kind else "") + ("by key" if call.who.startswith("kv.") else "on a mount")
                 longest[where] = max(longest.get(where, 0), call.end - call.start)
+        if options.shards:
+            rig.check()
+            print(f"{rig.moves} moves; between shards {across[None]} renames were done, and {across['EXDEV']} refused")
     print(f"{count} calls are all explained, in {done} rounds; the longest took " +
           ", ".join(f"{took / 1e6:.0f} ms ({where})" for where, took in sorted(longest.items())))
     if undecided:

@@ -11,7 +11,7 @@ import sys
 import time
 
 from exclusion import FILE, is_shared
-from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Node
+from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Node, is_in_root, key_in
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../rpc"))
 from stranger import Stranger  # pylint: disable=wrong-import-position
@@ -40,6 +40,13 @@ def node_of(inode, mode, links, size):
     return Node("dir", inode) if stat.S_ISDIR(mode) else Node("file", inode, links, size // BYTES, stat.S_IMODE(mode))
 
 
+def names_in(round_name, path, found):
+    """The round's own names in a listing."""
+    assert len(found) == len(set(found)), f"a name is listed twice: {found}"
+    prefix = round_name if is_in_root(round_name) and not path else ""
+    return frozenset(name[len(prefix):] for name in found if name.startswith(prefix))
+
+
 def open_soon(path, flags):
     """A mount may be away for a while, since faults strike at any time."""
     for _ in range(3000):
@@ -59,9 +66,9 @@ class ByMount:
         self.top, self.spare, self.locked = folder, f"{folder}/spare-{who}", None
 
     def begin(self, round_name):
-        self.folder = f"{self.top}/{round_name}"
-        self.held = {(name,): open_soon(f"{self.folder}/{name}", os.O_RDWR) for name in HELD}
-        self.held[()] = open_soon(self.folder, os.O_PATH)  # another user may not find the way
+        self.round = round_name
+        self.held = {(name,): open_soon(self.path((name,)), os.O_RDWR) for name in HELD}
+        self.held[()] = open_soon(self.path(()), os.O_PATH)  # another user may not find the way
 
     def end(self):
         while self.held:
@@ -72,7 +79,7 @@ class ByMount:
         pass
 
     def path(self, names):
-        return "/".join((self.folder,) + names)
+        return f"{self.top}/{key_in(self.round, names)}"
 
     def stat(self, call):
         status = os.stat(self.path(call.path))
@@ -85,7 +92,7 @@ class ByMount:
         """By another user, of the same group. (Python has no setfsuid(2).)"""
         libc.setfsuid(NOBODY)
         try:
-            os.close(os.open(call.path[0], os.O_RDONLY, dir_fd=self.held[()]))
+            os.close(os.open(os.path.basename(self.path(call.path)), os.O_RDONLY, dir_fd=self.held[()]))
             return True
         except PermissionError:
             return False
@@ -105,9 +112,7 @@ class ByMount:
         return tokens_of(self.with_file(self.path(call.path), os.O_RDONLY, lambda file: os.read(file, READ_BYTES)))
 
     def list(self, call):
-        found = os.listdir(self.path(call.path))
-        assert len(found) == len(set(found)), f"a name is listed twice: {found}"
-        return frozenset(found)
+        return names_in(self.round, call.path, os.listdir(self.path(call.path)))
 
     def create(self, call):
         return self.with_file(self.path(call.path), os.O_CREAT | os.O_EXCL | os.O_WRONLY, inode_of)
@@ -209,7 +214,7 @@ class ByKey:
         return result
 
     def key(self, names):
-        return "/".join((self.top,) + names)
+        return key_in(self.top, names)
 
     def stat(self, call):
         inode, _, mode, _, _, links, size = self.ask("stat", self.key(call.path))[:7]
@@ -219,7 +224,11 @@ class ByKey:
         return tokens_of(self.ask("get", self.key(call.path)))
 
     def list(self, call):
-        return frozenset(name.decode() if isinstance(name, bytes) else name for name in self.ask("ls", self.key(call.path)))
+        found = self.listing(self.key(call.path), {"after": self.top} if is_in_root(self.top) and not call.path else {})
+        return names_in(self.top, call.path, [name.decode() if isinstance(name, bytes) else name for name in found])
+
+    def listing(self, key, options):
+        return self.ask("ls", key, options)
 
     def append(self, call):
         self.ask("append", self.key(call.path), call.token)
@@ -238,6 +247,60 @@ class ByKey:
 
     def mkdir(self, call):
         self.ask("mkdir", self.key(call.path))
+
+
+class ByShard(ByKey):
+    """A key client of a cluster, by the rules of docs/protocol.md."""
+
+    def __init__(self, addresses, password):
+        super().__init__(addresses, password)
+        self.peers, self.owners = {}, {}  # a connection by its address; an address by a top-level name
+
+    def connect(self):
+        pass
+
+    def ask_at(self, address, method, *params):
+        """Error and result. A node that cannot be reached has been asked nothing, which is as good as MOVED."""
+        if address not in self.peers:
+            try:
+                peer = Stranger(address)
+                if problem := peer.ask("hello", {"password": self.password})[0] or peer.ask("stat", "")[0]:
+                    return ["MOVED", "", problem[2], 1], None
+            except (TypeError, OSError):
+                return ["MOVED", "", None, 1], None
+            self.peers[address] = peer
+        try:
+            problem, result = self.peers[address].ask(method, *params)
+        except (TypeError, OSError):
+            problem, result = ["ECONNRESET", "lost"], None
+        if problem and len(problem) < 4 and problem[0] in ("ECONNRESET", "MOVED", "LOADING"):
+            del self.peers[address]
+        return problem, result
+
+    def ask(self, method, *params):
+        top = params[0].partition("/")[0]
+        while True:
+            problem, result = self.ask_at(self.owners.get(top) or random.choice(self.addresses), method, *params)
+            if not problem:
+                return result
+            if problem[0] != "MOVED" or len(problem) < 4:
+                raise OSError(getattr(errno, problem[0], errno.EIO), problem[1])
+            self.owners[top] = problem[2] and f"kv://{problem[2]}"
+            time.sleep(0.001)
+
+    def listing(self, key, options):
+        while not key:
+            runs = self.ask_at(random.choice(self.addresses), "slots")[1] or []
+            parts = [self.part_of_root(addresses, {**options, "map": runs[0]["map"]})
+                     for addresses in {run["addresses"] for run in runs}]
+            if parts and None not in parts:
+                return sum(parts, [])
+            time.sleep(0.001)
+        return super().listing(key, options)
+
+    def part_of_root(self, addresses, options):
+        answers = (self.ask_at(f"kv://{address}", "ls", "", options) for address in addresses.split())
+        return next((names for problem, names in answers if not problem), None)
 
 
 LOOKS = ["stat"] * 10 + ["read"] * 12 + ["list"] * 3
@@ -272,6 +335,7 @@ class Worker:
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
         self.on_held = 0  # of the calls, in this round
+        self.extra = []  # kinds of calls that this round has more of
         self.locks = "lock" in self.kinds
 
     def next_call(self):
@@ -280,7 +344,7 @@ class Worker:
             return self.new_call("lock", a_path(self.chance, "lock"))
         if self.chance.random() < self.on_held:
             return self.new_call(self.chance.choice(self.kinds_held), (self.chance.choice(HELD),))
-        what = self.chance.choice(self.kinds)
+        what = self.chance.choice(self.kinds + self.extra)
         if self.by.locked is not None and (what == "lock" or self.chance.random() < 0.2):
             what = "unlock"
         path, other = a_path(self.chance, what), ()
@@ -322,7 +386,8 @@ class Worker:
         """Random calls until then, and a last look at everything."""
         with self.at_work():
             self.by.begin(name)
-        self.on_held = random.Random(name).choice((0.1, 1))
+        self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_in_root(name) else (0.1, 1))
+        self.extra = ["rename"] * 12 * is_in_root(name)
         calls = []
         while time.monotonic() < self.until.value:
             calls.append(self.make(self.next_call()))
