@@ -84,7 +84,7 @@ SOURCES := $(sort $(foreach folder,kvcore/* fsd replica sentinel tests/*,$(wildc
 
 # --- goals -------------------------------------------------------------------------------------------
 
-.PHONY: all run cluster stop check crash failover simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
+.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
 
 all: $(PROGRAMS)
 
@@ -100,6 +100,7 @@ help:
 	@echo 'make stress SECONDS=n      fio, dbench, bonnie++ and stress-ng on the mounts; ON="embedded fio" for a part'
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
 	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
+	@echo 'make cluster-faults  the same with a cluster on six hosts, whose slots move'
 	@echo 'make simulate SEEDS=n      shards with faults of every kind, under virtual time, on all cores'
 	@echo 'make simulate KIND=cluster      the same for clusters whose slots move'
 	@echo 'make fuzz       every fuzz target, $(FUZZ_SECONDS) seconds each (FUZZ_SECONDS=n)'
@@ -132,11 +133,12 @@ differ: all
 
 # FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
 # (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over. LEASE=n: in seconds.
+# SHARDS=3 REPLICAS=1 FAULTS="move primary": on a cluster; with PROXY=yes through kvproxy.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
-		$(if $(LEASE),--lease $(LEASE)) \
+		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
 		$(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" runs a part.
@@ -154,6 +156,13 @@ failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
 		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
+		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
+
+# The same for a cluster on six hosts; the FAULTS are in tests/failover/sharded.py.
+cluster-faults: all
+	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
+	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
+		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # Whole shards under virtual time; SEED=n begins with that one.

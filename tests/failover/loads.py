@@ -1,4 +1,5 @@
-"""The clients of rounds.py, each a process. Each knows what every answer must be, and ends at the first that is another."""
+"""The clients of rounds.py and sharded.py, each a process. Each knows what every answer must be, and ends at the first that
+is another."""
 import errno
 import fcntl
 import multiprocessing
@@ -6,7 +7,8 @@ import os
 import subprocess
 import time
 
-from cluster import BIN, Refused, call, connect, result_of
+from cluster import BIN, PATIENCE_S, Refused, call, connect, result_of
+from rig import await_for
 
 LINE = b"%011d\n"
 LINE_BYTES = 12
@@ -263,9 +265,109 @@ class Watcher(Load):
         self.lines = subprocess.Popen(WITH_US + self.command, stdout=subprocess.PIPE, text=True).stdout
 
     def step(self):
-        line = self.lines.readline()
+        line = next(self.lines, "")
         words = line.split()
         expect(f"the line {line!r}", words[1:], ["change", self.counter.name])
         if int(words[0]) <= self.index or self.done.value > self.counter.done.value:
             raise SystemExit(f"{line!r} follows {self.index}, as event {self.done.value + 1} of {self.counter.done.value}")
         self.index = int(words[0])
+
+
+class WideWatcher(Watcher):
+    """The same, among the events of all other keys."""
+
+    def begin(self):
+        super().begin()
+        self.lines = (line for line in self.lines if line.split()[2] == self.counter.name)
+
+
+class Saver(Load):
+    """Saves a file as editors do: under another name, which is then renamed."""
+
+    writes = True
+
+    def __init__(self, name, mount):
+        super().__init__(name)
+        self.path = f"{mount.path}/{name}"
+
+    def step(self):
+        temporary = f"{self.path}.{self.done.value % 7}"
+        with open(temporary, "xb") as file:
+            file.write(LINE % self.done.value)
+        os.rename(temporary, self.path)
+
+
+class SavedReader(Load):
+    """Always finds the file, and no older one than was saved before it asked."""
+
+    def __init__(self, name, saver, mount):
+        super().__init__(name)
+        self.saver, self.path = saver, f"{mount.path}/{saver.name}"
+
+    def step(self):
+        last = self.saver.done.value - 1
+        if last >= 0:
+            with open(self.path, "rb") as file:
+                found = file.read()
+            if len(found) != LINE_BYTES or int(found) < last:
+                raise SystemExit(f"it has read {found!r} after {last} was saved")
+
+
+class Renamer(Load):
+    """Passes one file round a few names. Afterwards a mount has to show the same file under the new name, and no other."""
+
+    rest_s, writes = 0.03, True
+
+    def __init__(self, name, names, mount, rename):
+        super().__init__(name)
+        self.names, self.mount, self.rename = names, mount, rename
+
+    def begin(self):
+        with open(f"{self.mount.path}/{self.names[0]}", "xb") as file:
+            file.write(self.name.encode())
+            self.inode = os.fstat(file.fileno()).st_ino
+
+    def step(self):
+        old, new = (self.names[(self.done.value + ahead) % len(self.names)] for ahead in (0, 1))
+        self.rename(old, new)
+        expect("the names", [name for name in self.names if os.path.lexists(f"{self.mount.path}/{name}")], [new])
+        with open(f"{self.mount.path}/{new}", "rb") as file:
+            expect("the file", (os.fstat(file.fileno()).st_ino, file.read()), (self.inode, self.name.encode()))
+
+
+class Crowd:
+    """All clients of a run. Those in `served` get on whenever the store serves, and the watchers follow their counters."""
+
+    def __init__(self, cluster, watchers, served, others=()):
+        self.cluster, self.watchers, self.served, self.all = cluster, watchers, served, watchers + served + list(others)
+
+    def check(self):
+        self.cluster.check()
+        for load in self.all:
+            if not load.process.is_alive():
+                raise SystemExit(f"{load.name} has failed")
+
+    def await_progress(self, unless=lambda: False):
+        """Each has an answer to something that it asked from now on."""
+        goals = {load: load.done.value + 2 for load in self.served}
+        goals.update({watcher: watcher.counter.done.value + 2 for watcher in self.watchers})
+
+        def behind():
+            self.check()
+            return [load.name for load, goal in goals.items() if load.done.value < goal]
+
+        await_for(lambda: not behind() or unless(), lambda: f"no answer for {', '.join(behind())}; {self.cluster.state()}",
+                  PATIENCE_S)
+
+    def longest_pause(self):
+        """Since the last call, of the product's own clients: the seconds, and whose it was."""
+        ours = [load for load in self.served if not isinstance(load, SessionLines)]
+        longest = max((load.longest_s.value, load.name) for load in ours)
+        for load in ours:
+            load.longest_s.value = 0
+        return longest
+
+    def close(self):
+        for load in self.all:
+            if load.process.pid:
+                load.process.kill()

@@ -23,7 +23,7 @@ from cluster import BIN, PATIENCE_S, Cluster, call, connect
 from rig import await_for
 
 
-class Clients:
+class Clients(loads.Crowd):
     def __init__(self, cluster):
         self.cluster = cluster
         first, second = cluster.mounts
@@ -33,15 +33,15 @@ class Clients:
             self.kv("set", counter.name, "0")
         self.kv("mkdir", "by-mount")
         holder = loads.Holder("the holder", first)
-        self.watchers = [
+        watchers = [
             loads.Watcher("kv watch", self.counters[0], [f"{BIN}/kv", "-s", cluster.watched, "watch", "by-sentinels"]),
             loads.Watcher("the mount's watcher", self.counters[1],
                           ["tail", "-n", "+1", "-s", "0.05", "-f", f"{first.path}/.kvfs/watch/by-nodes"])]
-        self.served = self.counters + self.lines + [
+        served = self.counters + self.lines + [
             holder, loads.Rival("the rival", second, holder), loads.MountReader("the mount's reader", self.lines[1], second)]
         self.others = [loads.NodeReader(host, self.lines[0]) for host in cluster.hosts]
         self.others.append(loads.Ballast("ballast", cluster.names))
-        self.all = self.watchers + self.served + self.others
+        super().__init__(cluster, watchers, served, self.others)
         self.checked = [0] * len(self.lines)
 
     def kv(self, *command):
@@ -53,24 +53,6 @@ class Clients:
         await_for(lambda: "waiting:2" in self.kv("info", "watch").split(), "the watchers do not ask", PATIENCE_S)
         for load in self.served + self.others:
             load.process.start()
-
-    def check(self):
-        self.cluster.check()
-        for load in self.all:
-            if not load.process.is_alive():
-                raise SystemExit(f"{load.name} has failed")
-
-    def await_progress(self, unless=lambda: False):
-        """Each has an answer to something that it asked from now on."""
-        goals = {load: load.done.value + 2 for load in self.served}
-        goals.update({watcher: watcher.counter.done.value + 2 for watcher in self.watchers})
-
-        def behind():
-            self.check()
-            return [load.name for load, goal in goals.items() if load.done.value < goal]
-
-        await_for(lambda: not behind() or unless(), lambda: f"no answer for {', '.join(behind())}; {self.cluster.state()}",
-                  PATIENCE_S)
 
     def check_nodes(self, everything=False):
         """Each node has what was acknowledged up to now. A replica may take a moment."""
@@ -89,19 +71,6 @@ class Clients:
         for name in self.cluster.names:
             await_for(lambda: not lack(name), lambda: f"{name} lacks something: {lack(name)}", PATIENCE_S)
         self.checked = counts
-
-    def longest_pause(self):
-        """Since the last call, of the product's own clients: the seconds, and whose it was."""
-        ours = [load for load in self.served if not isinstance(load, loads.SessionLines)]
-        longest = max((load.longest_s.value, load.name) for load in ours)
-        for load in ours:
-            load.longest_s.value = 0
-        return longest
-
-    def close(self):
-        for load in self.all:
-            if load.process.pid:
-                load.process.kill()
 
 
 def is_bearable(faults):

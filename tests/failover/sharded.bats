@@ -1,0 +1,32 @@
+#!/usr/bin/env bats
+# A cluster on six hosts, whose slots move while hosts fail and nodes are killed: see sharded.py.
+# `make cluster-faults ROUNDS=n SEED=n` runs it for longer.
+
+load ../lib
+load ../crash/hosts
+
+setup() {
+    local missing
+    setup_kvfs
+    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
+    [ -z "$missing" ] || skip "$missing"
+    LOGS=${KV_FAILOVER_LOGS:-$T}/$BATS_TEST_NUMBER
+    mkdir -p "$LOGS"
+    start_network a b c d e f
+}
+
+teardown() {
+    tail -n 25 "$LOGS"/*.log || true
+    stop_network
+    teardown_kvfs
+}
+
+@test "a cluster survives the loss of a host and kills during moves, and its clients keep what they hold" {
+    local faults name hosts=()
+    read -ra faults <<<"${KV_FAILOVER_FAULTS:-move host source target sentinel}"
+    for name in a b c d e f; do hosts+=("$name=${HOSTS[$name]}"); done
+    PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/sharded.py" --folder "$T" --logs "$LOGS" \
+        --hosts "${hosts[@]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} --faults "${faults[@]}" \
+        --rounds "${KV_FAILOVER_ROUNDS:-3}" >"$LOGS/said" 2>&1 3>&- || { cat "$LOGS/said" && return 1; }
+    sed 's/^/# /' "$LOGS/said" >&3
+}
