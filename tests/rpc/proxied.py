@@ -56,7 +56,6 @@ def check_one_node(address):
 def check_sessions(address):
     """Locks and nameless files belong to one connection, and end with it."""
     one, two, other = Stranger(address), Stranger(address), Stranger(address)
-    # The lock must not overtake the requests before it.
     one.send(b"".join(one.request("set", f"job{i}", "") for i in range(500)) + one.request("lock", "job499"))
     assert not any(error for error, _ in answers(one, 501).values())
     assert other.call("getlock", "job499")["mode"] == "exclusive"
@@ -78,6 +77,17 @@ def check_sessions(address):
     until(lambda: other.call("exists", *nameless) == 0)
     two.socket.close()
     until(lambda: figure(other, "own_sessions") == 0 and other.call("locks") == [])
+
+
+def check_order(address, node_pid):
+    """A first lock takes another connection to the store. It must wait for earlier requests, or it may overtake them."""
+    s, other = Stranger(address), Stranger(address)
+    os.kill(int(node_pid), signal.SIGSTOP)
+    s.send(s.request("set", "first", "") + s.request("lock", "first"))
+    until(lambda: figure(other, "under_way") > 0)
+    assert figure(other, "own_sessions") == 0
+    os.kill(int(node_pid), signal.SIGCONT)
+    assert not any(error for error, _ in answers(s, 2).values())
 
 
 def check_watch(address):

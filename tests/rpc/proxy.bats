@@ -37,6 +37,7 @@ start_three() { start_node a && start_node b && start_node c; }
 
 @test "locks, nameless files and watches belong to a connection, and end with it" {
     start_before_one
+    check order "${NODE_PID[a]}"
     for name in sessions watch leaves_at_once; do check $name; done
 }
 
