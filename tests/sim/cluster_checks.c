@@ -2,6 +2,7 @@
  * several batches, and have to arrive as they were. */
 #include "kvcore/base/crc32c.h"
 #include "kvcore/tree/chunk.h"
+#include "kvcore/tree/dir.h"
 #include "kvcore/tree/xattr.h"
 #include "tests/sim/cluster_parts.h"
 #include "tests/unit/tree_dump.h"
@@ -20,24 +21,27 @@ static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); 
 
 /* --- ballast ------------------------------------------------------------------------------------------------------ */
 
+/* Zeros at the end count as a hole does. */
+static uint32_t digest_chunk(uint32_t digest, uint64_t number, const char *bytes, size_t length)
+{
+    while (length && !bytes[length - 1])
+        length--;
+    return length ? crc32c(crc32c(digest, &number, sizeof number), bytes, length) : digest;
+}
+
 static uint32_t digest_value(uint32_t digest, const struct node *node)
 {
     const struct chunk *chunk;
     if (!(node->flags & NODE_ROPE))
-        return crc32c(digest, node_inline(node), node->inline_len);
+        return digest_chunk(digest, 0, node_inline(node), node->inline_len);
     for (uint64_t number = 0; (chunk = rope_next_chunk(&node_ext(node)->rope, number, &number)); number++)
-        digest = crc32c(crc32c(digest, &number, sizeof number), chunk->bytes, chunk->length);
+        digest = digest_chunk(digest, number, chunk->bytes, chunk->length);
     return digest;
 }
 
-/* 0: there is no such file. */
-static uint32_t digest_of(const struct tree *tree, const char *name)
+static uint32_t digest_node(const struct node *node)
 {
-    static struct tree_place place;
     struct bytes xattr, value;
-    if (tree_walk(tree, bytes_of(name), false, 0, &place) < 0 || !place.node)
-        return 0;
-    const struct node *node = place.node;
     const uint64_t attrs[] = {node->id,       node->version,       node->mode,          node->uid,
                               node->gid,      node_nlink(node),    node_size(node),     node->mtime_ns,
                               node->btime_ns, node_ctime_ns(node), node_atime_ns(node), node->flags & NODE_EXPIRES};
@@ -45,6 +49,13 @@ static uint32_t digest_of(const struct tree *tree, const char *name)
     for (size_t at = 0; node_ext(node) && xattrs_next(node_ext(node)->xattrs, &at, &xattr, &value);)
         digest = crc32c(crc32c(digest, xattr.data, xattr.len), value.data, value.len);
     return (S_ISREG(node->mode) || S_ISLNK(node->mode) ? digest_value(digest, node) : digest) | 1;
+}
+
+/* 0: there is no such file. */
+static uint32_t digest_of(const struct tree *tree, const char *name)
+{
+    static struct tree_place place;
+    return tree_walk(tree, bytes_of(name), false, 0, &place) == 0 && place.node ? digest_node(place.node) : 0;
 }
 
 static void load(struct primary *primary, struct kv_request request)
@@ -114,6 +125,42 @@ static void check_ballast(const struct primary *primary, const char *top)
     for (const struct ballast *one = (void *)sim.ballast.data; (char *)one < sim.ballast.data + sim.ballast.len; one++)
         if (strncmp(one->key, top, 2) == 0 && one->digest != digest_of(primary->store.state.tree, one->key))
             sim_fail("%s is not what it was, at shard %u", one->key, primary->shard->number);
+}
+
+/* --- copies ------------------------------------------------------------------------------------------------------- */
+
+/* With all that is below the node, by name and by readdir position. Accepts NULL. */
+static uint32_t digest_below(const struct node *node, const char *side)
+{
+    uint32_t digest = node ? digest_node(node) : 0;
+    struct dir_found found;
+    if (node)
+        sim_say("    %s has %" PRIx64 ", version %" PRIu64 ", mtime %" PRId64 ", ctime %" PRId64 ", digest %08x", side,
+                node->id, node->version, node->mtime_ns, node_ctime_ns(node), digest);
+    for (uint64_t at = 0; node && node_is_dir(node) && dir_scan(node_dir(node), at, &found, 1); at = found.cookie) {
+        const uint64_t parts[] = {found.cookie, digest_below(dentry_node(found.dentry), side)};
+        digest = crc32c(crc32c(digest, parts, sizeof parts), found.dentry->name, found.dentry->name_len);
+    }
+    return digest;
+}
+
+void checks_copy(const struct primary *primary)
+{
+    const struct store_state *state = &primary->store.state;
+    bool is_source = state->placement.stage == STAGE_FROZEN;
+    if (primary->is_deposed || sim.is_measuring || (!is_source && state->placement.stage != STAGE_ARRIVED))
+        return;
+    for (unsigned i = 0; i < SIM_TOPS; i++) {
+        const struct map_move *move = state->placement.move;
+        if (!slot_set_has(&move->slots, key_slot(bytes_of(sim_tops[i]))) || move->number < sim.frozen[i].move)
+            continue;
+        uint32_t digest =
+            digest_below(tree_lookup(state->tree->root, bytes_of(sim_tops[i])), is_source ? "source" : "target");
+        if (!is_source && digest != sim.frozen[i].digest)
+            sim_fail("move %" PRIu64 " has brought another %s than its source has frozen", move->number, sim_tops[i]);
+        sim.frozen[i].move = move->number;
+        sim.frozen[i].digest = digest;
+    }
 }
 
 /* --- owners ------------------------------------------------------------------------------------------------------- */

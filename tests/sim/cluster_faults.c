@@ -68,7 +68,9 @@ static void on_fault(void *subject, uint64_t number, struct bytes bytes)
     (void)subject, (void)number, (void)bytes;
     if (!sim.is_stormy)
         return;
-    if (shard->primary)
+    if (shard->primary && sim_below(5) == 0)
+        taking_begin(shard->primary);
+    else if (shard->primary)
         strike(shard);
     faults_start();
 }

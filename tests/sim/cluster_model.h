@@ -45,7 +45,8 @@ static const struct cell {
     X(LIST, 1) /* of the root; noted as one EXISTS for each place there */                                             \
     X(EXISTS, 0)                                                                                                       \
     X(LOCK, 8) /* of `id`; locks are checked apart from the model */                                                   \
-    X(UNLOCK, 0)
+    X(UNLOCK, 0)                                                                                                       \
+    X(CHURN, 12) /* any change in trees that the model does not know; only their copies are checked */
 
 enum call_kind {
 #define X(symbol, weight) CALL_##symbol,

@@ -200,6 +200,8 @@ static void add_shard(void)
     struct slot_map *map = next_map();
     struct sim_shard *shard = sim_shard_new(add_to(map));
     sim.result.counts.added++;
+    if (sim_below(4) == 0) /* its tree gets another hash seed meanwhile */
+        taking_begin(shard->primary);
     swap(map);
     tell(shard);
 }

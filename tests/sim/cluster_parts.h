@@ -62,7 +62,8 @@ struct primary {
     struct recorder recorder;
     struct mover *mover;
     struct mover_io io;
-    struct buf log; /* the records that are not committed */
+    struct taking *taking; /* the snapshot under way; NULL: none */
+    struct buf log;        /* the records that are not committed */
     struct kept_list answers, parked;
     LIST_HEAD(, line) lines;
     bool is_deposed, is_dead, is_committing, is_mover_due;
@@ -103,6 +104,7 @@ struct user {
     int64_t wake_ms;
     LIST_HEAD(, leg) legs;
     bool is_mount, is_busy;
+    bool holds; /* the call has the option `hold` */
     struct call call;
     struct kv_call pending;
     uint64_t held, locked; /* a file without a name; one whose lock it has; 0: none */
@@ -135,6 +137,10 @@ extern struct sim {
     struct host operator_host;
     struct sim_shard *shards[SIM_SHARDS_MAX + 2]; /* by number; NULL behind the last */
     struct sim_shard *servers[SIM_TOPS];          /* where each name in the root was last served */
+    struct {
+        uint64_t move;
+        uint32_t digest;
+    } frozen[SIM_TOPS]; /* what the source had below each name when it last froze that */
     struct user users[SIM_USERS];
     struct buf calls, births, ballast;
     uint64_t last_number;
@@ -213,6 +219,11 @@ bool operator_is_done(void);
 
 void faults_start(void);
 
+/* --- cluster_snapshots.c --- */
+
+void taking_begin(struct primary *primary);
+void taking_drop(struct primary *primary);
+
 /* --- cluster_legs.c --- */
 
 void user_open(struct user *user, unsigned number, bool is_mount);
@@ -234,6 +245,8 @@ void users_check_calls(void);
 /* --- cluster_checks.c --- */
 
 void checks_load_ballast(struct primary *primary);
+/* Called when the primary's placement has changed. */
+void checks_copy(const struct primary *primary);
 void checks_probe(bool is_final);
 void checks_birth(const struct kv_attr *attr);
 void checks_replay(struct sim_shard *shard);

@@ -180,6 +180,7 @@ static void unpark(struct primary *primary)
     while (primary->placed != primary->store.state.placement.changes) {
         primary->placed = primary->store.state.placement.changes;
         primary->is_mover_due = true;
+        checks_copy(primary);
         if (sim.flaw != CLUSTER_NEVER_UNPARKS)
             review(&primary->parked, execute);
         store_unparked(&primary->store);

@@ -219,6 +219,7 @@ static void on_death(void *subject, uint64_t number, struct bytes bytes)
     primary_settle(primary);
     for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits));)
         wait_free(wait);
+    taking_drop(primary);
     mover_free(primary->mover);
     recorder_close(&primary->recorder);
     store_close(&primary->store);

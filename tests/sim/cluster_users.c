@@ -59,11 +59,38 @@ static struct kv_ref ref_of(const struct user *user, unsigned place, bool follow
 {
     if (follows && (place == LINKED_TOP || place == LINKED_DEEP) && sim_below(2))
         return key(place == LINKED_TOP ? "l0" : "l1");
-    return user->is_mount && place < TOP_PLACES ? kv_ref_name(ROOT_ID, bytes_of(places[place])) : key(places[place]);
+    const char *name = places[place];
+    return user->is_mount && !strchr(name, '/') ? kv_ref_name(ROOT_ID, bytes_of(name)) : key(name);
+}
+
+static struct kv_ref churned_key(char text[16])
+{
+    size_t len = (size_t)snprintf(text, 16, "d%u/x", sim_below(DIRS));
+    for (unsigned depth = sim_below(4); depth; depth--)
+        len += (size_t)snprintf(text + len, 16 - len, "/%c", 'p' + sim_below(2));
+    return key(text);
+}
+
+static struct kv_request churn(void)
+{
+    static const enum kv_op ops[] = {KV_OP_SET,    KV_OP_SET,     KV_OP_SET,      KV_OP_RENAME,    KV_OP_RENAME,
+                                     KV_OP_RENAME, KV_OP_APPEND,  KV_OP_MKDIR,    KV_OP_RMDIR,     KV_OP_UNLINK,
+                                     KV_OP_EXPIRE, KV_OP_PERSIST, KV_OP_SETXATTR, KV_OP_FALLOCATE, KV_OP_SYMLINK};
+    static char texts[2][16];
+    struct kv_request request = {.op = ops[sim_below(sizeof ops / sizeof *ops)],
+                                 .node = churned_key(texts[0]),
+                                 .name = bytes_of("user.x"),
+                                 .value = bytes_of("q")};
+    request.target = churned_key(texts[1]);
+    request.ttl_ms = 1 + sim_below(100);
+    request.length = 1 + sim_below(100000);
+    return request;
 }
 
 static struct kv_request request_for(const struct user *user, const struct call *call)
 {
+    if (call->kind == CALL_CHURN)
+        return churn();
     struct kv_request request = {.node = ref_of(user, call->place, call->kind == CALL_SET || call->kind == CALL_READ),
                                  .target = ref_of(user, call->other, false),
                                  .offset = cells[call->cell].offset,
@@ -225,6 +252,8 @@ static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
         return sim.result.counts.removed;
+    if (call->kind == CALL_CHURN)
+        return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)
         return call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
     if (call->kind == CALL_FIND || call->kind == CALL_LOCK || call->kind == CALL_UNLOCK)
@@ -291,7 +320,7 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         sim_fail("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
     if (!reply->error)
         take_answer(user, call, reply);
-    if (!reply->error && request_for(user, call).options & KV_OPT_HOLD)
+    if (!reply->error && user->holds)
         user->held = reply->uint;
     if (call->kind < CALL_LIST)
         note(call);
@@ -424,6 +453,7 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
     if (kv_op_info(request.op)->flags & KV_OP_W) /* a session's own changes recall nothing */
         memset(user->cache, 0, sizeof user->cache);
     user->is_busy = true;
+    user->holds = request.options & KV_OPT_HOLD;
     user->pending = (struct kv_call){.on_reply = on_reply};
     submit(user, &request);
 }

@@ -11,8 +11,9 @@
  *   CALM    no faults: all calls are answered, all moves end, and then one more move succeeds
  *
  * CHECKED: all answers, also those from caches, are those of one store (cluster_model.h); no lock and no id is given
- * twice; a slot is served by at most one shard, and in the end by one; files that nobody touches keep every attribute
- * and byte; nothing is left where it does not belong; a store equals the one that its records make.
+ * twice; a slot is served by at most one shard, and in the end by one; a move's target has every attribute and byte
+ * that its source has frozen; nothing is left where it does not belong; a store equals the one that its records make,
+ * and a snapshot the store of its start.
  */
 #ifndef TESTS_SIM_CLUSTER_WORLD_H
 #define TESTS_SIM_CLUSTER_WORLD_H
@@ -59,6 +60,7 @@ struct cluster_flaw_info {
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \
     X(failovers, "changes of primary")                                                                                 \
+    X(snapshots, "snapshots compared")                                                                                 \
     X(faults, "other faults")                                                                                          \
     X(messages, "messages between hosts")                                                                              \
     X(consults, "calls of the register")
