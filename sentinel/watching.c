@@ -129,8 +129,10 @@ static void on_event(void *user, const char *event, const char *text)
 int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings)
 {
     struct watching **all = realloc(sentinel->watchings, (sentinel->watching_count + 1) * sizeof *all);
-    sentinel->watchings = all ? all : sentinel->watchings;
-    struct watching *watching = all ? calloc(1, sizeof *watching) : NULL;
+    if (!all)
+        return -ENOMEM;
+    sentinel->watchings = all;
+    struct watching *watching = calloc(1, sizeof *watching);
     if (!watching || sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, watching) < 0) {
         free(watching);
         return -ENOMEM;

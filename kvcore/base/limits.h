@@ -108,7 +108,7 @@
 
 /* Sentinels */
 #define SENTINELS_MAX            7  /* that share registers */
-#define MONITORS_MAX             64 /* shards in one sentinel's settings; it also watches those of its cluster */
+#define MONITORS_MAX             64 /* shards in one sentinel's settings; a cluster's are extra */
 #define REGISTER_NAME_BYTES      64 /* the name of a register or of a shard, with its end */
 #define REGISTER_VALUE_BYTES_MAX (1u << 20)
 #define REGISTERS_MAX            (4 * SHARDS_MAX) /* names; that of a removed shard stays */

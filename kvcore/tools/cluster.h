@@ -138,8 +138,8 @@ int cluster_read_ties(struct cluster *cluster, const char *address, struct ties 
 int cluster_found_sentinels(struct cluster *cluster, const struct map_shard *shards, uint32_t count);
 /* Asks the sentinels of home for their list and their registers' id. */
 int cluster_meet_sentinels(struct cluster *cluster);
-/* Has the right nodes of these shards run the sentinels, and none of the shard `leaving`. Does nothing where no sentinel
- * is the duty of a node. */
+/* Has the right nodes of these shards run the sentinels, and none of the shard `leaving`. Does nothing where no
+ * sentinel is the duty of a node. */
 int cluster_arrange_sentinels(struct cluster *cluster, const struct map_shard *shards, uint32_t count,
                               uint32_t leaving);
 /* Ends the sentinels that these nodes run as their duty. */
@@ -166,7 +166,7 @@ int cluster_dissolve(struct cluster *cluster, const char *address);
 /* Takes a shard that is in the map no more away from the sentinels, which have ceased to watch it. */
 int cluster_release(struct cluster *cluster, const char *addresses);
 
-/* --- cluster_status.c, cluster_check.c; `unread`: why the map is a node's copy, or "". Each returns an exit code. --- */
+/* --- cluster_status.c, cluster_check.c; `unread`: why the map is a node's copy, or "". Return exit codes. --- */
 
 int cluster_status(struct cluster *cluster, const char *unread);
 int cluster_check(struct cluster *cluster, const char *unread);

@@ -122,7 +122,7 @@ static void share_evenly(struct draft *draft)
         unsigned richer = 0;
         for (unsigned other = 0; other < count; other++)
             richer += !draft->is_stuck[other] && (draft->counts[other] > draft->counts[place] ||
-                                                  (draft->counts[other] == draft->counts[place] && other < place));
+                                                  (other < place && draft->counts[other] == draft->counts[place]));
         draft->shares[place] =
             draft->is_stuck[place] ? draft->counts[place] : (int)(slots / sharers + (richer < slots % sharers));
     }

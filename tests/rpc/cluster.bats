@@ -45,7 +45,7 @@ interrupt() {
 
 @test "a single node with data grows into a cluster, and shrinks back" {
     for name in a b c d; do start_node $name; done
-    export KV_STORE=kv://$(address_of a)
+    KV_STORE=kv://$(address_of a)
     fill
     kv ln k1/v second-name
     says 1 'is in no cluster' kv cluster status
@@ -82,7 +82,7 @@ interrupt() {
 
 @test "commands that are killed at any point are repeated" {
     for name in a b c d; do start_node $name; done
-    export KV_STORE=kv://$(address_of a)
+    KV_STORE=kv://$(address_of a)
     fill
     interrupt kv cluster create "$(address_of a),$(address_of b)" "$(address_of c)"
     interrupt kv cluster add "$(address_of d)"
