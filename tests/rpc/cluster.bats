@@ -158,6 +158,7 @@ interrupt() {
 }
 
 @test "remove waits for a file without a name" {
+    is_long
     start_cluster 2
     key=$(key_of 2)
     kv mkdir "$key"
@@ -171,6 +172,7 @@ interrupt() {
 }
 
 @test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
+    is_long
     start_watched
     kv -s "$WATCHED" set key value
     start_shard 2 1
