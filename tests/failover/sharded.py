@@ -25,7 +25,7 @@ import time
 sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "rpc")]
 
 import loads
-from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon
+from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, connect
 from rig import Mount, await_for
 
 KINDS = ("host", "move", "source", "target", "sentinel")
@@ -154,8 +154,7 @@ class Clients(loads.Crowd):
 
 class Rounds:
     def __init__(self, cluster, clients):
-        self.cluster, self.clients, self.lost, self.move_s = cluster, clients, 0, 0.1
-        self.cancelled = 0
+        self.cluster, self.clients, self.lost, self.cancelled = cluster, clients, 0, 0
 
     def lose_host(self, say):
         host = list(self.cluster.hosts.values())[self.lost % len(self.cluster.hosts)]
@@ -169,29 +168,35 @@ class Rounds:
 
     def move(self, kind, status, chance, say):
         places = self.cluster.locate(self.clients.moving)
-        source = chance.choice(places)[1]
+        source = places[1][1]  # the ballast's
         target = chance.choice([shard["shard"] for shard in status["shards"] if shard["shard"] != source])
         primaries = {shard["shard"]: shard["primary"] for shard in status["shards"]}
         victim = {"source": primaries[source], "target": primaries[target],
                   "sentinel": chance.choice(status["sentinels"])["address"]}.get(kind)
         say(f"slots move to shard {target}" + (f", and {victim} is killed ({kind})" if victim else ""))
-        since = time.monotonic()
         command = [f"{BIN}/kv", "-s", self.cluster.address, "cluster", "move", "--to", str(target)]
         with subprocess.Popen(command + [slot for slot, _ in places], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               text=True) as mover:
             if victim:
+                self.await_moment(self.cluster.host_at(primaries[source]), mover, chance)
                 self.kill(self.cluster.host_at(victim).node, chance)
             said = mover.communicate(timeout=2 * PATIENCE_S)[0]
         if mover.returncode:
             raise SystemExit(f"kv cluster move ended with {mover.returncode}: {said}")
         self.cancelled += said.count("cancelled")
-        if not victim:
-            self.move_s = time.monotonic() - since
         loads.expect("the shards", {shard for _, shard in self.cluster.locate(self.clients.moving)}, {target})
+
+    @staticmethod
+    def await_moment(source, mover, chance):
+        """Somewhere in the copy, or in the few milliseconds of the freeze and the swap."""
+        stage, within_s = chance.choice((("sending", 0.05), ("frozen", 0), ("frozen", 0.02)))
+        peer = connect(source.name, timeout_s=PATIENCE_S, replica=True)[0]
+        while mover.poll() is None and call(peer, "info", "cluster")["cluster"]["stage"] not in (stage, "frozen"):
+            time.sleep(0.001)
+        time.sleep(chance.uniform(0, within_s))
 
     def kill(self, node, chance):
         """It is back at once, or when the others have got on without it."""
-        time.sleep(chance.uniform(0, self.move_s))
         node.end()
         if chance.random() < 0.5:
             self.clients.await_progress()
