@@ -132,7 +132,7 @@ static const char *hindrance(struct mover *mover, const struct leaving *leaving,
     struct export_progress progress = export_progress(mover->move.exporter);
     if (mover->move.recalls)
         return "a mount does not give up what it has cached";
-    if (!store_end_claims_if_due(mover->store))
+    if (!store_end_claims_if_due(mover->store) && sessions_may_claim_any(&mover->store->state.sessions))
         return "clients of the last primary are still expected back";
     if (!is_walked || progress.end - progress.acknowledged > BATCH_BYTES)
         return "the slots change faster than the target takes them";

@@ -194,6 +194,20 @@ bool sessions_may_claim_lock(const struct sessions *sessions, uint64_t id)
            (any_may_claim_lock(&sessions->away, id) || any_may_claim_lock(&sessions->connected, id));
 }
 
+static bool any_may_claim(const struct lasting_list *list)
+{
+    const struct lasting *lasting;
+    TAILQ_FOREACH(lasting, list, list)
+        if (lasting->expected && (lasting->lease_ms || !lasting->locked.bounded || lasting->locked.count))
+            return true;
+    return false;
+}
+
+bool sessions_may_claim_any(const struct sessions *sessions)
+{
+    return sessions->expected && (any_may_claim(&sessions->away) || any_may_claim(&sessions->connected));
+}
+
 struct bytes session_covers_encode(char *out, const struct cover *cached, const struct cover *locked, bool replaces)
 {
     out[0] = SESSION_COVERS;

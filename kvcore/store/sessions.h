@@ -158,6 +158,8 @@ void sessions_forget_covers(struct sessions *sessions);
 void sessions_forget_hosts(struct sessions *sessions);
 /* May a session that is expected back claim a lock on this node? */
 bool sessions_may_claim_lock(const struct sessions *sessions, uint64_t id);
+/* May a session that is expected back have leases or locks? A key client has neither, and may have ended long ago. */
+bool sessions_may_claim_any(const struct sessions *sessions);
 /* Writes the event SESSION_COVERS to `out`, which has SESSION_COVERS_BYTES_MAX. */
 struct bytes session_covers_encode(char *out, const struct cover *cached, const struct cover *locked, bool replaces);
 

@@ -292,3 +292,15 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     done
     is 20000 kv exists k{1..20000}
 }
+
+@test "after a failover a move does not wait for a key client that has gone without a word" {
+    start_cluster 2 1 --lease 60s
+    kv set "$(key_of 1)" value
+    PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$KV_TOP/tests/rpc /usr/bin/python3 -c 'import sys, stranger
+peer = stranger.Stranger(sys.argv[1])
+peer.call("hello", {"session": 0})
+peer.call("incr", sys.argv[2], 1)' "kv://$(address_of n1a)" "$(key_of 1 counter)"
+    on n1a failover
+    on n1b info --node sessions | grep -qx expected:1
+    says 0 '' kv cluster move --to 2 --key "$(key_of 1)"
+}
