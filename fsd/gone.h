@@ -46,8 +46,8 @@ void gone_close(struct gone *gone);
 
 /* If there is no memory for the question, it is not answered: the server goes on after a while. */
 void gone_take(struct gone *gone, const struct kv_gone *question);
-/* To be called each GONE_PATIENCE_MS: answers the questions that have waited since the last call, whatever is under way.
- * False: no question waits. */
+/* To be called each GONE_PATIENCE_MS: answers the questions that have waited since the last call, whatever is under
+ * way. False: no question waits. */
 bool gone_hurry(struct gone *gone);
 /* The session has ended, and with it all questions. */
 void gone_forget(struct gone *gone);

@@ -157,8 +157,8 @@ static void on_deadline(uv_timer_t *timer)
 
 /* --- the connection ------------------------------------------------------------------------------------------- */
 
-/* May one more request be sent? The bytes in the connection's buffer are bounded, too. An answer makes room again, and one will come, since the bound is reached only with requests
- * in flight. */
+/* May one more request be sent? The bytes in the connection's buffer are bounded, too. An answer makes room again, and
+ * one will come, since the bound is reached only with requests in flight. */
 static bool may_send(const struct channel *channel, const struct conn *conn)
 {
     size_t unsent = conn->out.len + uv_stream_get_write_queue_size(&conn->stream);

@@ -121,8 +121,8 @@ void client_check_lease(struct client *client);
 
 struct backend *client_backend(struct client *client);
 
-/* The map by which the client spreads its requests; its cluster id is 0 for kv+hash://. NULL: the store is one shard, or
- * the map has not been read yet; client_await waits for it. Borrowed until the loop runs again. */
+/* The map by which the client spreads its requests; its cluster id is 0 for kv+hash://. NULL: the store is one shard,
+ * or the map has not been read yet; client_await waits for it. Borrowed until the loop runs again. */
 const struct slot_map *client_map(const struct client *client);
 
 /* Reads the map again soon, unless the client has `version` or a later one. 0: in any case. */

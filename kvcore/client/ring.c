@@ -49,7 +49,7 @@ static uint16_t owner_of(const struct point *points, size_t count, unsigned slot
 
 static void deal(struct slot_map *map, uint32_t left_out)
 {
-    struct point points[ADDRESS_NODES_MAX * RING_POINTS];
+    struct point points[ADDRESS_NODES_MAX * RING_POINTS] = {0};
     char text[sizeof(struct ring_node) + 16];
     size_t count = 0;
     uint32_t all = (1u << map->shard_count) - 1, taken = all & ~left_out ? all & ~left_out : all;
