@@ -238,8 +238,10 @@ struct order {
 };
 
 /* Such a call can be placed as soon as it fits. */
-static bool changes_nothing(const struct call *call)
+static bool changes_nothing(const struct state *state, const struct call *call)
 {
+    if (call->outcome == CALL_DONE && (call->kind == CALL_STAT || call->kind == CALL_FIND))
+        return file_of(state, call).times;
     return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->kind == CALL_READ ||
            call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
 }
@@ -286,7 +288,7 @@ static bool go_on(struct order *order, const struct state *state, size_t first, 
         (calls[due].ended_ms == order->furthest->ended_ms && &calls[due] > order->furthest))
         order->furthest = &calls[due];
     for (size_t i = first; i < end; i++) {
-        int rc = changes_nothing(&calls[i]) ? try_next(order, state, first, placed, i) : -1;
+        int rc = changes_nothing(state, &calls[i]) ? try_next(order, state, first, placed, i) : -1;
         if (rc >= 0)
             return rc;
     }
