@@ -1,7 +1,7 @@
 /* The cursors that watchers of several shards were given lately, for callers who hand back only `history`. Pure.
  *
- * Such a `history` is a hash of the cursor. A cursor that has been handed back is kept only for a caller who repeats its
- * request. These have a bound of their own, so a busy watcher does not push out the place of a slow one.
+ * Such a `history` is a hash of the cursor. A cursor that has been handed back is kept only for a caller who repeats
+ * its request. These have a bound of their own, so a busy watcher does not push out the place of a slow one.
  */
 #ifndef KV_CLIENT_RECENT_CURSORS_H
 #define KV_CLIENT_RECENT_CURSORS_H

@@ -47,8 +47,9 @@ struct watch_part {
 /* Zeroed: without parts. Parts keep their positions, and new ones are appended. */
 struct watch_place {
     uint64_t cluster; /* 0: independent nodes */
-    uint64_t
-        began; /* the version of the map at which the watcher began; 0: it began at a single shard. Of independent nodes: a hash of their slots */
+    /* The version of the map at which the watcher began; 0: it began at a single shard. Of independent nodes: a hash of
+     * their slots. */
+    uint64_t began;
     size_t count;
     struct watch_part *parts;
 };
@@ -71,7 +72,8 @@ void watch_place_close(struct watch_place *place);
 bool watch_place_fits(const struct watch_place *place, const struct slot_map *map);
 /* Is no part STARTING or GUESSED any more? */
 bool watch_place_is_settled(const struct watch_place *place);
-/* The only part that is asked, if it has passed all marks that have named it: its history and index then say all that the cursor does. NULL: there is no such part. */
+/* The only part that is asked, if it has passed all marks that have named it: its history and index then say all that
+ * the cursor does. NULL: there is no such part. */
 const struct watch_part *watch_place_sole_part(const struct watch_place *place);
 
 /* Sets the options of the request for this part's shard. False: the shard is not to be asked now. */

@@ -1,7 +1,7 @@
 /* The operation `watch` over all shards of a cluster, or over the nodes of a hash ring.
  *
- * A caller's request becomes one request at each shard, and is answered as soon as one of them has something that may be
- * told (watch_place.h). The last row has the place as `cursor`. A later request names its place by, in this order:
+ * A caller's request becomes one request at each shard, and is answered as soon as one of them has something that may
+ * be told (watch_place.h). The last row has the place as `cursor`. A later request names its place by, in this order:
  *
  *   cursor           works at any client, in any process
  *   since, history   as the last row had them, while this client remembers them (recent_cursors.h)
@@ -33,7 +33,8 @@ struct backend *watchers_backend(struct watchers *watchers);
 /* Must be called when the router has another map. Accepts NULL. */
 void watchers_see_map(struct watchers *watchers);
 
-/* Ends all requests with -ECANCELED; the router is not used after this call. on_closed fires after their replies, and never inside this call. */
+/* Ends all requests with -ECANCELED; the router is not used after this call. on_closed fires after their replies, and
+ * never inside this call. */
 void watchers_free(struct watchers *watchers, void (*on_closed)(void *user), void *user);
 
 #endif

@@ -12,8 +12,8 @@
  * without a key has no events: a file without a name, or one so deep that its key would be too long. A file with
  * several names has an event for each, up to HISTORY_NAMES_MAX.
  *
- * A MARK stands where a shard of a cluster has gained or lost slots. By these a watcher of all shards puts their events in
- * order (kvcore/client/watch_place.h).
+ * A MARK stands where a shard of a cluster has gained or lost slots. By these a watcher of all shards puts their events
+ * in order (kvcore/client/watch_place.h).
  *
  * All events of one request share its index, and a reader gets all or none of them: it reads to the end of an index and
  * later continues from there. If a part of an index's events is gone, the floor counts the whole index as gone.

@@ -182,7 +182,8 @@ static int apply_intent(struct placement *placement, struct decode *decode)
     char *name = malloc(intent.target.name.len + 1);
     if (!name)
         return -ENOMEM;
-    intent.target.name.data = memcpy(name, intent.target.name.data, intent.target.name.len);
+    memcpy(name, intent.target.name.data, intent.target.name.len);
+    intent.target.name.data = name;
     placement->intents[placement->intent_count++] = intent;
     return 0;
 }

@@ -76,6 +76,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
     struct store *store = exec->store;
     struct tree_place from;
     struct buf note = {0};
+    from.node = NULL;
     int rc = store->cluster.is_crowded ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
     exec_renew(exec);
     if (rc == 0)

@@ -1,7 +1,8 @@
 /* kv watch: prints changes as they happen.
  *
- * Each answer ends with the place from which to continue: an index, or with several shards a cursor. So no event is lost or printed twice, neither between two
- * requests nor while the server is away; then the client library repeats the request by itself.
+ * Each answer ends with the place from which to continue: an index, or with several shards a cursor. So no event is
+ * lost or printed twice, neither between two requests nor while the server is away; then the client library repeats the
+ * request by itself.
  */
 #include "kvcore/tools/commands.h"
 

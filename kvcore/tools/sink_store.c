@@ -8,8 +8,8 @@
  * renamed when all answers say that it is complete. So nobody ever reads an incomplete file. Times are set last, so
  * that a file with the right mtime is complete.
  *
- * SHARDS. A temporary name lies in the slot of the final one, so the rename stays on one shard. A further name of a file
- * that lies on another shard becomes a copy of it, as with cp(1) between two file systems.
+ * SHARDS. A temporary name lies in the slot of the final one, so the rename stays on one shard. A further name of a
+ * file that lies on another shard becomes a copy of it, as with cp(1) between two file systems.
  *
  * EXISTING ITEMS. If items come in the order of their names, as from a directory of the machine, they are compared with
  * the store's own listings in the same order. That takes one request for each page, and none below a directory that was
