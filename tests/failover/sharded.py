@@ -9,6 +9,7 @@ from shard to shard. Each round is one of these:
     move      the slots that the clients use move to another shard
     source, target, sentinel
               the same, and at a random moment the primary of that side, or a node that runs a sentinel, is killed
+    calm      nothing happens, which shows the pauses that the machine itself causes
 
 After each round the cluster has to become healthy, `kv cluster check` has to find nothing, and all that was acknowledged has
 to be there.
@@ -28,7 +29,7 @@ import loads
 from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, connect
 from rig import Mount, await_for
 
-KINDS = ("host", "move", "source", "target", "sentinel")
+KINDS = ("host", "move", "source", "target", "sentinel", "calm")
 BALLAST_KEYS = 5000  # in a slot that moves along, so that a kill may find the copy under way
 
 
@@ -209,6 +210,8 @@ class Rounds:
         self.clients.lines.longest_s.value = 0
         if kind == "host":
             self.lose_host(say)
+        elif kind == "calm":
+            time.sleep(0.5)
         else:
             self.move(kind, status, chance, say)
         self.clients.await_progress()
