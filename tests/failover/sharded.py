@@ -70,8 +70,8 @@ class Cluster:
         return self.address
 
     def run(self, *command, given=None):
-        return subprocess.run([f"{BIN}/kv", "-s", self.address, *command], input=given, capture_output=True, text=True,
-                              check=False, timeout=2 * PATIENCE_S)
+        return subprocess.run(loads.WITH_US + [f"{BIN}/kv", "-s", self.address, *command], input=given, capture_output=True,
+                              text=True, check=False, timeout=2 * PATIENCE_S)
 
     def kv(self, *command, given=None):
         ran = self.run(*command, given=given)
