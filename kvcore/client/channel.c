@@ -42,7 +42,7 @@ struct channel {
     bool ever_up;
     bool is_greeted; /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
     bool is_routed;  /* a router stands before it, whose caller may trust the leases of other channels */
-    bool has_locked; /* it keeps asking who its node is, since a cluster may move the lock to another shard */
+    bool has_locked; /* see channel_mind_locks */
     bool given_up;   /* channel_give_up was called */
     bool closing;
     int down_code; /* error of the last failed attempt or broken connection */
@@ -349,6 +349,19 @@ static void tell_state(struct channel *channel, bool up, const char *why)
         channel->options.on_state(channel->options.user, up, why);
 }
 
+/* A channel with leases pings its node anyway, and hears of moves by a recall. */
+static bool minds_locks(const struct channel *channel)
+{
+    return channel->has_locked && channel->table.lasting && !channel->uplink.wants_lease;
+}
+
+void channel_mind_locks(struct channel *channel)
+{
+    channel->has_locked = true;
+    if (minds_locks(channel) && uplink_is_up(&channel->uplink))
+        uplink_expect(&channel->uplink);
+}
+
 static void on_up(struct uplink *uplink)
 {
     struct channel *channel = uplink->owner;
@@ -378,7 +391,7 @@ static void on_up(struct uplink *uplink)
         return; /* there was no memory for the claims, which broke the connection */
     lease_up(channel);
     send_waiting(channel);
-    if (channel->has_locked)
+    if (minds_locks(channel))
         uplink_expect(uplink);
     tell_state(channel, true, why.data);
 }
@@ -483,7 +496,7 @@ static void on_message(struct uplink *uplink, const struct message *message)
 static bool awaits(const struct uplink *uplink)
 {
     const struct channel *channel = uplink->owner;
-    return channel->table.sent_count > 0 || channel->has_locked;
+    return channel->table.sent_count > 0 || minds_locks(channel);
 }
 
 static const char *refusal_of(const struct uplink *uplink, const struct identity *willing)
@@ -531,7 +544,6 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     if (rc < 0)
         return refuse(channel, rc, error_text(rc));
     call->backend_state = pending;
-    channel->has_locked |= request->op == KV_OP_LOCK && channel->table.lasting && !channel->uplink.wants_lease;
     deadline_set(channel);
     send_waiting(channel);
     return NULL;

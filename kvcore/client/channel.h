@@ -53,6 +53,9 @@ int channel_outcome(const struct channel *channel, uint32_t timeout_ms, char *re
 uint64_t channel_session(const struct channel *channel);
 /* Asks the node who it is now; on_identity follows. */
 void channel_ask_identity(struct channel *channel);
+/* The session may have locks from now on. So the channel keeps asking who its node is, also while no request waits: it
+ * must follow a failover, and hear of new shards, before the locks' term is over. */
+void channel_mind_locks(struct channel *channel);
 /* The shard has this name in messages, and these members: HOST:PORT of each, with spaces between them. A tunnel leads
  * to `number` from now on. */
 void channel_describe(struct channel *channel, const char *text, uint32_t number, struct bytes members);

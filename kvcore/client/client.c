@@ -15,10 +15,21 @@ static struct backend *present_backend(const struct client *client)
     return client->router ? router_backend(client->router) : channel_backend(client->seed->channel);
 }
 
+static void mind_locks(struct client *client)
+{
+    const struct member *member;
+    client->has_locked = true;
+    TAILQ_FOREACH(member, &client->members, list)
+        if (!member->closing)
+            channel_mind_locks(member->channel);
+}
+
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
     struct client *client = (struct client *)backend;
     CHECK(!client->closing);
+    if (request->op == KV_OP_LOCK && !client->has_locked)
+        mind_locks(client);
     if (request->op == KV_OP_KEEP && request->ticket >= client->open_question)
         client->open_question = 0;
     return backend_submit(present_backend(client), request, call);

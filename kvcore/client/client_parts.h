@@ -42,6 +42,7 @@ struct client {
     uint64_t session;          /* the key of its sessions in a cluster; 0: none yet */
     bool in_cluster;           /* see client_in_cluster */
     bool by_proxy;             /* the channels are tunnels */
+    bool has_locked;           /* it has asked for a lock, which a cluster may move to any shard */
     uint32_t left_out;         /* see ring.h */
     struct member *restarted;  /* during on_restart: whose node it is */
     int64_t until_ms;          /* when the first trusted lease ends; 0: none is trusted */

@@ -27,8 +27,9 @@ static void begin_routing(struct client *client, uint32_t number)
         return;
     }
     client->by_proxy = number == ROUTER_NO_SHARD;
-    if (client->by_proxy)
-        router_connect_all(client->router); /* a proxy that refuses tunnels is to say so at once */
+    /* A proxy that refuses tunnels is to say so at once. A lock that moves needs a session at its new shard. */
+    if (client->by_proxy || client->has_locked)
+        router_connect_all(client->router);
     if (client->open_ticket)
         router_recall(client->router, seed->shard, &(struct kv_recall){.ticket = client->open_ticket});
     if (client->open_question)
@@ -227,6 +228,8 @@ static int member_new(struct client *client, const struct address *address, stru
         free(member);
         return rc;
     }
+    if (client->has_locked)
+        channel_mind_locks(member->channel);
     TAILQ_INSERT_TAIL(&client->members, member, list);
     *ret_member = member;
     return 0;

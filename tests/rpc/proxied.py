@@ -252,6 +252,21 @@ def check_locks_beside_a_dead_node(address, key):
         s.call("stat", key)
 
 
+def check_holds_lock(address, key, held_file):
+    """Takes a lock, and keeps it until the file that it then makes is gone. Meanwhile it is silent, save for one
+    request each time that the file is written to. It empties the file after that."""
+    s = Stranger(address)
+    s.call("set", key, "")
+    s.call("lock", key)
+    with open(held_file, "w") as held:
+        while os.path.exists(held_file):
+            if os.fstat(held.fileno()).st_size:
+                s.call("stat", key)
+                held.truncate(0)
+            time.sleep(0.01)
+    assert s.call("ping") == "pong"
+
+
 def main():
     address, name, *arguments = sys.argv[1:]
     (globals().get("check_" + name) or getattr(stranger, "check_" + name))(address, *arguments)

@@ -140,6 +140,48 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
     wait $counter
 }
 
+# hold_lock KEY: a thin client holds it until let_lock_go.
+hold_lock() {
+    check holds_lock "$1" "$T/held" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/held"
+}
+
+let_lock_go() { rm "$T/held" && wait "$HOLDER"; }
+
+# holder_is_at NODE: the session that has the lock there is connected.
+holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "connected")' >/dev/null; }
+
+@test "the holder of a lock connects to a shard that is added after the lock's first shard has gone" {
+    start_cluster 2
+    start_shard 3
+    start_proxy p "kv://$(address_of n2a)"
+    local key
+    key=$(key_of 2)
+    hold_lock "$key"
+    kv cluster remove --quiet 2
+    echo >"$T/held" # the holder's session learns that shard 2 is gone
+    wait_until test ! -s "$T/held"
+    kill_node n2a
+    kv cluster add --quiet "$(members_of 3)"
+    move_key "$key" 3
+    wait_until holder_is_at n3a
+    let_lock_go
+}
+
+@test "the holder of a lock connects to all shards when its node grows into a cluster" {
+    start_shard 1
+    start_shard 2
+    start_proxy p "kv://$(address_of n1a)"
+    hold_lock job
+    KV_STORE=kv://$(address_of n1a)
+    export KV_STORE
+    kv cluster create --quiet "$(members_of 1)" "$(members_of 2)"
+    move_key job 2
+    wait_until holder_is_at n2a
+    let_lock_go
+}
+
 @test "with --eject a node that is silent or dead is left out until it is back" {
     start_three
     start_proxy p --eject "$(hash_of a b c)"
