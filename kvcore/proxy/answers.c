@@ -97,6 +97,8 @@ void answers_give(struct asker asker, const struct kv_request *request)
         forward_withdraw(asker.guest, request->ticket);
     if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
         give_fields(asker, request);
+    else if (request->op == KV_OP_KEEP) /* a router would take the ids for held, and remember them for good */
+        guest_refuse(asker, -EINVAL, "keep: only a lasting session with leases is asked, and that needs a tunnel");
     else
         guest_answer(asker, &nothing);
 }

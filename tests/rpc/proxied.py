@@ -51,6 +51,7 @@ def check_one_node(address):
     for method, *params in ("failover",), ("replicas",), ("kill", 1), ("join", b""), ("carry", b""), ("promote",):
         s.refused("ENOTSUP", "send that to a node of its store, kv", method, *params)
     s.refused("ENOTSUP", "send that to a sentinel", "shards")
+    s.refused("EINVAL", "only a lasting session with leases", "keep", 0, 12345)
 
 
 def check_sessions(address):
