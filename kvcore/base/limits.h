@@ -72,7 +72,8 @@
 #define SESSION_ANSWERS_MAX (1u << 20) /* answers kept for all sessions together */
 #define SESSION_KEPT_MS     3600000    /* how long a disconnected session keeps the answers of its last changes */
 #define SESSION_NEARBY_MS   1000 /* how long after its connection broke a client on this host has dropped its caches */
-#define COVER_AREAS_MAX     512  /* areas in which a session is known to have leases, or locks; beyond that: anywhere */
+#define SESSION_ALONG_MS    10000 /* least time to connect for one without leases that has come along from another shard */
+#define COVER_AREAS_MAX     512 /* areas in which a session is known to have leases, or locks; beyond that: anywhere */
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 
 /* Locks (kvcore/base/locks.h) */
@@ -132,6 +133,7 @@
 #define CLIENT_MEMBERS_MS          3000  /* how often a client that is not idle asks who belongs to the shard */
 #define CLIENT_DEAD_PEER_MS        10000 /* a peer whose machine acknowledges nothing for this long is gone */
 
+static_assert(SESSION_ALONG_MS > 3 * CLIENT_MEMBERS_MS, "a client with locks learns of a new shard in time");
 static_assert(4ull * RECALL_CHANGES_MAX < MESSAGE_ITEMS_MAX, "a recall is one message");
 static_assert(DEFERRED_MAX <= CLIENT_INFLIGHT_MAX / 2, "a client that waits for locks can still release some");
 static_assert((LISTING_MAX + HISTORY_EVENTS_OF_INDEX_MAX) * 13ull < MESSAGE_ITEMS_MAX,

@@ -233,7 +233,7 @@ static int take_error(struct watcher *watcher, size_t part, struct kv_reply *fai
         return 0;
     if (!starts && is_passing(reply->error)) {
         if (reply->error == KV_MOVED && reply->stamp) /* the shard is newer than the map */
-            router_refresh(watcher->watchers->router, reply->stamp + 1);
+            router_refresh(watcher->watchers->router, 0);
         leg->resume_ms = now_ms(watcher) + RETRY_MS;
         return 0;
     }

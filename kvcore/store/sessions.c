@@ -146,6 +146,8 @@ struct lasting *sessions_next_over(struct sessions *sessions, int64_t now_ms, in
         int64_t away_ms = now_ms - lasting->since_ms;
         if (away_ms < term_ms)
             return NULL; /* all others went away later */
+        if (lasting->was_unknown && !lasting->lease_ms && away_ms < SESSION_ALONG_MS)
+            continue; /* no recall has told its client of this shard */
         if (lasting->lapsed ? away_ms >= SESSION_KEPT_MS : !lasting->session.member.joined)
             return lasting;
     }

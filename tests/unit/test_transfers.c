@@ -63,6 +63,17 @@ static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(
     assert_int_equal(field(&pair->reply, "resumed"), 0);
 }
 
+static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(void **state)
+{
+    struct pair *pair = *state;
+    struct sessions *sessions = &pair->sides[1].store.state.sessions;
+    put(pair, "m", "x");
+    assert_int_equal(run_as(pair->sides, lasting_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
+    move_key(pair, "m");
+    assert_null(sessions_next_over(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_TERM_MS_MIN));
+    assert_non_null(sessions_next_over(sessions, pair->now_ms + SESSION_ALONG_MS, LEASE_TERM_MS_MIN));
+}
+
 /* --- a target that is away --- */
 
 static void expire_in(struct pair *pair, const char *key, int64_t ms)
@@ -122,6 +133,7 @@ int main(void)
         PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
         PAIR_TEST(a_session_learns_of_its_lapse_although_it_has_come_along_since),
         PAIR_TEST(a_forgotten_session_is_not_resumed_although_it_has_come_along_since),
+        PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
         PAIR_TEST(other_keys_expire_and_are_freed_meanwhile),
         PAIR_TEST(the_file_is_not_packed_again_and_again),
     };
