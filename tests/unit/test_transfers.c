@@ -5,17 +5,22 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
 {
     struct pair *pair = *state;
     struct side *source = pair->sides;
-    const struct kv_request rename = on_keys(KV_OP_RENAME, "m/d/e/f", "far");
+    const struct kv_request rename = on_keys(KV_OP_RENAME, "m/current/f", "far");
+    struct kv_request link = on_key(KV_OP_SYMLINK, "m/current");
     move_key(pair, "far");
-    put(pair, "m/d/e/f", "first");
+    put(pair, "m/one/f", "first");
+    put(pair, "m/two/f", "second");
+    link.value = bytes_of("one");
+    assert_int_equal(ask(pair, link), 0);
     run_at(source, rename);
-    assert_int_equal(run_as(source, &source->peer, on_keys(KV_OP_RENAME, "m/d", "m/old")), 0);
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_UNLINK, "m/current")), 0);
     run_at(source, rename); /* as the server does after any note */
     assert_true(pair->outcome.parks);
-    put(pair, "m/d/e/f", "second");
+    link.value = bytes_of("two");
+    assert_int_equal(run_as(source, &source->peer, link), 0);
     assert_int_equal(ask(pair, rename), 0);
     expect_contents(pair, "far", "first");
-    expect_contents(pair, "m/d/e/f", "second");
+    expect_contents(pair, "m/two/f", "second");
 }
 
 /* --- sessions that come along --- */
