@@ -31,7 +31,8 @@ def await_for(condition, what, patience_s=START_S):
 class Mount:
     def __init__(self, rig, name, namespace=None):
         self.rig, self.name, self.path, self.namespace = rig, name, f"{rig.folder}/{name}", namespace
-        self.resting = multiprocessing.Value("b", 0, lock=False)  # the processes on it are to make no calls
+        self.resting = multiprocessing.Value("b", 0, lock=False)  # 1: the processes on it are to make no calls; -1: it was killed once
+        self.was_killed = False
         self.busy = []  # of each of them: it makes one
         os.mkdir(self.path)
         self.start()
@@ -45,6 +46,7 @@ class Mount:
         await_for(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
 
     def kill(self):
+        self.was_killed = True
         self.process.kill()
         self.process.wait()
         subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
@@ -54,7 +56,7 @@ class Mount:
         self.resting.value = 1
         await_for(lambda: not any(busy.value for busy in self.busy), f"a call on {self.name} does not end")
         yield
-        self.resting.value = 0
+        self.resting.value = -1 if self.was_killed else 0
 
     def has_woken(self):
         """Timers come first in its loop: once it answers, it knows whether its lease is over."""

@@ -81,6 +81,13 @@ class ByMount:
     def path(self, names):
         return f"{self.top}/{key_in(self.round, names)}"
 
+    def is_orphan(self, path):
+        """A file that was open when its mount was killed may still show cached bytes: kvfs(8)."""
+        try:
+            return path in self.held and not os.fstatvfs(self.held[path])
+        except OSError:
+            return True
+
     def stat(self, call):
         status = os.stat(self.path(call.path))
         return node_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size)
@@ -363,7 +370,7 @@ class Worker:
     def at_work(self):
         """Not while the mount is away."""
         self.busy.value = 1
-        while self.resting.value:
+        while self.resting.value > 0:
             self.busy.value = 0
             time.sleep(0.001)
             self.busy.value = 1
@@ -380,6 +387,8 @@ class Worker:
             except OSError as error:
                 problem = UNKNOWN if error.errno in NO_ANSWER else errno.errorcode[error.errno]
             end = time.monotonic_ns()
+            if self.resting.value < 0 and call.what in ("read", "seek") and self.by.is_orphan(call.path):
+                problem, result = UNKNOWN, None
         return call._replace(start=start, end=end, error=problem, result=result)
 
     def round(self, name):
