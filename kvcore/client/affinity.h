@@ -2,7 +2,8 @@
  *
  * A member that comes back with an empty disk answers at its old address as a store of its own. A client that took it
  * would see an empty tree, and write to it. So a client keeps to the shard that has served it, and takes no node
- * outside a shard while another of its nodes is in one.
+ * outside a shard while another of its nodes is in one. A single node that is a shard of a cluster counts as a
+ * member, and so goes before a node outside. If it has been removed from the map, its map leads the client on.
  *
  * The node that served the client last is an exception: it has the client's data, also after it has left its shard. Its
  * id tells it from a node with an empty disk, which has drawn a new id.
@@ -30,6 +31,7 @@ enum affinity {
     AFFINITY_MEMBER,      /* a member of the client's shard, or of any shard if the client has none yet */
     AFFINITY_FALLBACK,    /* to be taken unless a member answers soon */
     AFFINITY_NO_SHARD,    /* refused */
+    AFFINITY_NO_CLUSTER,  /* refused */
     AFFINITY_OTHER_SHARD, /* refused */
 };
 

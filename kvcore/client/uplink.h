@@ -20,8 +20,8 @@
  * CLIENT_MEMBERS_MS: replicas come and go, and a store may get its first one long after the client has connected. An
  * idle client does not ask.
  *
- * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard is
- * taken only after the other nodes have failed, or have had a moment to answer.
+ * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard and
+ * any cluster is taken only after the other nodes have failed, or have had a moment to answer.
  *
  * WHEN. An attempt at a node takes at most CLIENT_CONNECT_MS. After it the node rests for a wait that doubles from
  * CLIENT_BACKOFF_FIRST_MS to CLIENT_BACKOFF_LAST_MS, with jitter so that the clients of a restarted server do not come
