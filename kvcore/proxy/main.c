@@ -45,6 +45,8 @@ static void raise_file_limit(uint32_t connections)
 static int meet_store(struct daemon *daemon, char *why, size_t why_bytes)
 {
     int rc = client_await(daemon->proxy.pool, FIRST_ATTEMPT_MS, why, why_bytes);
+    if (rc == KV_NOAUTH)
+        snprintf(why + strlen(why), why_bytes - strlen(why), "; --store-password-file gives the store's password");
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT)
         return rc;
     why[0] = '\0';

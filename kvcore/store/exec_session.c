@@ -169,7 +169,7 @@ static bool set_client(struct session *session, struct bytes name)
     memcpy(before, session->client, sizeof before);
     size_t len = name.len < sizeof session->client - 1 ? name.len : sizeof session->client - 1;
     for (size_t i = 0; i < len; i++) /* the name is written to logs */
-        session->client[i] = name.data[i] > ' ' && name.data[i] < 127 ? name.data[i] : '?';
+        session->client[i] = name.data[i] == ' ' ? '-' : name.data[i] > ' ' && name.data[i] < 127 ? name.data[i] : '?';
     session->client[len] = '\0';
     return strcmp(before, session->client) != 0;
 }

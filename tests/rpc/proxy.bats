@@ -55,7 +55,7 @@ start_three() { start_node a && start_node b && start_node c; }
 @test "the proxy and the store have a password each, and hello with shard makes a tunnel" {
     echo secret >"$T/password" && echo other >"$T/other"
     start_server --password-file "$T/other"
-    says 1 'password is wrong' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
+    says 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
     printf '%s\n' "store = \"$KV_STORE\"" "password-file = \"$T/password\"" "store-password-file = \"$T/other\"" >"$T/conf"
     start_proxy p -c "$T/conf"
     check no_password
