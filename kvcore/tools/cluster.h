@@ -43,6 +43,7 @@ struct cluster {
     unsigned moved_slots;
     /* cluster_calls.c's own: */
     struct peers peers;
+    struct peers strangers; /* connections without the password */
     uv_timer_t timer;
     struct reply_copy answer;
     bool waits;
@@ -57,10 +58,10 @@ struct node_view {
     bool loads;       /* its data; then the fields below are not known */
     bool has_log;     /* on a disk */
     uint64_t node_id; /* of its data directory */
-    uint64_t nodes, used_bytes, max_bytes;
+    uint64_t nodes, used_bytes, max_bytes, lease_ms;
     /* The section `cluster` of `info`; zeroed: it is in none. */
     uint64_t cluster, number, map, move, sent_nodes, sent_bytes, failed_move, sweeping, transfers;
-    char stage[16], failure[ERROR_TEXT_BYTES];
+    char stage[16], failure[ERROR_TEXT_BYTES], trouble[ERROR_TEXT_BYTES];
 };
 
 /* --- cluster_calls.c --- */
@@ -90,6 +91,8 @@ bool addresses_next(const char **addresses, char ret_address[ROSTER_ADDRESS_BYTE
 bool addresses_have(const char *addresses, const char *address);
 
 int cluster_look(struct cluster *cluster, const char *address, struct node_view *ret_view);
+/* Whether a node that has answered asks for a password. */
+int cluster_asks_password(struct cluster *cluster, const char *address, bool *ret_asks);
 /* Finds the node that serves, among these and whom they name, until the deadline; 0: in one round. */
 int cluster_find(struct cluster *cluster, const char *addresses, int64_t deadline_ms, struct node_view *ret_view);
 /* The same for a shard of the map, as a part of this cluster. -ENOENT: the map has no such shard; -ENXIO: the node that
@@ -102,6 +105,8 @@ int cluster_join(struct cluster *cluster, const char *address, const struct slot
 /* Tells the map to a shard, if it can be reached now. It would read the register by itself, only later. */
 void cluster_tell(struct cluster *cluster, uint32_t shard);
 
+/* Appends the TCP addresses that -s names, with spaces between them and a NUL behind. */
+void cluster_list_named(const struct address *address, struct buf *out);
 /* Sets home, and perhaps a node's copy of the map, by the store that -s names. -ENOENT: that is in no cluster. */
 int cluster_locate(struct cluster *cluster);
 /* Asks the sentinels in turn until one answers, or the deadline has passed. The reply is as that of cluster_call. */
@@ -161,8 +166,12 @@ int cluster_add(struct cluster *cluster, const struct map_shard *shards, uint32_
 /* Ends what an `add` has left undone, and puts sentinels and the root's attributes right. */
 int cluster_mend(struct cluster *cluster);
 int cluster_remove(struct cluster *cluster, uint32_t shard);
-/* Of the node at this address. */
-int cluster_dissolve(struct cluster *cluster, const char *address);
+/* Dissolves the cluster of the nodes at these addresses. `frees`: a node that was removed from its cluster leaves it
+ * instead. */
+int cluster_dissolve(struct cluster *cluster, const char *named, bool frees);
+/* For when the register cannot be read: brings the copy of the map up to date. True, with a sentence in cluster->why:
+ * the last shard has left the cluster. */
+bool cluster_is_dissolved(struct cluster *cluster);
 /* Takes a shard that is in the map no more away from the sentinels, which have ceased to watch it. */
 int cluster_release(struct cluster *cluster, const char *addresses);
 

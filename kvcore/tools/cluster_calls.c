@@ -12,6 +12,7 @@ void cluster_init(struct cluster *cluster, struct tool *tool)
 {
     *cluster = (struct cluster){.tool = tool, .done = json_array()};
     CHECK(peers_open(&cluster->peers, tool->loop, "kv", tool->address.password) == 0);
+    CHECK(peers_open(&cluster->strangers, tool->loop, "kv", NULL) == 0);
     uv_timer_init(tool->loop, &cluster->timer);
     cluster->timer.data = cluster;
 }
@@ -22,6 +23,7 @@ void cluster_close(struct cluster *cluster)
 {
     tool_disconnect(cluster->tool);
     peers_close(&cluster->peers, on_closed, NULL);
+    peers_close(&cluster->strangers, on_closed, NULL);
     uv_close((uv_handle_t *)&cluster->timer, NULL);
     uv_run(cluster->tool->loop, UV_RUN_DEFAULT);
     reply_copy_close(&cluster->answer);
@@ -99,11 +101,11 @@ static void on_reply(void *user, const struct kv_reply *reply)
     wake(cluster);
 }
 
-const struct kv_reply *cluster_call(struct cluster *cluster, const char *address, const struct kv_request *request,
-                                    uint32_t patience_ms)
+static const struct kv_reply *call(struct cluster *cluster, struct peers *peers, const char *address,
+                                   const struct kv_request *request, uint32_t patience_ms)
 {
     const struct kv_reply *reply = &cluster->answer.reply;
-    int rc = peers_call(&cluster->peers, address, request, patience_ms, on_reply, cluster);
+    int rc = peers_call(peers, address, request, patience_ms, on_reply, cluster);
     if (rc == 0)
         run_while_waiting(cluster);
     else
@@ -112,6 +114,12 @@ const struct kv_reply *cluster_call(struct cluster *cluster, const char *address
         cluster_fail(cluster, 0, "%s: %s%s", address, reply->text[0] ? reply->text : error_text(reply->error),
                      reply->error == KV_NOAUTH ? "; give the nodes' password by --password-file or $KV_PASSWORD" : "");
     return reply;
+}
+
+const struct kv_reply *cluster_call(struct cluster *cluster, const char *address, const struct kv_request *request,
+                                    uint32_t patience_ms)
+{
+    return call(cluster, &cluster->peers, address, request, patience_ms);
 }
 
 static const struct kv_field *find_field(const struct kv_reply *reply, const char *name)
@@ -168,6 +176,7 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
     view->nodes = reply_number(info, "keyspace.nodes");
     view->used_bytes = reply_number(info, "memory.used_bytes");
     view->max_bytes = reply_number(info, "memory.max_bytes");
+    view->lease_ms = reply_number(info, "leases.term_ms");
     view->cluster = reply_number(info, "cluster.id");
     view->number = reply_number(info, "cluster.number");
     view->map = reply_number(info, "cluster.map");
@@ -179,6 +188,7 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
     view->transfers = reply_number(info, "cluster.transfers");
     reply_text(info, "cluster.stage", view->stage, sizeof view->stage);
     reply_text(info, "cluster.failure", view->failure, sizeof view->failure);
+    reply_text(info, "cluster.trouble", view->trouble, sizeof view->trouble);
 }
 
 int cluster_look(struct cluster *cluster, const char *address, struct node_view *ret_view)
@@ -201,6 +211,19 @@ int cluster_look(struct cluster *cluster, const char *address, struct node_view 
         return reply->error;
     take_info(reply, &view);
     *ret_view = view;
+    return 0;
+}
+
+/* A node without a password takes any, so only a call without one tells. */
+int cluster_asks_password(struct cluster *cluster, const char *address, bool *ret_asks)
+{
+    const struct kv_request request = {.op = KV_OP_SLOT_MAP};
+    int rc = cluster->tool->address.password[0]
+                 ? call(cluster, &cluster->strangers, address, &request, CLUSTER_ASK_MS)->error
+                 : 0;
+    if (rc < 0 && rc != KV_NOAUTH)
+        return rc;
+    *ret_asks = rc == KV_NOAUTH;
     return 0;
 }
 
@@ -303,7 +326,7 @@ void cluster_tell(struct cluster *cluster, uint32_t shard)
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
-static void list_named(const struct address *address, struct buf *out)
+void cluster_list_named(const struct address *address, struct buf *out)
 {
     for (int i = -1; i < address->other_count; i++) {
         const char *host = i < 0 ? address->host : address->others[i].host;
@@ -333,7 +356,7 @@ int cluster_locate(struct cluster *cluster)
     struct buf named = {0};
     int rc;
     if (tool->address.kind == ADDRESS_TCP) {
-        list_named(&tool->address, &named);
+        cluster_list_named(&tool->address, &named);
         rc = locate_by_tcp(cluster, named.data);
         buf_close(&named);
     } else {

@@ -1,7 +1,8 @@
 /* kv cluster check: compares the register's map with what the primaries go by, and says what is wrong.
  *
  * A FAULT is something wrong now; a WARNING is a failure that would not be survived. The nodes are asked one after the
- * other while slots may move, so a difference counts only if it is still there after SETTLE_MS.
+ * other while slots may move, so a difference counts only if it is still there after SETTLE_MS. A move may
+ * stand still for a lease term more, since its source waits out a mount that is silent.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/tools/cluster.h"
@@ -21,6 +22,7 @@ struct inspection {
     json_t *first_signs; /* by the number of a move: how far it was when it was first seen; null: it has got on */
     bool has_fault;
     bool may_pass;           /* a fault may be over at the next look */
+    int64_t lease_ms;        /* the longest term at the source of a move that stands still */
     uint8_t servers[SLOTS];  /* how many primaries take each slot for theirs */
     struct slot_set unasked; /* slots of shards that do not answer */
     json_t *root;            /* of the owner of slot 0 */
@@ -100,6 +102,8 @@ static void check_move(struct inspection *inspection, const struct map_move *mov
          "the move from shard %u to shard %u is stuck, since its source %s: `kv cluster cancel %u` ends it", move->from,
          move->to, source ? "does not get on" : "does not serve", move->from);
     inspection->may_pass |= source != NULL;
+    if (source && (int64_t)source->lease_ms > inspection->lease_ms)
+        inspection->lease_ms = (int64_t)source->lease_ms;
 }
 
 static void check_root(struct inspection *inspection, const struct node_view *primary)
@@ -153,6 +157,9 @@ static void check_shard(struct inspection *inspection, const struct map_shard *s
     check_copy(inspection, &view, own);
     slot_map_free(own);
     check_root(inspection, &view);
+    if (view.trouble[0])
+        find(inspection, "fault", "shard %u cannot end a rename to another shard: %s", shard->number, view.trouble);
+    inspection->may_pass |= view.trouble[0] != '\0';
     roster = &view.standing.roster;
     if (!roster->shard)
         find(inspection, "warning",
@@ -199,8 +206,8 @@ int cluster_check(struct cluster *cluster, const char *unread)
     struct inspection inspection = {.cluster = cluster, .findings = json_array(), .first_signs = json_object()};
     int64_t deadline_ms = cluster_now_ms() + SETTLE_MS;
     inspect(&inspection);
-    while (inspection.may_pass && !unread[0] && cluster_pause(cluster, AGAIN_MS, deadline_ms) &&
-           cluster_read(cluster, deadline_ms) == 0)
+    while (inspection.may_pass && !unread[0] && cluster_pause(cluster, AGAIN_MS, deadline_ms + inspection.lease_ms) &&
+           cluster_read(cluster, deadline_ms + inspection.lease_ms) == 0)
         inspect(&inspection);
     if (unread[0])
         find(&inspection, "fault", "the map cannot be read, so no slot can move and no shard fail over: %s", unread);

@@ -44,7 +44,24 @@ struct census {
     char loopback[ROSTER_ADDRESS_BYTES];
     bool has_machines; /* more than one */
     uint64_t machine;
+    char with_password[ROSTER_ADDRESS_BYTES], without_password[ROSTER_ADDRESS_BYTES];
 };
+
+/* A node gives its own password when it calls another. */
+static int count_password(struct cluster *cluster, struct census *census, const struct node_view *view)
+{
+    bool asks = false;
+    int rc = cluster_asks_password(cluster, view->address, &asks);
+    if (rc < 0)
+        return rc;
+    memcpy(asks ? census->with_password : census->without_password, view->address, sizeof view->address);
+    if (census->with_password[0] && census->without_password[0])
+        return cluster_fail(
+            cluster, -EINVAL,
+            "%s has a password and %s has none: start all nodes of a cluster with the same --password-file",
+            census->with_password, census->without_password);
+    return 0;
+}
 
 static int count_node(struct cluster *cluster, struct census *census, const struct node_view *view)
 {
@@ -66,7 +83,7 @@ static int count_node(struct cluster *cluster, struct census *census, const stru
     if (census->has_machines && census->loopback[0])
         return cluster_fail(cluster, -EINVAL, "nodes on other machines cannot reach %s: name it by its host",
                             census->loopback);
-    return 0;
+    return count_password(cluster, census, view);
 }
 
 static int vet_primary(struct cluster *cluster, const struct node_view *view, bool may_have_data)
@@ -141,6 +158,11 @@ static int vet_shards(struct cluster *cluster, const struct map_shard *shards, u
     struct node_view primary, view;
     char address[ROSTER_ADDRESS_BYTES];
     int rc = 0;
+    for (uint32_t i = 0; cluster->map && i < cluster->map->shard_count; i++)
+        if (cluster_primary(cluster, cluster->map->shards[i].number, 0, &view) == 0) {
+            rc = count_password(cluster, &census, &view);
+            break;
+        }
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
         if ((rc = find_named(cluster, &shards[i], &primary)) == 0)
             rc = vet_primary(cluster, &primary, first_has_data && i == 0);
@@ -546,8 +568,19 @@ int cluster_remove(struct cluster *cluster, uint32_t shard)
     return rc;
 }
 
-/* Has the register hold no map any more, unless the node's shard was removed from it. */
-static int empty_register(struct cluster *cluster, const struct node_view *view)
+/* Gives the last map to those of the nodes that were removed, so that they lead clients straight to the last shard. */
+static void tell_removed(struct cluster *cluster, const char *named)
+{
+    char address[ROSTER_ADDRESS_BYTES];
+    struct node_view view;
+    while (addresses_next(&named, address))
+        if (cluster_look(cluster, address, &view) == 0 && view.serves && view.cluster == cluster->map->cluster &&
+            !is_in_map(cluster, &view))
+            (void)cluster_join(cluster, address, cluster->map, 0);
+}
+
+/* Has the register hold no map any more. If the node's shard was removed, it only sets cluster->map. */
+static int empty_register(struct cluster *cluster, const struct node_view *view, const char *named)
 {
     int rc = cluster_map_of(cluster, view->address, &cluster->map);
     if (rc < 0 || !is_in_map(cluster, view))
@@ -557,6 +590,7 @@ static int empty_register(struct cluster *cluster, const struct node_view *view)
         if (cluster->map->shard_count > 1)
             return cluster_fail(cluster, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
                                 cluster->map->shard_count);
+        tell_removed(cluster, named);
         if ((rc = cluster_join(cluster, view->address, cluster->map, 0)) == 0)
             rc = cluster_swap(cluster, NULL);
     }
@@ -579,19 +613,106 @@ static int leave(struct cluster *cluster, const char *members, struct node_view 
     return rc;
 }
 
-int cluster_dissolve(struct cluster *cluster, const char *address)
+/* Takes the newest map that a shard of the present one goes by. */
+static void update_copy(struct cluster *cluster)
+{
+    struct node_view view;
+    for (uint32_t i = 0; i < cluster->map->shard_count; i++) {
+        struct slot_map *newer = NULL;
+        if (cluster_primary(cluster, cluster->map->shards[i].number, 0, &view) < 0 ||
+            view.map <= cluster->map->version || cluster_map_of(cluster, view.address, &newer) < 0)
+            continue;
+        slot_map_free(cluster->map);
+        cluster->map = newer;
+        update_copy(cluster);
+        return;
+    }
+}
+
+bool cluster_is_dissolved(struct cluster *cluster)
+{
+    struct node_view view;
+    update_copy(cluster);
+    if (cluster->map->shard_count > 1 || cluster_primary(cluster, cluster->map->shards[0].number, 0, &view) != -ENXIO)
+        return false;
+    cluster_fail(
+        cluster, 0,
+        "the cluster is no more: its last shard has left it, and the store is kv://%s. A node that was removed "
+        "only sends clients there: stop it, or free it by `kv -s kv://NODE cluster dissolve`",
+        view.address);
+    return true;
+}
+
+/* Finds a primary that is in the map, or the last shard after it has left. */
+static int follow_map(struct cluster *cluster, struct node_view *ret_view)
+{
+    int rc = 0;
+    update_copy(cluster);
+    for (uint32_t i = 0; i < cluster->map->shard_count; i++) {
+        bool is_last = i + 1 == cluster->map->shard_count;
+        rc =
+            cluster_primary(cluster, cluster->map->shards[i].number, is_last ? cluster_deadline(cluster) : 0, ret_view);
+        if (rc == 0 || (rc == -ENXIO && cluster->map->shard_count == 1 && !ret_view->cluster))
+            return 0;
+    }
+    return rc;
+}
+
+static void store_of(const char *addresses, char ret_store[CLUSTER_ADDRESSES_BYTES])
+{
+    snprintf(ret_store, CLUSTER_ADDRESSES_BYTES, "%s", addresses);
+    for (char *space = ret_store; (space = strchr(space, ' '));)
+        *space = ',';
+}
+
+static void say_freed(struct cluster *cluster, const char *address)
+{
+    char store[CLUSTER_ADDRESSES_BYTES];
+    bool is_over = cluster_is_dissolved(cluster);
+    store_of(cluster->map->shards[0].addresses, store);
+    cluster_say(cluster,
+                "%s had been removed, and is now an empty store of its own: take it out of the clients' addresses",
+                address);
+    cluster_say(cluster, "the data are %s at kv://%s", is_over ? "in the store" : "in the cluster, which goes on",
+                store);
+}
+
+/* Removed nodes are not freed here: a client that names one beside the store could take it for the store. */
+static void say_dissolved(struct cluster *cluster, const char *members, const char *named)
+{
+    char store[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
+    struct node_view view;
+    store_of(members, store);
+    cluster_say(cluster, "the cluster is dissolved, and all its data are in one store: set KV_STORE=kv://%s", store);
+    while (addresses_next(&named, address))
+        if (cluster_look(cluster, address, &view) == 0 && view.cluster && !addresses_have(members, address) &&
+            view.serves)
+            cluster_say(cluster, "%s had been removed, and only sends clients on: stop it once none names it", address);
+}
+
+int cluster_dissolve(struct cluster *cluster, const char *named, bool frees)
 {
     char members[CLUSTER_ADDRESSES_BYTES];
     struct node_view view;
-    int rc = cluster_find(cluster, address, cluster_deadline(cluster), &view);
+    int rc = cluster_find(cluster, named, cluster_deadline(cluster), &view);
+    bool had_cluster = rc == 0 && view.cluster;
+    while (rc == 0 && view.cluster && (rc = empty_register(cluster, &view, named)) == 0 && cluster->map && !frees) {
+        rc = follow_map(cluster, &view);
+        slot_map_free(cluster->map);
+        cluster->map = NULL;
+    }
     if (rc < 0)
         return rc;
     list_members(&view, members);
-    if (view.cluster && (rc = empty_register(cluster, &view)) == 0 && (rc = cluster_release(cluster, members)) == 0)
+    if (view.cluster && (rc = cluster_release(cluster, members)) == 0)
         rc = leave(cluster, members, &view);
     if (rc == 0 && !view.standing.roster.home.registers_id)
         rc = cluster_end_sentinels(cluster, members);
-    if (rc == 0)
+    if (rc == 0 && cluster->map)
+        say_freed(cluster, view.address);
+    else if (rc == 0 && had_cluster)
+        say_dissolved(cluster, members, named);
+    else if (rc == 0)
         cluster_say(cluster, "%s is in no cluster", view.address);
     return rc;
 }

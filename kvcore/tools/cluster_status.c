@@ -7,6 +7,7 @@
 
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3, COLUMNS_MAX = 8 };
 
@@ -59,7 +60,7 @@ static void add_unled_members(struct cluster *cluster, const char *addresses, js
 static void add_ties(struct cluster *cluster, const struct node_view *primary, json_t *groups)
 {
     struct ties ties;
-    json_t *keys = json_array(), *by_group = json_object();
+    json_t *keys = json_array(), *by_group = json_object(), *seen = json_object();
     char name[16];
     ties_init(&ties);
     (void)cluster_read_ties(cluster, primary->address, &ties, keys);
@@ -76,10 +77,16 @@ static void add_ties(struct cluster *cluster, const struct node_view *primary, j
             json_object_set(by_group, name, json_object_get(row, "keys"));
             json_array_append_new(groups, row);
         }
-        json_array_append(json_object_get(by_group, name), json_array_get(pair, 1));
+        char *key = json_dumps(json_array_get(pair, 1), JSON_ENCODE_ANY);
+        CHECK(key);
+        if (!json_object_get(seen, key)) /* a file is told once for each of its slots */
+            json_array_append(json_object_get(by_group, name), json_array_get(pair, 1));
+        json_object_set_new(seen, key, json_true());
+        free(key);
     }
     json_decref(keys);
     json_decref(by_group);
+    json_decref(seen);
 }
 
 static const char *state_of(const json_t *members)
@@ -253,7 +260,7 @@ static void print_status(const struct cluster *cluster, const json_t *status)
 {
     static const struct column shard_columns[COLUMNS_MAX] = {
         {"shard", "shard", CELL_AS_IT_IS},      {"state", "state", CELL_AS_IT_IS},
-        {"primary", "primary", CELL_AS_IT_IS},  {"nodes", "nodes", CELL_AS_IT_IS},
+        {"primary", "primary", CELL_AS_IT_IS},  {"files", "nodes", CELL_AS_IT_IS},
         {"memory", "used_bytes", CELL_SIZE},    {"of", "max_bytes", CELL_SIZE},
         {"slots", "slot_count", CELL_AS_IT_IS}, {"ranges", "slots", CELL_RANGES},
     };
@@ -262,7 +269,7 @@ static void print_status(const struct cluster *cluster, const json_t *status)
         {"from", "from", CELL_AS_IT_IS},
         {"to", "to", CELL_AS_IT_IS},
         {"stage", "stage", CELL_AS_IT_IS},
-        {"sent_nodes", "sent_nodes", CELL_AS_IT_IS},
+        {"sent_files", "sent_nodes", CELL_AS_IT_IS},
         {"sent", "sent_bytes", CELL_SIZE},
         {"slots", "slot_count", CELL_AS_IT_IS},
         {"ranges", "slots", CELL_RANGES},

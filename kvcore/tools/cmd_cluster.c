@@ -70,12 +70,14 @@ static struct slot_map *parse_shards(const struct line *line)
     return named;
 }
 
-/* A shard's number, or the address of one of its members. The shard may have been removed. */
+/* A shard's number, also as shard-2, or the address of one of its members. The shard may have been removed. */
 static int find_shard(struct cluster *cluster, const struct line *line, const char *word, uint32_t *ret_shard)
 {
     const struct slot_map *map = cluster->map;
     char address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
     struct node_view view;
+    if (strncmp(word, "shard-", 6) == 0 && word[6] && !word[6 + strspn(word + 6, "0123456789")])
+        word += 6;
     if (!word[strspn(word, "0123456789")]) {
         *ret_shard = (uint32_t)args_integer(&line->args, "the shard", word, 1, SHARD_NUMBER_MAX);
         return *ret_shard < map->next_number
@@ -182,22 +184,27 @@ static int verb_cancel(struct cluster *cluster, const struct line *line)
     return rc < 0 ? rc : cluster_cancel(cluster, shard);
 }
 
-/* A node that -s names by TCP is the one in question, even if it has been removed or has left already. */
+/* Only a node that the user names alone, by TCP, is freed if it has been removed. */
 static int verb_dissolve(struct cluster *cluster, const struct line *line)
 {
-    const struct address *named = &cluster->tool->address;
-    char addresses[CLUSTER_ADDRESSES_BYTES];
+    const struct tool *tool = cluster->tool;
+    bool names_nodes = tool->address.kind == ADDRESS_TCP && !tool->address.by_sentinels;
+    bool is_default = strcmp(tool->store_source, TOOL_SOURCE_DEFAULT) == 0;
+    struct buf named = {0};
+    int rc = 0;
     (void)line;
-    snprintf(addresses, sizeof addresses, strchr(named->host, ':') ? "[%s]:%d" : "%s:%d", named->host, named->port);
-    if (named->kind != ADDRESS_TCP || named->by_sentinels) {
-        int rc = open_cluster(cluster);
-        if (rc < 0)
-            return rc;
-        snprintf(addresses, sizeof addresses, "%s", cluster->map->shards[0].addresses);
+    if (names_nodes) {
+        cluster_list_named(&tool->address, &named);
+    } else if ((rc = open_cluster(cluster)) == 0) {
+        const char *first = cluster->map->shards[0].addresses;
+        CHECK(buf_append(&named, first, strlen(first) + 1) == 0);
         slot_map_free(cluster->map);
         cluster->map = NULL;
     }
-    return cluster_dissolve(cluster, addresses);
+    if (rc == 0)
+        rc = cluster_dissolve(cluster, named.data, names_nodes && !tool->address.other_count && !is_default);
+    buf_close(&named);
+    return rc;
 }
 
 /* For verbs that only look: without the register a node's copy of the map will do. */
@@ -208,6 +215,8 @@ static int open_to_look(struct cluster *cluster, char ret_unread[CLUSTER_WHY_BYT
         return rc;
     rc = cluster_read(cluster, cluster_now_ms() + CLUSTER_ASK_MS / 2);
     snprintf(ret_unread, CLUSTER_WHY_BYTES, "%s", rc < 0 ? cluster->why : "");
+    if (rc < 0 && cluster->map && cluster_is_dissolved(cluster))
+        return -ENOENT;
     return cluster->map ? 0 : rc;
 }
 
@@ -297,6 +306,24 @@ static void parse_options(struct line *line)
     }
 }
 
+static _Noreturn void refuse_verb(const struct args *args, const char *word)
+{
+    static const struct {
+        const char *redis, *here;
+    } equivalents[] = {{"info", "`kv cluster status`"},
+                       {"nodes", "`kv cluster status`"},
+                       {"slots", "`kv cluster status`"},
+                       {"reshard", "`kv cluster move`, or `kv cluster rebalance`"},
+                       {"fix", "`kv cluster check`, which tells what to do about each fault"},
+                       {"keyslot", "`kv cluster locate KEY`"},
+                       {"add-node", "`kv cluster add`"},
+                       {"del-node", "`kv cluster remove`"}};
+    for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
+        if (strcmp(word, equivalents[i].redis) == 0)
+            args_fail(args, "there is no '%s'; use %s", word, equivalents[i].here);
+    args_fail(args, "there is no '%s'; `kv help cluster` tells what there is", word);
+}
+
 static const struct verb *parse_verb(struct line *line)
 {
     struct args *args = &line->args;
@@ -305,7 +332,7 @@ static const struct verb *parse_verb(struct line *line)
         while (verb < end && strcmp(verb->name, args->words[0]) != 0)
             verb++;
         if (verb == end)
-            args_fail(args, "there is no '%s'; `kv help cluster` tells what there is", args->words[0]);
+            refuse_verb(args, args->words[0]);
         args->words++;
         args->count--;
     }

@@ -86,7 +86,9 @@ static void print_status(const struct tool *tool, const json_t *status)
     const json_t *sentinels = json_object_get(status, "sentinels");
     unsigned notes = 0;
     print_table(tool, shards, shard_columns);
-    puts(json_array_size(shards) ? "" : "No shard is watched: kvsentinel.conf has no `monitor NAME { ... }`.\n");
+    puts(json_array_size(shards) ? ""
+                                 : "No shard is watched: kvsentinel.conf has no `monitor NAME { ... }`, and no shard "
+                                   "of a cluster has a replica.\n");
     print_table(tool, nodes, node_columns);
     if (json_array_size(nodes))
         puts("");
@@ -100,7 +102,7 @@ static int run_status(struct tool *tool, int argc, char **argv)
     static const enum kv_op ops[] = {KV_OP_SHARDS, KV_OP_NODES, KV_OP_SENTINELS};
     struct args args;
     args_words(&args, tool, argc, argv, 0, 1);
-    int exit_code = sentinels_find_named(&args);
+    int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     json_t *status = json_object(), *rows;
     for (size_t i = 0; exit_code == EXIT_OK && i < sizeof ops / sizeof ops[0]; i++)
         if ((exit_code = sentinels_ask(tool, ops[i], &rows)) == EXIT_OK)
@@ -121,7 +123,7 @@ static int run_advice(struct tool *tool, int argc, char **argv)
     json_t *rows;
     bool is_safe = true;
     args_words(&args, tool, argc, argv, 0, 1);
-    int exit_code = sentinels_find_named(&args);
+    int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code == EXIT_OK)
         exit_code = sentinels_ask(tool, KV_OP_ADVICE, &rows);
     if (exit_code != EXIT_OK)
@@ -145,7 +147,7 @@ static int run_hand_over(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     args_words(&args, tool, argc, argv, 0, 2);
-    int exit_code = sentinels_find_named(&args);
+    int exit_code = sentinels_find_named(&args, SENTINELS_ITS_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     if (!tool->address.monitor[0])
@@ -165,7 +167,7 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     args_words(&args, tool, argc, argv, 1, 1);
     if (member_address_with_port(args.words[0], KV_SENTINEL_PORT_DEFAULT, address, why, sizeof why) < 0)
         args_fail(&args, "%s: %s", args.words[0], why);
-    int exit_code = sentinels_find(tool, NULL);
+    int exit_code = sentinels_find(tool, NULL, SENTINELS_ITS_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     CHECK(address_parse_host_port(address, &parsed, why, sizeof why) == 0);

@@ -130,7 +130,7 @@ int run_events(struct tool *tool, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         follows = true;
     args_expect(&args, 0, 1);
-    int exit_code = sentinels_find_named(&args);
+    int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code != EXIT_OK)
         return exit_code;
     const struct kv_reply *reply = sentinels_call(tool, KV_OP_EVENTS, 0);

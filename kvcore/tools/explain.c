@@ -122,12 +122,14 @@ static const char *next_for_directory(enum kv_op op)
     }
 }
 
-const char *explain_apart(enum kv_op op, const char *from, const char *to)
+const char *explain_apart(enum kv_op op, uint64_t options, const char *from, const char *to)
 {
     if (key_slot(bytes_of(from)) == key_slot(bytes_of(to)))
         return NULL;
     if (op == KV_OP_LINK)
         return "kv ln -s makes a symbolic link, which may lead to any shard";
+    if (options & KV_OPT_EXCHANGE)
+        return "only names of one shard can change places; the same {tag} in both keeps them together";
     return "mv on a mount copies and removes; so do, for a directory, kv export FROM DIR, kv import DIR TO and kv rm "
            "-r FROM";
 }

@@ -22,6 +22,6 @@ bool explain_pair(struct tool *tool, const char *from, const char *to, int code,
 const char *explain_next(enum kv_op op, const char *key, int code);
 
 /* What to do about EXDEV from a rename or a link. NULL: the two keys cannot lie on different shards. */
-const char *explain_apart(enum kv_op op, const char *from, const char *to);
+const char *explain_apart(enum kv_op op, uint64_t options, const char *from, const char *to);
 
 #endif

@@ -204,7 +204,7 @@ static const struct command commands[] = {
      "  move --to SHARD [SLOTS]...   move slots, such as 7 or 0-99,200\n"
      "  rebalance                    give each shard an even share of the slots\n"
      "  cancel [SHARD]               end the move of this shard, or all moves\n"
-     "  dissolve                     make the last shard, or a removed one, a store of its own\n\n"
+     "  dissolve                     make the last shard, or a removed node that is named alone, a store of its own\n\n"
      "NODES are the members of one shard, the primary first: HOST:PORT,HOST:PORT. A SHARD is named by its number, or "
      "by\n"
      "the address of a member. -s names any node of the cluster, or its sentinels. A command that was interrupted is\n"

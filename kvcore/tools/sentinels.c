@@ -2,9 +2,11 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/register_value.h"
+#include "kvcore/rpc/slot_map.h"
 #include "kvcore/tools/rows.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <strings.h>
 
 #define SCHEME         "kv+sentinel://"
@@ -51,7 +53,31 @@ static int use_local_sentinel(struct tool *tool, const char *node_fault)
     return EXIT_UNREACHABLE;
 }
 
-static int ask_node(struct tool *tool)
+static bool is_in_cluster(struct tool *tool)
+{
+    const struct kv_reply *info = tool_call(tool, &(struct kv_request){.op = KV_OP_INFO, .name = bytes_of("cluster")});
+    return !info->error && info->count;
+}
+
+/* A shard of one node is not watched, but its map names the cluster's sentinels. */
+static int use_map(struct tool *tool)
+{
+    struct slot_map *map = NULL;
+    char list[SENTINELS_MAX * (ROSTER_ADDRESS_BYTES + 2)];
+    tool_disconnect(tool);
+    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SLOT_MAP});
+    if (reply->error)
+        return tool_check(tool, NULL, reply);
+    if (slot_map_decode(kv_reply_bytes(reply), &map) < 0) {
+        tool_complain(tool, "%s has a slot map of another version of kvfs", tool->address.text);
+        return EXIT_FAILED;
+    }
+    sentinel_list_text(&map->home.sentinels, list, sizeof list);
+    slot_map_free(map);
+    return use_sentinels(tool, bytes_of(list), bytes_of(""));
+}
+
+static int ask_node(struct tool *tool, enum sentinels_scope scope)
 {
     const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("replication")};
     const struct kv_reply *info = tool_call(tool, &request);
@@ -65,8 +91,16 @@ static int ask_node(struct tool *tool)
     if (info->error)
         return tool_check(tool, NULL, info);
     struct bytes list = info_text(info, "replication.sentinels");
-    if (list.len)
-        return use_sentinels(tool, list, info_text(info, "replication.monitor"));
+    struct bytes name = info_text(info, "replication.monitor");
+    char watchers[sizeof tool->address.text], monitor[REGISTER_NAME_BYTES]; /* the next call ends the reply */
+    snprintf(watchers, sizeof watchers, "%.*s", (int)list.len, list.data);
+    snprintf(monitor, sizeof monitor, "%.*s", (int)name.len, name.data);
+    bool in_cluster = is_in_cluster(tool);
+    bool means_all = in_cluster && (scope == SENTINELS_WHOLE_STORE || tool->address.other_count);
+    if (watchers[0])
+        return use_sentinels(tool, bytes_of(watchers), bytes_of(means_all ? "" : monitor));
+    if (in_cluster)
+        return use_map(tool);
     if (is_default)
         return use_local_sentinel(tool, "none watches the node on this machine");
     tool_complain(tool,
@@ -76,24 +110,27 @@ static int ask_node(struct tool *tool)
     return EXIT_NO;
 }
 
-int sentinels_find(struct tool *tool, const char *name)
+int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope scope)
 {
     struct address *address = &tool->address;
-    int exit_code = address->by_sentinels ? EXIT_OK : ask_node(tool);
+    int exit_code = address->by_sentinels ? EXIT_OK : ask_node(tool, scope);
     if (exit_code || !name)
         return exit_code;
     if (address->monitor[0]) /* messages are not to show the former name */
         *strrchr(address->text, '/') = '\0';
     snprintf(address->monitor, sizeof address->monitor, "%s", name);
+    const struct kv_request request = {.op = KV_OP_SHARDS, .name = bytes_of(name)};
+    if (!name[strspn(name, "0123456789")] && strlen(name) < 10 && tool_call(tool, &request)->error == -ENOENT)
+        slot_map_shard_name((uint32_t)strtoul(name, NULL, 10), address->monitor);
     return EXIT_OK;
 }
 
-int sentinels_find_named(const struct args *args)
+int sentinels_find_named(const struct args *args, enum sentinels_scope scope)
 {
     const char *name = args->count ? args->words[0] : NULL;
     if (name && !register_name_is_valid(bytes_of(name)))
         args_fail(args, "'%s' is no name of a shard; `kv sentinel status` shows the names", name);
-    return sentinels_find(args->tool, name);
+    return sentinels_find(args->tool, name, scope);
 }
 
 static bool is_at(const struct address_node *node, const char *host, int port)

@@ -136,6 +136,7 @@ const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *req
             return no_client(rc);
     }
     tool->last_op = request->op;
+    tool->last_options = request->options;
     struct kv_request asked = tool_request(tool, request);
     return client_call_at(tool->client, tool->shard, &asked);
 }
@@ -227,6 +228,12 @@ static void say_why(struct tool *tool, const char *key, const char *to, const st
     fprintf(stderr, "%s (%s)\n", explained ? "" : text, error_name(failed->error));
 }
 
+bool tool_in_cluster(const struct tool *tool)
+{
+    const struct slot_map *map = tool->client ? client_map(tool->client) : NULL;
+    return map && map->cluster;
+}
+
 /* Prints the message and returns the exit code. `to` may be NULL. */
 static int check(struct tool *tool, const char *key, const char *to, const struct kv_reply *reply)
 {
@@ -245,10 +252,14 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
     const char *next = failed.error == KV_READONLY && !tool->replica ? NULL /* the text says what is missing */
                                                                      : explain_next(tool->last_op, key, failed.error);
     if (failed.error == -EXDEV && to && tool->client && client_map(tool->client))
-        next = explain_apart(tool->last_op, key, to);
+        next = explain_apart(tool->last_op, tool->last_options, key, to);
     if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
-        next = "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
-               "kv replicas shows the members";
+        next = tool_in_cluster(tool)
+                   ? TOOL_SHARD_DOWN
+                   : "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
+                     "kv replicas shows the members";
+    if (failed.error == -ETIMEDOUT && tool->address.by_hash && strstr(failed.text, "belongs to a cluster"))
+        next = "write kv:// for kv+hash://";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && tool->address.by_sentinels)
         next = is_for_sentinels(tool->last_op)
                    ? NULL

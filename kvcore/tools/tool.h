@@ -43,6 +43,7 @@ struct tool {
     uint32_t shard;        /* the only one that tool_call asks; 0: any that has to answer (shards.h) */
     bool waits;            /* in tool_wait */
     enum kv_op last_op;    /* of the last tool_call */
+    uint64_t last_options; /* likewise */
 };
 
 /* Sets the store's address from `store`, which came from `source` (borrowed). 0, or EXIT_USAGE after a message. */
@@ -65,6 +66,10 @@ void tool_wake(struct tool *tool);
 /* The exit code for a command that got this reply: EXIT_OK, or after an error a message. The message says what failed,
  * on which key (may be NULL), why, and if possible what to do next. */
 int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply);
+
+/* Has the client found the store to be a cluster? Then this is the advice where a shard does not answer. */
+bool tool_in_cluster(const struct tool *tool);
+#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` tells which, and what to do"
 
 /* The same for a command with two names: "kv: mv FROM -> TO: ...". */
 int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply);

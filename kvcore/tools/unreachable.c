@@ -146,6 +146,10 @@ void unreachable_complain(const struct tool *tool, const char *why)
     else if (address->by_sentinels)
         fprintf(stderr, "kv: start the sentinels (kvsentinel); without them the store is reached at its nodes: -s "
                         "kv://HOST,HOST\n");
+    else if (address->by_hash)
+        fprintf(stderr, "kv: start that node: with kv+hash:// no other has its keys\n");
+    else if (tool_in_cluster(tool))
+        fprintf(stderr, "kv: " TOOL_SHARD_DOWN "\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
     if (tool->store_source[0] == '$')

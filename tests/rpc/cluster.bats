@@ -53,6 +53,10 @@ interrupt() {
     status_is '.shards[].slot_count, ([.shards[].nodes] | min > 100), .sentinels[].state' '5462 5461 5461 true up up up'
     is_filled
     says 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
+    status_is '.ties[].keys | length' 1
+    says 4 'can change places' kv mv --exchange "$(key_of 1)" "$(key_of 2)"
+    for _ in {1..5}; do is 7 kv -s "kv://$(address_of d),$(address_of b),$(address_of c)" get k7/v; done # d is empty
+    says 0 'No shard is watched' kv sentinel status
     says 0 'have gone along' kv cluster move --to "$(address_of c)" --key k1
     [ "$(shard_of second-name)" = 3 ]
     says 0 'warning +shard 2 is one node' kv cluster check
@@ -67,11 +71,15 @@ interrupt() {
     is_filled # by way of the removed shard
     stop_node a
     KV_STORE=kv://$(address_of d)
-    kv cluster remove 2
+    kv cluster remove shard-2
     kv cluster remove "$(address_of c)"
     says 4 'is the last one' kv cluster remove 4
     status_is '.sentinels[].address' "$(sentinel_of d)"
-    kv cluster dissolve
+    all=kv://$(address_of b),$(address_of c),$(address_of d)
+    for _ in once again; do says 0 "set KV_STORE=$KV_STORE" kv -s "$all" cluster dissolve; done
+    KV_STORE=$all is_filled
+    says 1 "the store is $KV_STORE" on b cluster status
+    says 0 "the data are in the store at $KV_STORE" on b cluster dissolve
     says 1 'is in no cluster' kv cluster status
     [ ! -e "$T/d/sentinel" ]
     stop_node d
@@ -99,6 +107,11 @@ interrupt() {
     start_cluster 2 1 --password-file "$T/password"
     key=$(key_of 2)
     kv set "$key" value
+    is $'shard-1\nshard-2' bash -c "kv sentinel status --json | jq -r '.shards[].name'"
+    says 0 'shard-2 +ok' kv sentinel status 2
+    says 3 'write kv:// for' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
+    start_node open
+    says 4 "$(address_of open) has none" kv cluster add "$(address_of open)"
     kill_node n2a
     is value kv get "$key"
     [ "$(primary_of 2)" = n2b ]
@@ -124,6 +137,10 @@ interrupt() {
     says 2 'an address is missing' kv cluster create "$a,"
     says 2 'create takes no --force' kv cluster create --force "$a"
     says 2 'a key is named by --key' on a cluster move --to 1 name
+    says 2 'use .kv cluster locate' kv cluster keyslot name
+    echo secret >"$T/password"
+    start_node locked --password-file "$T/password"
+    KV_PASSWORD=secret says 4 "has a password and $a has none" kv cluster create "$a" "$(address_of locked)"
     [ ! -e "$T/a/sentinel" ]
     kv cluster create "$a"
     says 4 'belongs to another cluster' kv cluster create "$b" "$a"
@@ -149,6 +166,7 @@ interrupt() {
     kill_node mover
     says 1 'fault +the move from shard 4 to shard 1 is stuck' kv cluster check
     says 0 '4 +down' kv cluster status
+    says 3 'a shard of the cluster is down' kv --timeout 300ms dump "$T/dump"
     says 0 'is cancelled' kv cluster cancel
     move_key "$(key_of 2)" 1
     says 3 'shard 4 has no primary' kv --timeout 100ms cluster move --to 1 --key "$key"
@@ -200,6 +218,19 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     kv cluster move --to 2 --key "$key" 2>&1 | grep 'was cancelled 5 times, last because: .*lock'
     kill_node holder
     move_key "$key" 2
+}
+
+@test "check finds a rename that cannot end" {
+    is_long
+    start_cluster 2
+    from=$(key_of 1) to=$(key_of 2)
+    kv set "$from" value
+    stop_node n2a
+    echo secret >"$T/password"
+    start_node n2a --password-file "$T/password"
+    export KV_PASSWORD=secret
+    says 3 '' kv --timeout 500ms mv "$from" "$to"
+    says 1 'fault +shard 1 cannot end a rename' kv cluster check
 }
 
 @test "a shard with a replica is removed, comes back as a new one, and is all that is left" {
