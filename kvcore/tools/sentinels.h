@@ -6,12 +6,14 @@
 
 #include <jansson.h>
 
-/* What is meant where no shard is named, and the address is that of one node of a cluster. Several nodes mean all shards. */
+/* What is meant where no shard is named, and the address is that of one node of a cluster. Several nodes mean all
+ * shards. */
 enum sentinels_scope { SENTINELS_WHOLE_STORE, SENTINELS_ITS_SHARD };
 
 /* Makes the tool's address one of sentinels. It may have named them, one of them by kv://, or nodes that they watch;
  * the default store gives way to a sentinel on this machine. The address's `monitor` becomes `name`; with NULL it is
- * the name that the address or the node has given, or "". A number that is no shard's name stands for shard-NUMBER. An exit code, after a message unless it is EXIT_OK. */
+ * the name that the address or the node has given, or "". A number that is no shard's name stands for shard-NUMBER. An
+ * exit code, after a message unless it is EXIT_OK. */
 int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope scope);
 
 /* The same, with the first word as the name, if there is one. An invalid name ends the program. */
