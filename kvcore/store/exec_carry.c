@@ -10,16 +10,14 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/parcel.h"
 
-enum {
-    SAME_TIME_NS = 100000000, /* timelines that differ by less are taken for equal, so that expiries stay exact */
-    TREE_FACTOR = 3,          /* a batch takes at most so many times its bytes in the tree */
-};
+enum { TREE_FACTOR = 3 }; /* a batch takes at most so many times its bytes in the tree */
 
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
     if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->timeline_ns, carry->timeline_ns, &ahead_ns) ||
-        (ahead_ns > -SAME_TIME_NS && ahead_ns < SAME_TIME_NS) || __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
+        (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
+        __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
         return expires_ns;
     return own_ns;
 }

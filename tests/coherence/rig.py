@@ -31,7 +31,8 @@ def await_for(condition, what, patience_s=START_S):
 class Mount:
     def __init__(self, rig, name, namespace=None):
         self.rig, self.name, self.path, self.namespace = rig, name, f"{rig.folder}/{name}", namespace
-        self.resting = multiprocessing.Value("b", 0, lock=False)  # 1: the processes on it are to make no calls; -1: it was killed once
+        # 1: the processes on it are to make no calls; -1: they may again, and it has been killed before
+        self.resting = multiprocessing.Value("b", 0, lock=False)
         self.was_killed = False
         self.busy = []  # of each of them: it makes one
         os.mkdir(self.path)

@@ -78,7 +78,7 @@ def check_waiting_lock(first, near, *move):
     address = waiter.ask("lock", near)[0][2]
     holder, waiter = connect(address), connect(address)
     assert waiter.ask("lock", near)[0][0] == "EAGAIN"
-    assert holder.call("hello", {"session": key})["resumed"] == 1
+    assert holder.call("hello", {"session": key})["session"] == key
     holder.call("unlock", near)
     waiter.call("lock", near)
 

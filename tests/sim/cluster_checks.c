@@ -63,14 +63,14 @@ static void load(struct primary *primary, struct kv_request request)
     struct kv_reply reply;
     primary_execute(primary, &request, &reply);
     if (reply.error)
-        sim_fail("loading the ballast: %s", reply.text);
+        universe_fail("loading the ballast: %s", reply.text);
 }
 
 static void watch(const char *name)
 {
     struct ballast ballast = {0};
     snprintf(ballast.key, sizeof ballast.key, "%s", name);
-    CHECK(buf_append(&sim.ballast, &ballast, sizeof ballast) == 0);
+    CHECK(buf_append(&universe.ballast, &ballast, sizeof ballast) == 0);
 }
 
 static void load_file(struct primary *primary, const char *name)
@@ -116,15 +116,17 @@ void checks_load_ballast(struct primary *primary)
         snprintf(name, sizeof name, i < 3 ? "b%u" : i % 2 ? "d%u/z/%u" : "d%u/z/y/%u", i % 3, i);
         load_file(primary, name);
     }
-    for (struct ballast *one = (void *)sim.ballast.data; (char *)one < sim.ballast.data + sim.ballast.len; one++)
+    for (struct ballast *one = (void *)universe.ballast.data;
+         (char *)one < universe.ballast.data + universe.ballast.len; one++)
         one->digest = digest_of(primary->store.state.tree, one->key);
 }
 
 static void check_ballast(const struct primary *primary, const char *top)
 {
-    for (const struct ballast *one = (void *)sim.ballast.data; (char *)one < sim.ballast.data + sim.ballast.len; one++)
+    for (const struct ballast *one = (void *)universe.ballast.data;
+         (char *)one < universe.ballast.data + universe.ballast.len; one++)
         if (strncmp(one->key, top, 2) == 0 && one->digest != digest_of(primary->store.state.tree, one->key))
-            sim_fail("%s is not what it was, at shard %u", one->key, primary->shard->number);
+            universe_fail("%s is not what it was, at shard %u", one->key, primary->shard->number);
 }
 
 /* --- copies ------------------------------------------------------------------------------------------------------- */
@@ -135,8 +137,8 @@ static uint32_t digest_below(const struct node *node, const char *side)
     uint32_t digest = node ? digest_node(node) : 0;
     struct dir_found found;
     if (node)
-        sim_say("    %s has %" PRIx64 ", version %" PRIu64 ", mtime %" PRId64 ", ctime %" PRId64 ", digest %08x", side,
-                node->id, node->version, node->mtime_ns, node_ctime_ns(node), digest);
+        universe_say("    %s has %" PRIx64 ", version %" PRIu64 ", mtime %" PRId64 ", ctime %" PRId64 ", digest %08x",
+                     side, node->id, node->version, node->mtime_ns, node_ctime_ns(node), digest);
     for (uint64_t at = 0; node && node_is_dir(node) && dir_scan(node_dir(node), at, &found, 1); at = found.cookie) {
         const uint64_t parts[] = {found.cookie, digest_below(dentry_node(found.dentry), side)};
         digest = crc32c(crc32c(digest, parts, sizeof parts), found.dentry->name, found.dentry->name_len);
@@ -148,18 +150,19 @@ void checks_copy(const struct primary *primary)
 {
     const struct store_state *state = &primary->store.state;
     bool is_source = state->placement.stage == STAGE_FROZEN;
-    if (primary->is_deposed || sim.is_measuring || (!is_source && state->placement.stage != STAGE_ARRIVED))
+    if (primary->is_deposed || universe.is_measuring || (!is_source && state->placement.stage != STAGE_ARRIVED))
         return;
     for (unsigned i = 0; i < SIM_TOPS; i++) {
         const struct map_move *move = state->placement.move;
-        if (!slot_set_has(&move->slots, key_slot(bytes_of(sim_tops[i]))) || move->number < sim.frozen[i].move)
+        if (!slot_set_has(&move->slots, key_slot(bytes_of(sim_tops[i]))) || move->number < universe.frozen[i].move)
             continue;
         uint32_t digest =
             digest_below(tree_lookup(state->tree->root, bytes_of(sim_tops[i])), is_source ? "source" : "target");
-        if (!is_source && digest != sim.frozen[i].digest)
-            sim_fail("move %" PRIu64 " has brought another %s than its source has frozen", move->number, sim_tops[i]);
-        sim.frozen[i].move = move->number;
-        sim.frozen[i].digest = digest;
+        if (!is_source && digest != universe.frozen[i].digest)
+            universe_fail("move %" PRIu64 " has brought another %s than its source has frozen", move->number,
+                          sim_tops[i]);
+        universe.frozen[i].move = move->number;
+        universe.frozen[i].digest = digest;
     }
 }
 
@@ -178,22 +181,22 @@ static bool serves(struct primary *primary, const char *top)
 
 void checks_probe(bool is_final)
 {
-    for (unsigned i = 0; i < SIM_TOPS && !sim.is_measuring; i++) {
-        uint32_t server = 0, owner = sim.map->owners[key_slot(bytes_of(sim_tops[i]))];
-        for (uint32_t number = 1; sim.shards[number]; number++) {
-            if (!serves(sim.shards[number]->primary, sim_tops[i]))
+    for (unsigned i = 0; i < SIM_TOPS && !universe.is_measuring; i++) {
+        uint32_t server = 0, owner = universe.map->owners[key_slot(bytes_of(sim_tops[i]))];
+        for (uint32_t number = 1; universe.shards[number]; number++) {
+            if (!serves(universe.shards[number]->primary, sim_tops[i]))
                 continue;
             if (number != owner)
-                sim_fail("shard %u serves %s, which belongs to shard %u", number, sim_tops[i], owner);
+                universe_fail("shard %u serves %s, which belongs to shard %u", number, sim_tops[i], owner);
             server = number;
         }
-        struct sim_shard *shard = sim.shards[server];
-        if (server && (is_final || shard != sim.servers[i]))
+        struct sim_shard *shard = universe.shards[server];
+        if (server && (is_final || shard != universe.servers[i]))
             check_ballast(shard->primary, sim_tops[i]);
         if (server)
-            sim.servers[i] = shard;
+            universe.servers[i] = shard;
         else if (is_final)
-            sim_fail("nobody serves %s", sim_tops[i]);
+            universe_fail("nobody serves %s", sim_tops[i]);
     }
 }
 
@@ -201,15 +204,15 @@ void checks_probe(bool is_final)
 
 void checks_birth(const struct kv_attr *attr)
 {
-    const struct birth birth = {attr->id, attr->btime_ns}, *first = (void *)sim.births.data;
-    for (size_t i = sim.births.len / sizeof birth; i-- > 0;) {
+    const struct birth birth = {attr->id, attr->btime_ns}, *first = (void *)universe.births.data;
+    for (size_t i = universe.births.len / sizeof birth; i-- > 0;) {
         if (first[i].id != birth.id)
             continue;
         if (first[i].btime_ns != birth.btime_ns)
-            sim_fail("two files have had the id %" PRIx64, birth.id);
+            universe_fail("two files have had the id %" PRIx64, birth.id);
         return;
     }
-    CHECK(buf_append(&sim.births, &birth, sizeof birth) == 0);
+    CHECK(buf_append(&universe.births, &birth, sizeof birth) == 0);
 }
 
 /* All records of the primary must be committed. */
@@ -224,7 +227,7 @@ void checks_replay(struct sim_shard *shard)
     CHECK(placement_to_notes(&state->placement, &notes[0]) == 0);
     CHECK(placement_to_notes(&replica.state.placement, &notes[1]) == 0);
     if (tree_dump_compare(live, replayed) || !bytes_equal(buf_bytes(&notes[0]), buf_bytes(&notes[1])))
-        sim_fail("the records of shard %u make another store than its primary has", shard->number);
+        universe_fail("the records of shard %u make another store than its primary has", shard->number);
     free(live);
     free(replayed);
     buf_close(&notes[0]);
@@ -250,7 +253,7 @@ static bool is_swept(const struct primary *primary)
     if (primary->log.len)
         return false;
     if (!STAILQ_EMPTY(&primary->parked)) {
-        sim_say("shard %u still has a parked request", primary->shard->number);
+        universe_say("shard %u still has a parked request", primary->shard->number);
         return false;
     }
     for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->node_count; slot++) {
@@ -258,12 +261,12 @@ static bool is_swept(const struct primary *primary)
         for (uint64_t at = 0; (node = tree_next(tree, (unsigned)slot, at, &at)); at++, seen++) {
             int len = tree_key_of(node, name);
             bool belongs =
-                len > 0 && sim.map->owners[key_slot(bytes_make(name, (size_t)len))] == primary->shard->number;
+                len > 0 && universe.map->owners[key_slot(bytes_make(name, (size_t)len))] == primary->shard->number;
             if (!len || (len < 0 && is_held_again(primary, node->id)) ||
                 (belongs && !locks_has(&primary->store.locks, node->id)))
                 continue;
-            sim_say("shard %u still has %s%" PRIx64 " %.*s", primary->shard->number, belongs ? "a lock on " : "",
-                    node->id, len < 0 ? 0 : len, name);
+            universe_say("shard %u still has %s%" PRIx64 " %.*s", primary->shard->number, belongs ? "a lock on " : "",
+                         node->id, len < 0 ? 0 : len, name);
             return false;
         }
     }
@@ -272,8 +275,8 @@ static bool is_swept(const struct primary *primary)
 
 bool checks_is_swept(void)
 {
-    for (uint32_t number = 1; sim.shards[number]; number++)
-        if (!sim.shards[number]->primary || !is_swept(sim.shards[number]->primary))
+    for (uint32_t number = 1; universe.shards[number]; number++)
+        if (!universe.shards[number]->primary || !is_swept(universe.shards[number]->primary))
             return false;
     return true;
 }

@@ -15,11 +15,11 @@ struct event {
     size_t len;
 };
 
-struct sim sim;
+struct universe universe;
 
-static struct event *heap(void) { return (struct event *)(void *)sim.events.data; }
+static struct event *heap(void) { return (struct event *)(void *)universe.events.data; }
 
-static size_t heap_count(void) { return sim.events.len / sizeof(struct event); }
+static size_t heap_count(void) { return universe.events.len / sizeof(struct event); }
 
 static bool is_before(const struct event *one, const struct event *other)
 {
@@ -28,14 +28,19 @@ static bool is_before(const struct event *one, const struct event *other)
 
 void sim_after(int64_t delay_ms, sim_action *action, void *subject, uint64_t number, struct bytes bytes)
 {
-    struct event event = {
-        sim.now_ms + (delay_ms > 0 ? delay_ms : 0), sim.event_count++, action, subject, number, NULL, bytes.len};
+    struct event event = {universe.now_ms + (delay_ms > 0 ? delay_ms : 0),
+                          universe.event_count++,
+                          action,
+                          subject,
+                          number,
+                          NULL,
+                          bytes.len};
     if (bytes.len) {
         CHECK((event.bytes = malloc(bytes.len)));
         memcpy(event.bytes, bytes.data, bytes.len);
     }
     size_t at = heap_count();
-    CHECK(buf_append(&sim.events, &event, sizeof event) == 0);
+    CHECK(buf_append(&universe.events, &event, sizeof event) == 0);
     for (; at && is_before(&event, &heap()[(at - 1) / 2]); at = (at - 1) / 2)
         heap()[at] = heap()[(at - 1) / 2];
     heap()[at] = event;
@@ -44,7 +49,7 @@ void sim_after(int64_t delay_ms, sim_action *action, void *subject, uint64_t num
 static struct event take_first(void)
 {
     struct event *events = heap(), first = events[0];
-    sim.events.len -= sizeof first;
+    universe.events.len -= sizeof first;
     size_t count = heap_count(), at = 0;
     for (size_t child; (child = 2 * at + 1) < count; at = child) {
         child += child + 1 < count && is_before(&events[child + 1], &events[child]);
@@ -58,84 +63,85 @@ static struct event take_first(void)
 
 void sim_run(int64_t length_ms)
 {
-    int64_t end_ms = sim.now_ms + length_ms;
+    int64_t end_ms = universe.now_ms + length_ms;
     for (unsigned at_once = 0; !sim_has_failed() && heap_count() && heap()->at_ms <= end_ms;) {
         struct event event = take_first();
-        at_once = event.at_ms == sim.now_ms ? at_once + 1 : 0;
+        at_once = event.at_ms == universe.now_ms ? at_once + 1 : 0;
         if (at_once > 1000000)
-            sim_fail("something goes round without time passing");
-        sim.now_ms = event.at_ms;
+            universe_fail("something goes round without time passing");
+        universe.now_ms = event.at_ms;
         event.action(event.subject, event.number, bytes_make(event.bytes, event.len));
         free(event.bytes);
     }
     if (!sim_has_failed())
-        sim.now_ms = end_ms;
+        universe.now_ms = end_ms;
 }
 
 void sim_await(bool (*holds)(void), const char *what)
 {
-    for (int64_t end_ms = sim.now_ms + AWAIT_MS; !sim_has_failed() && !holds(); sim_run(AWAIT_STEP_MS))
-        if (sim.now_ms >= end_ms)
-            sim_fail("%s", what);
+    for (int64_t end_ms = universe.now_ms + AWAIT_MS; !sim_has_failed() && !holds(); sim_run(AWAIT_STEP_MS))
+        if (universe.now_ms >= end_ms)
+            universe_fail("%s", what);
 }
 
 void *sim_alloc(size_t bytes)
 {
     void *block = calloc(1, bytes);
-    CHECK(block && buf_append(&sim.blocks, &block, sizeof block) == 0);
+    CHECK(block && buf_append(&universe.blocks, &block, sizeof block) == 0);
     return block;
 }
 
-void sim_say(const char *format, ...)
+void universe_say(const char *format, ...)
 {
     va_list arguments;
-    if (!sim.tells)
+    if (!universe.tells)
         return;
     va_start(arguments, format);
-    printf("%7" PRId64 " ", sim.now_ms);
+    printf("%7" PRId64 " ", universe.now_ms);
     vprintf(format, arguments);
     putchar('\n');
     va_end(arguments);
 }
 
-void sim_fail(const char *format, ...)
+void universe_fail(const char *format, ...)
 {
     va_list arguments;
     if (sim_has_failed())
         return;
     va_start(arguments, format);
-    vsnprintf(sim.result.violation, sizeof sim.result.violation, format, arguments);
+    vsnprintf(universe.result.violation, sizeof universe.result.violation, format, arguments);
     va_end(arguments);
-    sim_say("VIOLATION: %s", sim.result.violation);
+    universe_say("VIOLATION: %s", universe.result.violation);
 }
 
 void sim_begin(uint64_t seed, enum cluster_flaw flaw, bool tells)
 {
-    sim = (struct sim){.chance = {seed * 0x9e3779b97f4a7c15ull | 1},
-                       .flaw = flaw,
-                       .tells = tells,
-                       .now_ms = START_MS,
-                       .decoder = decoder_new(),
-                       .delay_ms = 1,
-                       .commit_ms = 1};
-    CHECK(sim.decoder);
+    universe = (struct universe){.chance = {seed * 0x9e3779b97f4a7c15ull | 1},
+                                 .flaw = flaw,
+                                 .tells = tells,
+                                 .now_ms = START_MS,
+                                 .decoder = decoder_new(),
+                                 .delay_ms = 1,
+                                 .commit_ms = 1};
+    CHECK(universe.decoder);
 }
 
 void sim_end(void)
 {
-    sim.result.counts.virtual_ms = (uint64_t)(sim.now_ms - START_MS);
-    sim.is_working = sim.tells = false;
-    for (struct user *user = sim.users; user < sim.users + SIM_USERS; user++)
+    universe.result.counts.virtual_ms = (uint64_t)(universe.now_ms - START_MS);
+    universe.is_working = universe.tells = false;
+    for (struct user *user = universe.users; user < universe.users + SIM_USERS; user++)
         user_close(user);
-    for (unsigned number = 1; number <= SIM_SHARDS_MAX && sim.shards[number]; number++)
-        sim_shard_close(sim.shards[number]);
+    for (unsigned number = 1; number <= SIM_SHARDS_MAX && universe.shards[number]; number++)
+        sim_shard_close(universe.shards[number]);
     for (size_t i = 0; i < heap_count(); i++)
         free(heap()[i].bytes);
-    for (size_t i = 0; i < sim.blocks.len / sizeof(void *); i++)
-        free(((void **)(void *)sim.blocks.data)[i]);
-    struct buf *bufs[] = {&sim.events, &sim.blocks, &sim.map_bytes, &sim.calls, &sim.births, &sim.ballast};
+    for (size_t i = 0; i < universe.blocks.len / sizeof(void *); i++)
+        free(((void **)(void *)universe.blocks.data)[i]);
+    struct buf *bufs[] = {&universe.events, &universe.blocks, &universe.map_bytes,
+                          &universe.calls,  &universe.births, &universe.ballast};
     for (size_t i = 0; i < sizeof bufs / sizeof *bufs; i++)
         buf_close(bufs[i]);
-    slot_map_free(sim.map);
-    decoder_free(sim.decoder);
+    slot_map_free(universe.map);
+    decoder_free(universe.decoder);
 }

@@ -7,40 +7,40 @@ enum { CUT_MS = 800, CUT_PAUSE_MS = 1500 };
 /* Mostly one that is in a move. */
 static struct sim_shard *victim(void)
 {
-    if (sim.map->move_count && sim_below(3)) {
-        const struct map_move *move = &sim.map->moves[sim_below(sim.map->move_count)];
-        return sim.shards[sim_below(2) ? move->from : move->to];
+    if (universe.map->move_count && sim_below(3)) {
+        const struct map_move *move = &universe.map->moves[sim_below(universe.map->move_count)];
+        return universe.shards[sim_below(2) ? move->from : move->to];
     }
-    return sim.shards[sim.map->shards[sim_below(sim.map->shard_count)].number];
+    return universe.shards[universe.map->shards[sim_below(universe.map->shard_count)].number];
 }
 
 static void cut(struct host *host, const char *kind, unsigned number)
 {
-    if (sim.now_ms < sim.next_cut_ms)
+    if (universe.now_ms < universe.next_cut_ms)
         return;
-    host->cut_until_ms = sim.now_ms + sim_below(CUT_MS);
-    sim.next_cut_ms = host->cut_until_ms + CUT_PAUSE_MS;
-    sim_say("%s %u is cut off until %" PRId64, kind, number, host->cut_until_ms);
+    host->cut_until_ms = universe.now_ms + sim_below(CUT_MS);
+    universe.next_cut_ms = host->cut_until_ms + CUT_PAUSE_MS;
+    universe_say("%s %u is cut off until %" PRId64, kind, number, host->cut_until_ms);
 }
 
 static void on_fail_over(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_shard *shard = subject;
     (void)number, (void)bytes;
-    if (shard->primary && sim.is_stormy)
+    if (shard->primary && universe.is_stormy)
         sim_shard_fail_over(shard);
 }
 
 static void stall(struct sim_shard *shard, unsigned length_ms)
 {
-    shard->stalled_until_ms = sim.now_ms + length_ms;
-    sim_say("shard %u commits nothing until %" PRId64, shard->number, shard->stalled_until_ms);
+    shard->stalled_until_ms = universe.now_ms + length_ms;
+    universe_say("shard %u commits nothing until %" PRId64, shard->number, shard->stalled_until_ms);
 }
 
 static void strike(struct sim_shard *shard)
 {
     unsigned choice = sim_below(12), length_ms = 1 + sim_below(150), user = sim_below(SIM_USERS);
-    sim.result.counts.faults += choice > 5;
+    universe.result.counts.faults += choice > 5;
     if (choice < 2) {
         sim_shard_fail_over(shard);
     } else if (choice < 5) { /* so that the failover loses much */
@@ -53,10 +53,10 @@ static void strike(struct sim_shard *shard)
     } else if (choice == 7) {
         cut(&shard->host, "shard", shard->number);
     } else if (choice == 8) {
-        cut(&sim.users[user].host, "user", user);
+        cut(&universe.users[user].host, "user", user);
     } else if (choice == 9) {
-        sim.register_silent_until_ms = sim.now_ms + 5 * length_ms;
-        sim_say("the register is silent until %" PRId64, sim.register_silent_until_ms);
+        universe.register_silent_until_ms = universe.now_ms + 5 * length_ms;
+        universe_say("the register is silent until %" PRId64, universe.register_silent_until_ms);
     } else {
         lines_break(shard->primary);
     }
@@ -66,7 +66,7 @@ static void on_fault(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_shard *shard = victim();
     (void)subject, (void)number, (void)bytes;
-    if (!sim.is_stormy)
+    if (!universe.is_stormy)
         return;
     if (shard->primary && sim_below(5) == 0)
         taking_begin(shard->primary);
@@ -75,4 +75,4 @@ static void on_fault(void *subject, uint64_t number, struct bytes bytes)
     faults_start();
 }
 
-void faults_start(void) { sim_later(1 + sim_below(2 * sim.fault_ms), on_fault, NULL); }
+void faults_start(void) { sim_later(1 + sim_below(2 * universe.fault_ms), on_fault, NULL); }

@@ -17,7 +17,7 @@ static void on_message(struct line *line, struct bytes frame);
 static struct kv_request request_of(const struct flight *flight)
 {
     struct message message;
-    CHECK(message_decode(sim.decoder, buf_bytes(&flight->message), &message) == 0 && message.error == 0);
+    CHECK(message_decode(universe.decoder, buf_bytes(&flight->message), &message) == 0 && message.error == 0);
     return message.request;
 }
 
@@ -54,7 +54,7 @@ static void on_connect(void *subject, uint64_t number, struct bytes bytes)
                                      .session = 1000 + leg->user->number,
                                      .name = bytes_of(name)};
     leg->line = line_open(&leg->user->host, leg->shard->primary, on_message, leg);
-    leg->heard_ms = sim.now_ms;
+    leg->heard_ms = universe.now_ms;
     line_request(leg->line, HELLO_ID, &hello);
 }
 
@@ -97,9 +97,9 @@ static void on_look(void *subject, uint64_t number, struct bytes bytes)
     if (leg->is_closed)
         return;
     sim_later(LOOK_MS, on_look, leg);
-    if (leg->line && sim.now_ms - leg->heard_ms > SIM_PATIENCE_MS)
+    if (leg->line && universe.now_ms - leg->heard_ms > SIM_PATIENCE_MS)
         lose_line(leg);
-    else if (leg->is_up && sim.now_ms - leg->heard_ms >= PING_MS)
+    else if (leg->is_up && universe.now_ms - leg->heard_ms >= PING_MS)
         line_request(leg->line, PING_ID, &(struct kv_request){.op = KV_OP_PING});
 }
 
@@ -107,7 +107,7 @@ static void claim(struct leg *leg)
 {
     const struct user *user = leg->user;
     const struct kv_ref held = kv_ref_id(user->held);
-    if (user->locked && sim.flaw != CLUSTER_CLAIMS_NO_LOCK)
+    if (user->locked && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_LOCK, .node = kv_ref_id(user->locked)});
     if (user->held)
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .nodes = &held, .node_count = 1});
@@ -126,7 +126,7 @@ static void on_hello(struct leg *leg)
 {
     struct kv_reply reply;
     struct flight *flight;
-    CHECK(decode_result(sim.decoder, KV_OP_HELLO, 0, &reply) == 0 && reply.error == 0);
+    CHECK(decode_result(universe.decoder, KV_OP_HELLO, 0, &reply) == 0 && reply.error == 0);
     const struct router_claim says = {field_of(&reply, "cluster"), field_of(&reply, "map"),
                                       (uint32_t)field_of(&reply, "number")};
     if (field_of(&reply, "restarted"))
@@ -137,7 +137,7 @@ static void on_hello(struct leg *leg)
         return;
     leg->is_up = true;
     TAILQ_FOREACH(flight, &leg->flights, list) {
-        if (sim.flaw == CLUSTER_REPEATS_AS_NEW)
+        if (universe.flaw == CLUSTER_REPEATS_AS_NEW)
             flight->id += 1u << 30;
         send_flight(leg, flight);
     }
@@ -147,7 +147,7 @@ static void on_hello(struct leg *leg)
 
 static void on_recall(struct leg *leg, const struct kv_recall *recall)
 {
-    for (size_t i = 0; i < recall->count && sim.flaw != CLUSTER_DROPS_RECALLS; i++)
+    for (size_t i = 0; i < recall->count && universe.flaw != CLUSTER_DROPS_RECALLS; i++)
         user_forget(leg, &recall->changes[i]);
     router_recalled(leg->user->router, router_recall(leg->user->router, leg->entry, recall));
 }
@@ -170,12 +170,12 @@ static void on_response(struct leg *leg, uint32_t id, struct bytes frame)
     while (flight && flight->id != id)
         flight = TAILQ_NEXT(flight, list);
     if (!flight) {
-        sim_fail("user %u has an answer of shard %u to no request", leg->user->number, leg->shard->number);
+        universe_fail("user %u has an answer of shard %u to no request", leg->user->number, leg->shard->number);
         return;
     }
     const struct kv_request request = request_of(flight);
-    CHECK(message_decode(sim.decoder, frame, &message) == 0 &&
-          decode_result(sim.decoder, request.op, request.options, &reply) == 0);
+    CHECK(message_decode(universe.decoder, frame, &message) == 0 &&
+          decode_result(universe.decoder, request.op, request.options, &reply) == 0);
     if (request.op == KV_OP_STAT && (reply.error ? reply.leased : reply.attr.leased))
         user_note_lease(leg, &request, &reply);
     end_flight(leg, flight);
@@ -191,8 +191,8 @@ static void on_message(struct line *line, struct bytes frame)
         lose_line(leg);
         return;
     }
-    leg->heard_ms = sim.now_ms;
-    CHECK(message_decode(sim.decoder, frame, &message) == 0);
+    leg->heard_ms = universe.now_ms;
+    CHECK(message_decode(universe.decoder, frame, &message) == 0);
     if (message.is_recall)
         on_recall(leg, &message.recall);
     else if (message.is_gone)
@@ -247,11 +247,11 @@ static int open_leg(void *user, struct router_shard *entry, const struct map_sha
 {
     static const struct backend_ops ops = {.submit = submit, .cancel = cancel, .connected = is_connected};
     struct leg *leg = sim_alloc(sizeof *leg);
-    *leg = (struct leg){.backend = {&ops, true}, .user = user, .shard = sim.shards[shard->number], .entry = entry};
+    *leg = (struct leg){.backend = {&ops, true}, .user = user, .shard = universe.shards[shard->number], .entry = entry};
     TAILQ_INIT(&leg->flights);
     LIST_INSERT_HEAD(&leg->user->legs, leg, of_user);
     sim_later(0, on_connect, leg);
-    if (!sim.is_measuring)
+    if (!universe.is_measuring)
         sim_later(LOOK_MS, on_look, leg);
     *ret_backend = &leg->backend;
     return 0;
@@ -284,7 +284,7 @@ static void tell(void *user, struct backend *backend, const struct kv_request *r
 static int64_t now_ms(void *user)
 {
     (void)user;
-    return sim.now_ms;
+    return universe.now_ms;
 }
 
 static void on_wake(void *subject, uint64_t at_ms, struct bytes bytes)
@@ -301,7 +301,7 @@ static void wake(void *user, int64_t at_ms)
 {
     ((struct user *)user)->wake_ms = at_ms;
     if (at_ms != INT64_MAX)
-        sim_after(at_ms - sim.now_ms, on_wake, user, (uint64_t)at_ms, (struct bytes){0});
+        sim_after(at_ms - universe.now_ms, on_wake, user, (uint64_t)at_ms, (struct bytes){0});
 }
 
 void user_open(struct user *user, unsigned number, bool is_mount)
@@ -311,7 +311,7 @@ void user_open(struct user *user, unsigned number, bool is_mount)
     struct slot_map *map;
     *user = (struct user){.number = number, .is_mount = is_mount};
     CHECK(router_new(&ops, user, &(struct router_options){.for_mount = is_mount}, &user->router) == 0);
-    CHECK(slot_map_decode(buf_bytes(&sim.map_bytes), &map) == 0);
+    CHECK(slot_map_decode(buf_bytes(&universe.map_bytes), &map) == 0);
     router_set_map(user->router, map);
 }
 

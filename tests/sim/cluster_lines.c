@@ -33,11 +33,11 @@ static int64_t later(int64_t one_ms, int64_t other_ms) { return one_ms > other_m
 
 static void transmit(struct line *line, enum direction direction, struct bytes message)
 {
-    int64_t due_ms = later(sim.now_ms, later(line->host->cut_until_ms, line->primary->shard->host.cut_until_ms));
-    due_ms += 1 + sim_below(sim.delay_ms) + (sim_strikes(200) ? sim_below(150) : 0);
+    int64_t due_ms = later(universe.now_ms, later(line->host->cut_until_ms, line->primary->shard->host.cut_until_ms));
+    due_ms += 1 + sim_below(universe.delay_ms) + (sim_strikes(200) ? sim_below(150) : 0);
     line->due_ms[direction] = later(due_ms, line->due_ms[direction]);
-    sim.result.counts.messages += message.len > 0;
-    sim_after(line->due_ms[direction] - sim.now_ms, on_arrival, line, direction, message);
+    universe.result.counts.messages += message.len > 0;
+    sim_after(line->due_ms[direction] - universe.now_ms, on_arrival, line, direction, message);
 }
 
 void line_to_primary(struct line *line, struct bytes message) { transmit(line, TO_PRIMARY, message); }
@@ -61,7 +61,7 @@ void line_close(struct line *line)
 /* What is on its way to a client is lost, too. */
 void lines_break(struct primary *primary)
 {
-    sim_say("lines of shard %u break", primary->shard->number);
+    universe_say("lines of shard %u break", primary->shard->number);
     for (struct line *line = LIST_FIRST(&primary->lines), *next; line; line = next) {
         next = LIST_NEXT(line, of_primary);
         if (line->on_message && sim_below(2))
@@ -94,8 +94,8 @@ static void on_answer(struct line *line, struct bytes message)
     struct kv_reply reply = {.error = KV_UNCERTAIN, .text = "the connection broke"};
     struct message decoded;
     if (message.len && !sim_strikes(25))
-        CHECK(message_decode(sim.decoder, message, &decoded) == 0 &&
-              decode_result(sim.decoder, question->op, 0, &reply) == 0);
+        CHECK(message_decode(universe.decoder, message, &decoded) == 0 &&
+              decode_result(universe.decoder, question->op, 0, &reply) == 0);
     conclude(question, &reply);
 }
 
@@ -111,7 +111,7 @@ void line_ask(struct host *host, struct primary *primary, const struct kv_reques
     question->line = line_open(host, primary, on_answer, question);
     bool is_late = sim_strikes(40);
     if (is_late)
-        question->line->due_ms[TO_PRIMARY] = sim.now_ms + sim_below(2000);
+        question->line->due_ms[TO_PRIMARY] = universe.now_ms + sim_below(2000);
     line_request(question->line, 1, request);
     sim_later(is_late ? 1 + sim_below(50) : 2 * SIM_PATIENCE_MS, on_silence, question);
 }

@@ -9,23 +9,24 @@ enum { SHARDS_EVER_MAX = 8, CLUSTER_ID = 77 };
 static void tell_map(const char *who)
 {
     char owners[SIM_TOPS * 16] = "";
-    for (size_t i = 0, at = 0; sim.tells && i < SIM_TOPS; i++)
+    for (size_t i = 0, at = 0; universe.tells && i < SIM_TOPS; i++)
         at += (size_t)snprintf(owners + at, sizeof owners - at, " %s:%u", sim_tops[i],
-                               sim.map->owners[key_slot(bytes_of(sim_tops[i]))]);
-    sim_say("map %" PRIu64 " by %s, %u shards;%s", sim.map->version, who, sim.map->shard_count, owners);
-    for (const struct map_move *move = sim.map->moves; move < sim.map->moves + sim.map->move_count; move++)
-        sim_say("  with move %" PRIu64 " from %u to %u", move->number, move->from, move->to);
+                               universe.map->owners[key_slot(bytes_of(sim_tops[i]))]);
+    universe_say("map %" PRIu64 " by %s, %u shards;%s", universe.map->version, who, universe.map->shard_count, owners);
+    for (const struct map_move *move = universe.map->moves; move < universe.map->moves + universe.map->move_count;
+         move++)
+        universe_say("  with move %" PRIu64 " from %u to %u", move->number, move->from, move->to);
 }
 
 /* Takes the map. */
 static void store_map(struct slot_map *map, uint64_t request, const char *who)
 {
-    sim.result.counts.moved += sim.map && memcmp(map->owners, sim.map->owners, sizeof map->owners) != 0;
-    slot_map_free(sim.map);
-    sim.map = map;
-    sim.map_request = request;
-    sim.map_bytes.len = 0;
-    CHECK(slot_map_encode(&sim.map_bytes, map) == 0);
+    universe.result.counts.moved += universe.map && memcmp(map->owners, universe.map->owners, sizeof map->owners) != 0;
+    slot_map_free(universe.map);
+    universe.map = map;
+    universe.map_request = request;
+    universe.map_bytes.len = 0;
+    CHECK(slot_map_encode(&universe.map_bytes, map) == 0);
     tell_map(who);
 }
 
@@ -44,15 +45,15 @@ static void on_consulted(void *subject, uint64_t has_failed, struct bytes bytes)
     if (!primary || primary->is_dead)
         return;
     struct register_value value = {call->value.version, call->value.request, bytes};
-    mover_consulted(primary->mover, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value, sim.now_ms);
+    mover_consulted(primary->mover, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value, universe.now_ms);
     primary->is_mover_due = true;
     primary_settle(primary);
 }
 
 static int64_t way_ms(const struct consultation *call)
 {
-    int64_t cut_ms = sim.shards[call->shard]->host.cut_until_ms - sim.now_ms;
-    return (cut_ms > 0 ? cut_ms : 0) + 1 + sim_below(3 * sim.delay_ms) + (sim_strikes(15) ? sim_below(1500) : 0);
+    int64_t cut_ms = universe.shards[call->shard]->host.cut_until_ms - universe.now_ms;
+    return (cut_ms > 0 ? cut_ms : 0) + 1 + sim_below(3 * universe.delay_ms) + (sim_strikes(15) ? sim_below(1500) : 0);
 }
 
 static void on_call(void *subject, uint64_t number, struct bytes bytes)
@@ -61,21 +62,21 @@ static void on_call(void *subject, uint64_t number, struct bytes bytes)
     struct slot_map *map;
     char who[32];
     (void)number;
-    if (sim.now_ms < sim.register_silent_until_ms)
+    if (universe.now_ms < universe.register_silent_until_ms)
         return;
-    if (bytes.len && (call->expected == sim.map->version || sim.flaw == CLUSTER_SWAPS_ANY_VERSION)) {
+    if (bytes.len && (call->expected == universe.map->version || universe.flaw == CLUSTER_SWAPS_ANY_VERSION)) {
         if (slot_map_decode(bytes, &map) < 0) {
-            sim_fail("shard %u has written a map that is not valid", call->shard);
+            universe_fail("shard %u has written a map that is not valid", call->shard);
             return;
         }
         CHECK(map->version == call->value.version && map->version > call->expected);
-        map->version = map->version > sim.map->version ? map->version : sim.map->version + 1;
+        map->version = map->version > universe.map->version ? map->version : universe.map->version + 1;
         snprintf(who, sizeof who, "shard %u", call->shard);
         store_map(map, call->value.request, who);
     }
-    call->value = (struct register_value){.version = sim.map->version, .request = sim.map_request};
+    call->value = (struct register_value){.version = universe.map->version, .request = universe.map_request};
     if (!sim_strikes(15))
-        sim_after(way_ms(call), on_consulted, call, false, buf_bytes(&sim.map_bytes));
+        sim_after(way_ms(call), on_consulted, call, false, buf_bytes(&universe.map_bytes));
 }
 
 int operator_consult(struct primary *primary, uint64_t expected, const struct register_value *value)
@@ -83,7 +84,7 @@ int operator_consult(struct primary *primary, uint64_t expected, const struct re
     struct consultation *call = sim_alloc(sizeof *call);
     *call =
         (struct consultation){primary, primary->shard->number, expected, value ? *value : (struct register_value){0}};
-    sim.result.counts.consults++;
+    universe.result.counts.consults++;
     primary->shard->consults++;
     sim_after(way_ms(call), on_call, call, 0, call->value.bytes);
     sim_after(sim_strikes(10) ? 1 : SIM_PATIENCE_MS, on_consulted, call, true, (struct bytes){0});
@@ -96,27 +97,27 @@ static void on_told(void *user, uint64_t joins, const struct kv_reply *reply)
 {
     struct sim_shard *shard = user;
     if (reply->error && reply->error != -ETIMEDOUT && reply->error != KV_UNCERTAIN)
-        sim_fail("shard %u refuses the map: %s", shard->number, reply->text);
+        universe_fail("shard %u refuses the map: %s", shard->number, reply->text);
     shard->has_joined |= joins && !reply->error;
 }
 
 static void tell(struct sim_shard *shard)
 {
     const struct kv_request request = {.op = KV_OP_JOIN,
-                                       .value = buf_bytes(&sim.map_bytes),
+                                       .value = buf_bytes(&universe.map_bytes),
                                        .options = shard->has_joined ? 0 : KV_OPT_SHARD,
                                        .shard = shard->number};
-    line_ask(&sim.operator_host, shard->primary, &request, on_told, shard, !shard->has_joined);
+    line_ask(&universe.operator_host, shard->primary, &request, on_told, shard, !shard->has_joined);
 }
 
 static struct slot_map *next_map(void)
 {
-    struct slot_map *map = slot_map_next(sim.map);
+    struct slot_map *map = slot_map_next(universe.map);
     CHECK(map);
     return map;
 }
 
-static void swap(struct slot_map *map) { store_map(map, chance_next(&sim.chance), "the operator"); }
+static void swap(struct slot_map *map) { store_map(map, chance_next(&universe.chance), "the operator"); }
 
 static uint32_t add_to(struct slot_map *map)
 {
@@ -130,8 +131,8 @@ static uint32_t add_to(struct slot_map *map)
 
 static bool have_joined(void)
 {
-    for (uint32_t i = 0; i < sim.map->shard_count; i++)
-        if (!sim.shards[sim.map->shards[i].number]->has_joined)
+    for (uint32_t i = 0; i < universe.map->shard_count; i++)
+        if (!universe.shards[universe.map->shards[i].number]->has_joined)
             return false;
     return true;
 }
@@ -147,37 +148,37 @@ void operator_found(unsigned shards)
         map->owners[slot] = (uint16_t)(1 + slot * shards / SLOTS);
     swap(map);
     for (unsigned number = 1; number <= shards; number++)
-        tell(sim.shards[number]);
+        tell(universe.shards[number]);
     sim_await(have_joined, "a shard does not join");
 }
 
 bool operator_begin_move(uint32_t from, uint32_t to, const struct slot_set *slots)
 {
     struct slot_map *map = next_map();
-    if (!sim.shards[to]->has_joined || slot_map_begin_move(map, from, to, slots) < 0) {
+    if (!universe.shards[to]->has_joined || slot_map_begin_move(map, from, to, slots) < 0) {
         slot_map_free(map);
         return false;
     }
-    sim.result.counts.moves++;
-    sim.move_begun_ms = sim.now_ms;
+    universe.result.counts.moves++;
+    universe.move_begun_ms = universe.now_ms;
     swap(map);
-    tell(sim.shards[from]);
-    tell(sim.shards[to]);
+    tell(universe.shards[from]);
+    tell(universe.shards[to]);
     return true;
 }
 
-static uint32_t any_shard(void) { return sim.map->shards[sim_below(sim.map->shard_count)].number; }
+static uint32_t any_shard(void) { return universe.map->shards[sim_below(universe.map->shard_count)].number; }
 
 /* All slots of a shard, or some of those that are in use. */
 static void begin_move(void)
 {
-    uint32_t from = sim.map->owners[key_slot(bytes_of(sim_tops[sim_below(SIM_TOPS)]))];
+    uint32_t from = universe.map->owners[key_slot(bytes_of(sim_tops[sim_below(SIM_TOPS)]))];
     struct slot_set slots = {0};
     if (sim_below(6) == 0)
-        slot_map_slots_of(sim.map, from, &slots);
+        slot_map_slots_of(universe.map, from, &slots);
     for (unsigned i = 0; i <= SIM_TOPS; i++) {
         unsigned slot = i < SIM_TOPS ? key_slot(bytes_of(sim_tops[i])) : 0;
-        if (sim.map->owners[slot] == from && sim_below(5) < 2)
+        if (universe.map->owners[slot] == from && sim_below(5) < 2)
             slot_set_add(&slots, slot);
     }
     operator_begin_move(from, any_shard(), &slots);
@@ -185,21 +186,21 @@ static void begin_move(void)
 
 static void cancel_move(void)
 {
-    struct map_move move = sim.map->moves[sim_below(sim.map->move_count)];
+    struct map_move move = universe.map->moves[sim_below(universe.map->move_count)];
     struct slot_map *map = next_map();
     slot_map_end_move(map, move.from, false);
     swap(map);
     if (sim_below(3) == 0 && operator_begin_move(move.from, move.to, &move.slots))
         return;
-    tell(sim.shards[move.from]);
-    tell(sim.shards[move.to]);
+    tell(universe.shards[move.from]);
+    tell(universe.shards[move.to]);
 }
 
 static void add_shard(void)
 {
     struct slot_map *map = next_map();
     struct sim_shard *shard = sim_shard_new(add_to(map));
-    sim.result.counts.added++;
+    universe.result.counts.added++;
     if (sim_below(4) == 0) /* its tree gets another hash seed meanwhile */
         taking_begin(shard->primary);
     swap(map);
@@ -210,14 +211,14 @@ static bool is_settled(const struct sim_shard *shard)
 {
     const struct primary *primary = shard->primary;
     const struct slot_map *map = primary ? primary->store.state.placement.map : NULL;
-    return map && map->version == sim.map->version;
+    return map && map->version == universe.map->version;
 }
 
 /* As `kv cluster remove` makes sure: no rename waits for the shard's answer, and none to it can begin. */
 static bool is_unneeded(uint32_t number)
 {
-    for (uint32_t other = 1; sim.shards[other]; other++) {
-        const struct primary *primary = sim.shards[other]->primary;
+    for (uint32_t other = 1; universe.shards[other]; other++) {
+        const struct primary *primary = universe.shards[other]->primary;
         const struct placement *placement = primary ? &primary->store.state.placement : NULL;
         struct slot_set slots = {0};
         if (placement && placement->map)
@@ -225,7 +226,7 @@ static bool is_unneeded(uint32_t number)
         if (!placement || slot_set_count(&slots) || placement->intent_count || (primary->log.len && other != number))
             return false;
     }
-    return sim.shards[number]->has_joined;
+    return universe.shards[number]->has_joined;
 }
 
 static bool remove_shard(void)
@@ -236,29 +237,29 @@ static bool remove_shard(void)
         slot_map_free(map);
         return false;
     }
-    sim.result.counts.removed++;
+    universe.result.counts.removed++;
     swap(map);
-    tell(sim.shards[number]);
+    tell(universe.shards[number]);
     return true;
 }
 
 bool operator_is_done(void)
 {
-    for (uint32_t i = 0; i < sim.map->shard_count; i++)
-        if (!is_settled(sim.shards[sim.map->shards[i].number]))
+    for (uint32_t i = 0; i < universe.map->shard_count; i++)
+        if (!is_settled(universe.shards[universe.map->shards[i].number]))
             return false;
-    return !sim.map->move_count && have_joined();
+    return !universe.map->move_count && have_joined();
 }
 
 static void act(void)
 {
     unsigned choice = sim_below(20);
-    bool may_add = sim.map->shard_count < sim.shards_max && sim.map->next_number <= SHARDS_EVER_MAX;
-    if (may_add && (choice < 4 || sim.map->shard_count == 1))
+    bool may_add = universe.map->shard_count < universe.shards_max && universe.map->next_number <= SHARDS_EVER_MAX;
+    if (may_add && (choice < 4 || universe.map->shard_count == 1))
         add_shard();
-    else if (choice < 7 && sim.map->shard_count > 2 && remove_shard())
+    else if (choice < 7 && universe.map->shard_count > 2 && remove_shard())
         return;
-    else if (choice >= 16 && sim.map->move_count)
+    else if (choice >= 16 && universe.map->move_count)
         cancel_move();
     else
         begin_move();
@@ -267,14 +268,15 @@ static void act(void)
 static void on_turn(void *subject, uint64_t number, struct bytes bytes)
 {
     (void)subject, (void)number, (void)bytes;
-    for (uint32_t i = 0; i < sim.map->shard_count; i++) {
-        struct sim_shard *shard = sim.shards[sim.map->shards[i].number];
-        if (!shard->has_joined || (!sim.is_stormy && sim.hurries && !sim.map->move_count && !is_settled(shard)))
+    for (uint32_t i = 0; i < universe.map->shard_count; i++) {
+        struct sim_shard *shard = universe.shards[universe.map->shards[i].number];
+        if (!shard->has_joined ||
+            (!universe.is_stormy && universe.hurries && !universe.map->move_count && !is_settled(shard)))
             tell(shard);
     }
-    if (sim.is_stormy && sim.now_ms >= sim.register_silent_until_ms)
+    if (universe.is_stormy && universe.now_ms >= universe.register_silent_until_ms)
         act();
-    sim_later(1 + sim_below(sim.pause_ms), on_turn, NULL);
+    sim_later(1 + sim_below(universe.pause_ms), on_turn, NULL);
 }
 
 void operator_start(void) { sim_later(1, on_turn, NULL); }

@@ -115,7 +115,7 @@ struct user {
     } cache[TOP_PLACES];
 };
 
-extern struct sim {
+extern struct universe {
     struct chance chance;
     enum cluster_flaw flaw;
     bool tells, is_stormy, is_working, is_measuring;
@@ -144,7 +144,7 @@ extern struct sim {
     struct user users[SIM_USERS];
     struct buf calls, births, ballast;
     uint64_t last_number;
-} sim;
+} universe;
 
 /* --- cluster_events.c --- */
 
@@ -163,11 +163,11 @@ void sim_run(int64_t length_ms);
 void sim_await(bool (*holds)(void), const char *what);
 /* Zeroed, and freed by sim_end: so an event may refer to what is dead. */
 void *sim_alloc(size_t bytes);
-void sim_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
-void sim_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
-static inline unsigned sim_below(uint64_t below) { return (unsigned)chance_below(&sim.chance, below); }
-static inline bool sim_strikes(unsigned one_in) { return sim.is_stormy && sim_below(one_in) == 0; }
-static inline bool sim_has_failed(void) { return sim.result.violation[0]; }
+void universe_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
+void universe_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
+static inline unsigned sim_below(uint64_t below) { return (unsigned)chance_below(&universe.chance, below); }
+static inline bool sim_strikes(unsigned one_in) { return universe.is_stormy && sim_below(one_in) == 0; }
+static inline bool sim_has_failed(void) { return universe.result.violation[0]; }
 
 /* --- cluster_lines.c --- */
 
@@ -241,6 +241,8 @@ void user_note_lease(struct leg *leg, const struct kv_request *request, const st
 void user_forget(struct leg *leg, const struct kv_change *change);
 bool users_are_idle(void);
 void users_check_calls(void);
+/* Files that had not expired so many ms ago may live that much longer. */
+void users_prolong(int64_t ms);
 
 /* --- cluster_checks.c --- */
 

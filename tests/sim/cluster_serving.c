@@ -1,5 +1,6 @@
 /* What kvcore/server and the engine's timers do around a store. An answer waits for its recalls, then for its record. A
  * deposed primary has no lease, so none of its answers about the store leaves. */
+#include "kvcore/store/carry.h"
 #include "tests/sim/cluster_parts.h"
 
 enum { TICK_MS = 25, SLICE = 100 };
@@ -132,19 +133,32 @@ static void tell_request(const struct line *line, const struct kv_request *reque
                          const struct store_outcome *outcome)
 {
     const struct primary *primary = line->primary;
-    if (request->op == KV_OP_PING || !sim.tells)
+    if (request->op == KV_OP_PING || !universe.tells)
         return;
     const struct kv_ref *node = request->node_count ? request->nodes : &request->node;
     const char *result = outcome->parks          ? "parked"
                          : outcome->deferred     ? "deferred"
                          : outcome->repeated.len ? "repeated"
                                                  : "ok";
-    sim_say("  shard %u%s, index %" PRIu64 ": %s %s %" PRIx64 " %.*s %.*s -> %s %" PRIx64 "%s", primary->shard->number,
-            primary->is_deposed ? " (deposed)" : "", primary->store.state.index, line->session->client,
-            kv_op_info(request->op)->name, node->id, (int)node->name.len, node->name.len ? node->name.data : "",
-            (int)request->target.name.len, request->target.name.len ? request->target.name.data : "",
-            reply->error && !outcome->parks ? reply->text : result, reply->error ? reply->stamp : reply->uint,
-            outcome->recalls ? ", after recalls" : "");
+    universe_say("  shard %u%s, index %" PRIu64 ": %s %s %" PRIx64 " %.*s %.*s -> %s %" PRIx64 "%s",
+                 primary->shard->number, primary->is_deposed ? " (deposed)" : "", primary->store.state.index,
+                 line->session->client, kv_op_info(request->op)->name, node->id, (int)node->name.len,
+                 node->name.len ? node->name.data : "", (int)request->target.name.len,
+                 request->target.name.len ? request->target.name.data : "",
+                 reply->error && !outcome->parks ? reply->text : result, reply->error ? reply->stamp : reply->uint,
+                 outcome->recalls ? ", after recalls" : "");
+}
+
+/* A target takes the time that a message was under way for a difference of the clocks, so what it brings lives
+ * longer. */
+static void allow_for_delay(const struct store *store, const struct kv_request *request)
+{
+    struct carry carry;
+    if (request->op != KV_OP_CARRY || carry_decode(request->value, &carry) < 0 || !carry.effects.len)
+        return;
+    int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    if (now_ns - carry.timeline_ns >= CARRY_SAME_TIME_NS)
+        users_prolong((now_ns - carry.timeline_ns) / 1000000);
 }
 
 static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
@@ -152,18 +166,19 @@ static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
     struct primary *primary = line->primary;
     struct message message;
     struct kv_reply reply = {0};
-    CHECK(message_decode(sim.decoder, frame, &message) == 0 && message.error == 0);
+    CHECK(message_decode(universe.decoder, frame, &message) == 0 && message.error == 0);
     line->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
+    allow_for_delay(&primary->store, &message.request);
     struct store_outcome outcome = store_execute(&primary->store, line->session, &message.request, &reply);
     if (outcome.session)
         take_session(line, outcome.session);
     tell_request(line, &message.request, &reply, &outcome);
-    if (sim.flaw == (message.request.op == KV_OP_CARRY ? CLUSTER_CARRIES_EARLY : CLUSTER_ANSWERS_EARLY))
+    if (universe.flaw == (message.request.op == KV_OP_CARRY ? CLUSTER_CARRIES_EARLY : CLUSTER_ANSWERS_EARLY))
         outcome.safe.index = 0;
-    if (sim.flaw == CLUSTER_NO_STAMP && reply.error == -ESTALE)
+    if (universe.flaw == CLUSTER_NO_STAMP && reply.error == -ESTALE)
         reply.stamp = 0;
     if (outcome.parks) {
-        sim.result.counts.parked += !was_parked;
+        universe.result.counts.parked += !was_parked;
         keep(&primary->parked, line, true, frame);
     } else if (outcome.deferred) {
         outcome.deferred->owner = line;
@@ -181,7 +196,7 @@ static void unpark(struct primary *primary)
         primary->placed = primary->store.state.placement.changes;
         primary->is_mover_due = true;
         checks_copy(primary);
-        if (sim.flaw != CLUSTER_NEVER_UNPARKS)
+        if (universe.flaw != CLUSTER_NEVER_UNPARKS)
             review(&primary->parked, execute);
         store_unparked(&primary->store);
     }
@@ -202,7 +217,7 @@ void primary_receive(struct line *line, struct bytes message)
         line->session->connection = line;
         LIST_INSERT_HEAD(&primary->lines, line, of_primary);
     }
-    line->session->heard_ms = sim.now_ms;
+    line->session->heard_ms = universe.now_ms;
     if (line->session->member.joined)
         coherence_heard(&primary->coherence, &line->session->member);
     if (message.len)
@@ -228,10 +243,10 @@ static void on_mover_timer(void *subject, uint64_t at_ms, struct bytes bytes)
 static void step_mover(struct primary *primary)
 {
     primary->is_mover_due = false;
-    int64_t next_ms = mover_step(primary->mover, sim.now_ms);
-    int64_t at_ms = next_ms == INT64_MAX ? 0 : sim.now_ms + (next_ms ? next_ms : sim_below(2));
+    int64_t next_ms = mover_step(primary->mover, universe.now_ms);
+    int64_t at_ms = next_ms == INT64_MAX ? 0 : universe.now_ms + (next_ms ? next_ms : sim_below(2));
     if (at_ms && at_ms != primary->mover_ms)
-        sim_after(at_ms - sim.now_ms, on_mover_timer, primary, (uint64_t)at_ms, (struct bytes){0});
+        sim_after(at_ms - universe.now_ms, on_mover_timer, primary, (uint64_t)at_ms, (struct bytes){0});
     primary->mover_ms = at_ms;
 }
 
@@ -256,7 +271,7 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     if (primary->is_dead)
         return;
     for (struct session *session; (session = store_next_lost(store));) {
-        sim_say("  shard %u has lost the session of %s", primary->shard->number, session->client);
+        universe_say("  shard %u has lost the session of %s", primary->shard->number, session->client);
         if (session->connection)
             primary_hang_up(session->connection);
     }

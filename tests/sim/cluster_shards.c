@@ -9,12 +9,12 @@ static const int64_t YEAR_2026_MS = 1767225600000;
 static int64_t mono_ms(struct clock *clock)
 {
     (void)clock;
-    return sim.now_ms;
+    return universe.now_ms;
 }
 
 static int64_t real_ns(struct clock *clock)
 {
-    return (YEAR_2026_MS + sim.now_ms + OWNER_OF(clock, struct sim_shard, clock)->skew_ms) * 1000000;
+    return (YEAR_2026_MS + universe.now_ms + OWNER_OF(clock, struct sim_shard, clock)->skew_ms) * 1000000;
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -50,7 +50,7 @@ static void on_committed(void *subject, uint64_t index, struct bytes bytes)
     primary->is_committing = false;
     if (primary->is_deposed || primary->is_dead)
         return;
-    if (sim.now_ms >= primary->shard->stalled_until_ms) {
+    if (universe.now_ms >= primary->shard->stalled_until_ms) {
         commit(primary, index);
         primary->store.committed = index;
     }
@@ -65,11 +65,11 @@ static void on_committed(void *subject, uint64_t index, struct bytes bytes)
 
 static void commit_up_to(struct primary *primary, uint64_t index)
 {
-    int64_t stall_ms = primary->shard->stalled_until_ms - sim.now_ms;
+    int64_t stall_ms = primary->shard->stalled_until_ms - universe.now_ms;
     if (primary->is_committing)
         return;
     primary->is_committing = true;
-    sim_after((stall_ms > 0 ? stall_ms : 0) + 1 + sim_below(sim.commit_ms), on_committed, primary, index,
+    sim_after((stall_ms > 0 ? stall_ms : 0) + 1 + sim_below(universe.commit_ms), on_committed, primary, index,
               (struct bytes){0});
 }
 
@@ -101,9 +101,9 @@ static void on_carried(void *user, uint64_t tag, const struct kv_reply *reply)
     struct primary *primary = user;
     if (primary->is_dead)
         return;
-    sim_say("  shard %u hears of carry %" PRIu64 ": %s", primary->shard->number, tag,
-            reply->error ? reply->text : "ok");
-    mover_carried(primary->mover, tag, reply, sim.now_ms);
+    universe_say("  shard %u hears of carry %" PRIu64 ": %s", primary->shard->number, tag,
+                 reply->error ? reply->text : "ok");
+    mover_carried(primary->mover, tag, reply, universe.now_ms);
     primary->is_mover_due = true;
     primary_settle(primary);
 }
@@ -111,14 +111,14 @@ static void on_carried(void *user, uint64_t tag, const struct kv_reply *reply)
 static int carry(void *user, const struct map_shard *entry, struct bytes message, bool syncs, uint64_t tag)
 {
     struct primary *primary = user;
-    const struct sim_shard *target = sim.shards[entry->number];
+    const struct sim_shard *target = universe.shards[entry->number];
     const struct kv_request request = {.op = KV_OP_CARRY,
                                        .value = message,
                                        .options = syncs ? KV_OPT_DURABILITY : 0,
                                        .durability = bytes_of("synced")};
     bool is_misled = target->former && !target->former->is_dead && sim_below(2);
-    sim_say("  shard %u%s sends carry %" PRIu64 " to shard %u, %zu bytes", primary->shard->number,
-            primary->is_deposed ? " (deposed)" : "", tag, entry->number, message.len);
+    universe_say("  shard %u%s sends carry %" PRIu64 " to shard %u, %zu bytes", primary->shard->number,
+                 primary->is_deposed ? " (deposed)" : "", tag, entry->number, message.len);
     line_ask(&primary->shard->host, is_misled ? target->former : target->primary, &request, on_carried, primary, tag);
     return 0;
 }
@@ -130,7 +130,7 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
 
 static bool is_safe(void *user, uint64_t index)
 {
-    return index <= ((struct primary *)user)->store.committed || sim.flaw == CLUSTER_ALWAYS_SAFE;
+    return index <= ((struct primary *)user)->store.committed || universe.flaw == CLUSTER_ALWAYS_SAFE;
 }
 
 /* --- primaries ---------------------------------------------------------------------------------------------------- */
@@ -143,18 +143,18 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
                                           .clock = &shard->clock,
                                           .mode = "server",
                                           .durability = DURABILITY_REPLICATED};
-    int64_t now_ms = sim.now_ms;
-    sim.now_ms = shard->born_ms; /* the root has this time on every member */
+    int64_t now_ms = universe.now_ms;
+    universe.now_ms = shard->born_ms; /* the root has this time on every member */
     CHECK(store_init(ret_store, &options) == 0);
-    sim.now_ms = now_ms;
+    universe.now_ms = now_ms;
     tree_begin_ids(ret_store->state.tree, shard->first_sequence);
     ret_store->follows = true;
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);
         int rc = apply_record(&ret_store->state, &record, NULL);
         if (rc < 0) {
-            sim_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.head.index, shard->number,
-                     error_text(rc));
+            universe_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.head.index, shard->number,
+                          error_text(rc));
             return;
         }
         at += record.length;
@@ -195,8 +195,8 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->backing = &primary->backing;
     store->shared = true;
     recorder_open(&primary->recorder, store, 0, on_record);
-    CHECK((primary->mover = mover_new(store, &primary->io, chance_next(&sim.chance))));
-    sim_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
+    CHECK((primary->mover = mover_new(store, &primary->io, chance_next(&universe.chance))));
+    universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     lead(primary, true);
 }
 
@@ -205,7 +205,7 @@ static void step_down(struct primary *primary)
     store_follow(&primary->store, "");
     while (!LIST_EMPTY(&primary->lines))
         primary_hang_up(LIST_FIRST(&primary->lines));
-    mover_step(primary->mover, sim.now_ms);
+    mover_step(primary->mover, universe.now_ms);
 }
 
 static void on_death(void *subject, uint64_t number, struct bytes bytes)
@@ -241,17 +241,17 @@ void sim_shard_fail_over(struct sim_shard *shard)
     uint64_t committed = primary->store.committed, end = primary->store.state.index;
     on_death(shard->former, 0, (struct bytes){0});
     uint64_t kept = sim_below(2) || !committed ? committed : committed + sim_below(end - committed + 1);
-    sim_say("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number, committed,
-            kept, end);
+    universe_say("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
+                 committed, kept, end);
     commit(primary, kept);
     if (!primary->log.len && sim_below(4) == 0)
         checks_replay(shard);
-    if (sim.flaw == CLUSTER_LOSES_RECORD)
+    if (universe.flaw == CLUSTER_LOSES_RECORD)
         lose_last_record(shard);
     primary->is_deposed = true;
     shard->former = primary;
     shard->primary = NULL;
-    sim.result.counts.failovers++;
+    universe.result.counts.failovers++;
     lines_break(primary);
     sim_later(sim_below(2) ? 0 : sim_below(1200), on_death, primary);
     sim_later(1 + sim_below(sim_below(2) ? 10 : 400), on_elected, shard);
@@ -259,8 +259,8 @@ void sim_shard_fail_over(struct sim_shard *shard)
 
 void sim_shard_resume(struct sim_shard *shard)
 {
-    sim_say("the primary of shard %u steps down, and leads again", shard->number);
-    sim.result.counts.failovers++;
+    universe_say("the primary of shard %u steps down, and leads again", shard->number);
+    universe.result.counts.failovers++;
     step_down(shard->primary);
     lead(shard->primary, false);
 }
@@ -278,14 +278,14 @@ struct store_outcome primary_execute(struct primary *primary, const struct kv_re
 
 struct sim_shard *sim_shard_new(uint32_t number)
 {
-    struct sim_shard *shard = sim.shards[number] = sim_alloc(sizeof *shard);
+    struct sim_shard *shard = universe.shards[number] = sim_alloc(sizeof *shard);
     *shard = (struct sim_shard){.number = number,
                                 .clock = {real_ns, mono_ms},
-                                .born_ms = sim.now_ms,
-                                .skew_ms = sim_below(sim.skew_ms + 1),
-                                .hash_seed = chance_next(&sim.chance),
+                                .born_ms = universe.now_ms,
+                                .skew_ms = sim_below(universe.skew_ms + 1),
+                                .hash_seed = chance_next(&universe.chance),
                                 .first_sequence = 1000 + sim_below(3)}; /* so that ids meet if they can */
-    if (sim.is_measuring) /* these shards get slots without a move, which would align them */
+    if (universe.is_measuring) /* these shards get slots without a move, which would align them */
         shard->hash_seed = shard->first_sequence = 1000;
     on_elected(shard, 0, (struct bytes){0});
     return shard;

@@ -32,13 +32,14 @@ static void compare(const struct primary *primary, struct taking *taking)
     struct log_damage damage;
     snapshot_name(taking->index, name);
     if (snapshot_load(taking->disk, name, NULL, &tree, &info, &damage) < 0) {
-        sim_fail("a snapshot of shard %u cannot be loaded", primary->shard->number);
+        universe_fail("a snapshot of shard %u cannot be loaded", primary->shard->number);
         return;
     }
     char *found = tree_dump(tree);
     if (tree_dump_compare(nodes_of(taking->expected), nodes_of(found)))
-        sim_fail("a snapshot of shard %u is not its tree at index %" PRIu64, primary->shard->number, taking->index);
-    sim.result.counts.snapshots++;
+        universe_fail("a snapshot of shard %u is not its tree at index %" PRIu64, primary->shard->number,
+                      taking->index);
+    universe.result.counts.snapshots++;
     free(found);
     tree_free(tree);
 }
@@ -61,7 +62,7 @@ static void on_slice(void *subject, uint64_t number, struct bytes bytes)
     (void)number, (void)bytes;
     if (!taking)
         return;
-    int rc = snapshot_slice(taking->snapshot, sim.is_stormy ? 1 + sim_below(100) : 1 << 20);
+    int rc = snapshot_slice(taking->snapshot, universe.is_stormy ? 1 + sim_below(100) : 1 << 20);
     if (rc >= 0)
         rc = snapshot_write(taking->snapshot);
     if (rc == 0) {
@@ -69,7 +70,7 @@ static void on_slice(void *subject, uint64_t number, struct bytes bytes)
         return;
     }
     if (rc < 0)
-        sim_fail("a snapshot of shard %u fails: %s", primary->shard->number, error_text(rc));
+        universe_fail("a snapshot of shard %u fails: %s", primary->shard->number, error_text(rc));
     else
         compare(primary, taking);
     taking_drop(primary);
@@ -83,7 +84,7 @@ void taking_begin(struct primary *primary)
         return;
     struct taking *taking = primary->taking = sim_alloc(sizeof *taking);
     *taking = (struct taking){.disk = disk_sim_new(1), .index = state->index, .expected = tree_dump(state->tree)};
-    sim_say("shard %u begins a snapshot at index %" PRIu64, primary->shard->number, state->index);
+    universe_say("shard %u begins a snapshot at index %" PRIu64, primary->shard->number, state->index);
     CHECK(snapshot_start(state->tree, taking->disk, &info, &taking->snapshot) == 0);
     sim_later(1 + sim_below(200), on_slice, primary);
 }

@@ -16,11 +16,11 @@ static const char *const counters[COUNTERS] = {"c0", "c1", "d2/c"};
 
 static void on_turn(void *subject, uint64_t number, struct bytes bytes);
 
-static struct call *calls(void) { return (struct call *)(void *)sim.calls.data; }
+static struct call *calls(void) { return (struct call *)(void *)universe.calls.data; }
 
-static size_t call_count(void) { return sim.calls.len / sizeof(struct call); }
+static size_t call_count(void) { return universe.calls.len / sizeof(struct call); }
 
-static uint32_t owner_of(unsigned place) { return sim.map->owners[key_slot(bytes_of(places[place]))]; }
+static uint32_t owner_of(unsigned place) { return universe.map->owners[key_slot(bytes_of(places[place]))]; }
 
 static const char *describe(const struct call *call)
 {
@@ -37,9 +37,9 @@ static const char *describe(const struct call *call)
 
 static void note(const struct call *call)
 {
-    if (sim.tells)
-        sim_say("%s", describe(call));
-    CHECK(buf_append(&sim.calls, call, sizeof *call) == 0);
+    if (universe.tells)
+        universe_say("%s", describe(call));
+    CHECK(buf_append(&universe.calls, call, sizeof *call) == 0);
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -176,7 +176,7 @@ static uint64_t number_in(const struct kv_reply *reply, uint64_t length)
     if (bytes.len >= sizeof number)
         memcpy(&number, bytes.data, sizeof number);
     if (bytes.len && !bytes_equal(bytes, repeated(number, length)))
-        sim_fail("a value has bytes that nobody has written");
+        universe_fail("a value has bytes that nobody has written");
     return number;
 }
 
@@ -189,7 +189,7 @@ static void take_page(struct user *user, const struct kv_reply *reply)
         while (top < SIM_TOPS && !bytes_equal(reply->entries[i].name, bytes_of(sim_tops[top])))
             top++;
         if (top == SIM_TOPS || user->call.answer >> top & 1)
-            sim_fail("the root's listing has a name twice, or a foreign one");
+            universe_fail("the root's listing has a name twice, or a foreign one");
         user->call.answer |= 1u << top;
     }
     request.options |= request.op == KV_OP_LS ? KV_OPT_AFTER : 0;
@@ -202,7 +202,7 @@ static void note_listing(struct call call)
 {
     uint64_t listed = call.answer;
     if (listed >> TOP_PLACES != (1u << (SIM_TOPS - TOP_PLACES)) - 1)
-        sim_fail("the root's listing lacks a name that was always there");
+        universe_fail("the root's listing lacks a name that was always there");
     call.kind = CALL_EXISTS;
     for (call.place = 0; call.place < TOP_PLACES; call.place++) {
         call.outcome = listed >> call.place & 1 ? CALL_DONE : CALL_FAILED;
@@ -212,20 +212,28 @@ static void note_listing(struct call call)
 
 static void note_lock(struct user *user)
 {
-    for (const struct user *other = sim.users; other < sim.users + SIM_USERS; other++)
+    for (const struct user *other = universe.users; other < universe.users + SIM_USERS; other++)
         if (other->locked == user->call.id)
-            sim_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
+            universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
     user->locked = user->call.id;
-    sim.result.counts.locks++;
+    universe.result.counts.locks++;
 }
 
 /* The clocks of two shards differ, and so may the time at which a file expires. */
 static void note_lapse(struct call call)
 {
     call.kind = CALL_LAPSE;
-    call.begun_ms += (int64_t)call.answer - sim.skew_ms - 1;
-    call.ended_ms += (int64_t)call.answer + sim.skew_ms + EXPIRY_SLACK_MS;
+    call.begun_ms += (int64_t)call.answer - universe.skew_ms - 1;
+    call.ended_ms += (int64_t)call.answer + universe.skew_ms + EXPIRY_SLACK_MS;
     note(&call);
+}
+
+void users_prolong(int64_t ms)
+{
+    struct call *calls = (struct call *)(void *)universe.calls.data;
+    for (size_t i = 0; i < universe.calls.len / sizeof *calls; i++)
+        if (calls[i].kind == CALL_LAPSE && calls[i].ended_ms >= universe.now_ms - ms - universe.skew_ms)
+            calls[i].ended_ms += ms;
 }
 
 static void take_answer(struct user *user, struct call *call, const struct kv_reply *reply)
@@ -245,13 +253,13 @@ static void take_answer(struct user *user, struct call *call, const struct kv_re
     else if (call->kind == CALL_LOCK)
         note_lock(user);
     else if (call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE)
-        sim.result.counts.renames += owner_of(call->place) != owner_of(call->other);
+        universe.result.counts.renames += owner_of(call->place) != owner_of(call->other);
 }
 
 static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
-        return sim.result.counts.removed;
+        return universe.result.counts.removed;
     if (call->kind == CALL_CHURN)
         return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)
@@ -265,7 +273,7 @@ static bool is_expected(const struct call *call, int error)
 static void end_call(struct user *user)
 {
     user->is_busy = false;
-    sim.result.counts.calls++;
+    universe.result.counts.calls++;
     sim_later(1 + sim_below(THINK_MS), on_turn, user);
 }
 
@@ -285,12 +293,12 @@ static void release(struct user *user)
 
 static bool is_any_move_known(void)
 {
-    for (unsigned number = 1; sim.shards[number]; number++) {
-        const struct primary *primary = sim.shards[number]->primary;
+    for (unsigned number = 1; universe.shards[number]; number++) {
+        const struct primary *primary = universe.shards[number]->primary;
         if (!primary || (primary->store.state.placement.map && primary->store.state.placement.map->move_count))
             return true;
     }
-    return sim.map->move_count;
+    return universe.map->move_count;
 }
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
@@ -309,23 +317,23 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
         take_page(user, reply);
         return;
     }
-    call->ended_ms = sim.now_ms;
-    call->meets_move |= sim.move_begun_ms >= call->begun_ms;
+    call->ended_ms = universe.now_ms;
+    call->meets_move |= universe.move_begun_ms >= call->begun_ms;
     call->outcome = !reply->error ? CALL_DONE : reply->error == -EXDEV ? CALL_EXDEV : CALL_FAILED;
     if (reply->error == KV_UNCERTAIN)
         call->outcome = CALL_UNCERTAIN;
     if (reply->error == KV_UNCERTAIN && call->kind == CALL_EXPIRE)
         note_lapse(*call);
     if (reply->error && !is_expected(call, reply->error))
-        sim_fail("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
+        universe_fail("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
     if (!reply->error)
         take_answer(user, call, reply);
     if (!reply->error && user->holds)
         user->held = reply->uint;
     if (call->kind < CALL_LIST)
         note(call);
-    else if (sim.tells)
-        sim_say("%s", describe(call));
+    else if (universe.tells)
+        universe_say("%s", describe(call));
     if (user->held)
         release(user);
     else
@@ -361,14 +369,14 @@ void user_forget(struct leg *leg, const struct kv_change *change)
 /* A cache may show the state from before any change that has not returned yet. */
 static void read_cache(struct user *user, struct call *call)
 {
-    for (const struct user *other = sim.users; other < sim.users + SIM_USERS; other++)
+    for (const struct user *other = universe.users; other < universe.users + SIM_USERS; other++)
         if (other->is_busy && other->call.begun_ms < call->begun_ms)
             call->begun_ms = other->call.begun_ms;
-    call->ended_ms = sim.now_ms;
+    call->ended_ms = universe.now_ms;
     call->outcome = user->cache[call->place].outcome;
     call->sight = user->cache[call->place].sight;
     note(call);
-    sim.result.counts.cached++;
+    universe.result.counts.cached++;
     end_call(user);
 }
 
@@ -379,7 +387,7 @@ static uint64_t known_id(void)
 {
     unsigned skipped = sim_below(KNOWN_IDS);
     for (size_t i = call_count(); i-- > 0;)
-        if (calls()[i].sight.id && calls()[i].ended_ms < sim.now_ms && skipped-- == 0)
+        if (calls()[i].sight.id && calls()[i].ended_ms < universe.now_ms && skipped-- == 0)
             return calls()[i].sight.id;
     return 0;
 }
@@ -388,9 +396,9 @@ static enum call_kind any_kind(void)
 {
     unsigned sum = 0, kind = 0;
     for (unsigned i = 0; i < CALL_KINDS; i++)
-        sum += sim.weights[i];
-    for (unsigned left = sim_below(sum); left >= sim.weights[kind]; kind++)
-        left -= sim.weights[kind];
+        sum += universe.weights[i];
+    for (unsigned left = sim_below(sum); left >= universe.weights[kind]; kind++)
+        left -= universe.weights[kind];
     return kind;
 }
 
@@ -399,21 +407,21 @@ static unsigned any_place(void) { return sim_below(sim_below(2) ? TOP_PLACES : P
 /* A lock that somebody has is the one most worth asking for. */
 static uint64_t id_to_lock(void)
 {
-    uint64_t id = sim.users[sim_below(SIM_USERS)].locked;
+    uint64_t id = universe.users[sim_below(SIM_USERS)].locked;
     return id ? id : known_id();
 }
 
 static struct call choose(struct user *user)
 {
-    struct call call = {.kind = any_kind(), .client = user->number, .begun_ms = sim.now_ms};
-    if (user->number == 0 && sim_below(100) < sim.looking) /* so that its cache lives long */
+    struct call call = {.kind = any_kind(), .client = user->number, .begun_ms = universe.now_ms};
+    if (user->number == 0 && sim_below(100) < universe.looking) /* so that its cache lives long */
         call.kind = CALL_STAT;
     call.place = any_place();
     call.other = any_place();
     call.cell = sim_below(2) ? 0 : sim_below(CELLS);
-    call.number = ++sim.last_number;
+    call.number = ++universe.last_number;
     call.meets_move = is_any_move_known();
-    if (user->locked && (!sim.is_working || (call.kind == CALL_LOCK && sim_below(3) == 0))) {
+    if (user->locked && (!universe.is_working || (call.kind == CALL_LOCK && sim_below(3) == 0))) {
         call.kind = CALL_UNLOCK;
         call.id = user->locked;
         user->locked = 0;
@@ -442,7 +450,7 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
 {
     struct user *user = subject;
     (void)number, (void)bytes;
-    if (!sim.is_working && !user->locked)
+    if (!universe.is_working && !user->locked)
         return;
     user->call = choose(user);
     if (user->call.kind == CALL_STAT && user->call.place < TOP_PLACES && user->cache[user->call.place].from) {
@@ -462,7 +470,7 @@ void user_start(struct user *user) { sim_later(1, on_turn, user); }
 
 bool users_are_idle(void)
 {
-    for (const struct user *user = sim.users; user < sim.users + SIM_USERS; user++)
+    for (const struct user *user = universe.users; user < universe.users + SIM_USERS; user++)
         if (user->is_busy || user->locked)
             return false;
     return true;
@@ -485,5 +493,5 @@ void users_check_calls(void)
     extend_lapses();
     const struct call *call = cluster_model_check(calls(), call_count());
     if (call)
-        sim_fail("no order explains %s", describe(call));
+        universe_fail("no order explains %s", describe(call));
 }

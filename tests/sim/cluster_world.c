@@ -19,31 +19,32 @@ static void choose_weather(void)
     static const unsigned weights[] = {CALL_LIST(X)}, factors[] = {0, 1, 1, 1, 4}, fault_ms[] = {80, 200, 500, 3000};
 #undef X
     for (unsigned kind = 0; kind < CALL_KINDS; kind++)
-        sim.weights[kind] = weights[kind] * factors[sim_below(5)];
-    sim.weights[CALL_SET] += 4;
-    sim.weights[CALL_STAT] += 4;
-    sim.weights[CALL_LINK] *= sim_below(2);
-    sim.looking = sim_below(2) ? 0 : 95;
-    sim.hurries = sim_below(8);
-    sim.delay_ms = 1 + sim_below(4);
-    sim.commit_ms = 1 + sim_below(sim_below(3) ? 4 : 20);
-    sim.fault_ms = fault_ms[sim_below(4)];
-    sim.pause_ms = 30 + sim_below(200);
-    sim.shards_max = 2 + sim_below(3);
-    sim.skew_ms = sim_below(4) ? 0 : 100;
+        universe.weights[kind] = weights[kind] * factors[sim_below(5)];
+    universe.weights[CALL_SET] += 4;
+    universe.weights[CALL_STAT] += 4;
+    universe.weights[CALL_LINK] *= sim_below(2);
+    universe.looking = sim_below(2) ? 0 : 95;
+    universe.hurries = sim_below(8);
+    universe.delay_ms = 1 + sim_below(4);
+    universe.commit_ms = 1 + sim_below(sim_below(3) ? 4 : 20);
+    universe.fault_ms = fault_ms[sim_below(4)];
+    universe.pause_ms = 30 + sim_below(200);
+    universe.shards_max = 2 + sim_below(3);
+    universe.skew_ms = sim_below(4) ? 0 : 100;
 }
 
 /* Locks and hard links do not keep it from moving: nobody has any on this slot. */
 static void move_once_more(void)
 {
     unsigned slot = key_slot(bytes_of("b0"));
-    uint32_t from = sim.map->owners[slot], to = sim.map->shards[sim.map->shards[0].number == from].number;
+    uint32_t from = universe.map->owners[slot],
+             to = universe.map->shards[universe.map->shards[0].number == from].number;
     struct slot_set slots = {0};
     slot_set_add(&slots, slot);
     CHECK(operator_begin_move(from, to, &slots));
     sim_await(operator_is_done, "a move without faults does not end");
-    if (sim.map->owners[slot] != to)
-        sim_fail("a move without faults is cancelled: %s", sim.shards[from]->primary->store.cluster.failure);
+    if (universe.map->owners[slot] != to)
+        universe_fail("a move without faults is cancelled: %s", universe.shards[from]->primary->store.cluster.failure);
 }
 
 void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct cluster_result *ret_result)
@@ -52,20 +53,20 @@ void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct
     choose_weather();
     checks_load_ballast(sim_shard_new(1)->primary);
     operator_found(1);
-    sim.is_stormy = sim.is_working = true;
+    universe.is_stormy = universe.is_working = true;
     for (unsigned number = 0; number < SIM_USERS; number++) {
-        user_open(&sim.users[number], number, number < 2);
-        user_start(&sim.users[number]);
+        user_open(&universe.users[number], number, number < 2);
+        user_start(&universe.users[number]);
     }
     operator_start();
     faults_start();
     sim_run(STORM_MS);
 
-    sim_say("the storm is over");
-    sim.is_stormy = false;
+    universe_say("the storm is over");
+    universe.is_stormy = false;
     sim_await(operator_is_done, "a move does not end, or a shard does not learn the map");
     sim_run(CALM_MS);
-    sim.is_working = false;
+    universe.is_working = false;
     sim_await(users_are_idle, "a call is never answered");
     sim_await(checks_is_swept, "a node or a lock is left over");
     if (!sim_has_failed())
@@ -74,10 +75,10 @@ void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct
 
     if (!sim_has_failed())
         checks_probe(true);
-    for (unsigned number = 1; sim.shards[number] && !sim_has_failed(); number++)
-        checks_replay(sim.shards[number]);
+    for (unsigned number = 1; universe.shards[number] && !sim_has_failed(); number++)
+        checks_replay(universe.shards[number]);
     if (!sim_has_failed())
         users_check_calls();
     sim_end();
-    *ret_result = sim.result;
+    *ret_result = universe.result;
 }
