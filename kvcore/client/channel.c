@@ -1,57 +1,15 @@
-#include "kvcore/client/channel.h"
+#include "kvcore/client/channel_parts.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
-#include "kvcore/client/alarm.h"
-#include "kvcore/client/lease.h"
-#include "kvcore/client/pending.h"
 #include "kvcore/client/root.h"
-#include "kvcore/client/uplink.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 enum { RESETS_MAX = 3 }; /* a node that closes so many connections before it answers `hello` will not serve us */
-
-/* Two invariants between turns of the loop. While the uplink is up, a request waits only if may_send forbids appending
- * it to the connection. A request that has ended, but whose caller has not been told, is in table.ending, and the
- * `teller` timer is set: so no callback fires inside submit or cancel. */
-enum told { TOLD_NOTHING, TOLD_DOWN, TOLD_UP };
-
-struct channel {
-    struct backend backend; /* first, so that a pointer to it is one to the channel */
-    uv_loop_t *loop;
-    struct client_options options;
-    const char *(*refusal_of)(void *user, const struct identity *willing, bool is_same_node);
-    void (*on_identity)(void *user, const struct identity *identity, bool is_new);
-    void (*on_stamp)(void *user);
-    void (*on_down)(void *user);
-    char *text;    /* the address, for messages */
-    uint64_t root; /* see root.h; 0: the store's */
-    struct uplink uplink;
-    struct pending_table table;
-    uv_timer_t deadline; /* set while any request has a deadline; may fire too early, never too late */
-    uv_timer_t teller;
-    struct alarm lease_alarm; /* only used if the channel asks for leases */
-    struct lease lease;
-    struct kv_call ping; /* in flight while ping_sent_ms is not 0 */
-    int64_t ping_sent_ms;
-    enum told told; /* the state that on_state was last told */
-    bool ever_up;
-    bool is_greeted; /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
-    bool is_routed;  /* a router stands before it, whose caller may trust the leases of other channels */
-    bool has_locked; /* see channel_mind_locks */
-    bool given_up;   /* channel_give_up was called */
-    bool closing;
-    int down_code; /* error of the last failed attempt or broken connection */
-    int refused;   /* error that ends every request until a later attempt succeeds; 0: none */
-    unsigned open;
-    struct kv_reply refusal; /* the reply of submit while requests are refused */
-    void (*on_closed)(void *user);
-    void *on_closed_user;
-};
 
 static void on_tell(uv_timer_t *timer);
 static void on_deadline(uv_timer_t *timer);
@@ -229,88 +187,6 @@ static void send_waiting(struct channel *channel)
     }
 }
 
-/* --- leases --------------------------------------------------------------------------------------------------- */
-
-/* Leases use a clock that counts while this machine sleeps, since the server's clock goes on meanwhile. */
-static int64_t lease_now_ms(void) { return clock_mono_ms(clock_system()); }
-
-static void lease_alarm_set(struct channel *channel)
-{
-    if (channel->lease.term_ms && !channel->closing)
-        alarm_set(&channel->lease_alarm, lease_next_ms(&channel->lease));
-}
-
-static void tell_trust(const struct channel *channel)
-{
-    if (channel->options.on_trust)
-        channel->options.on_trust(channel->options.user, channel->lease.held ? channel->lease.until_ms : 0);
-}
-
-static void on_pong(struct kv_call *call, const struct kv_reply *reply)
-{
-    struct channel *channel = (struct channel *)((char *)call - offsetof(struct channel, ping));
-    int64_t sent_ms = channel->ping_sent_ms;
-    bool held = channel->lease.held;
-    channel->ping_sent_ms = 0;
-    if (reply->error || channel->closing)
-        return;
-    if (lease_renew(&channel->lease, sent_ms, lease_now_ms()) && !held)
-        channel->options.on_lease(channel->options.user, true);
-    tell_trust(channel);
-    lease_alarm_set(channel);
-}
-
-static void lease_ping(struct channel *channel)
-{
-    struct kv_request request = {.op = KV_OP_PING};
-    if (channel->ping_sent_ms)
-        return; /* the last ping has no answer yet, and another would not arrive sooner */
-    channel->ping_sent_ms = lease_now_ms();
-    channel->ping = (struct kv_call){.on_reply = on_pong};
-    if (backend_submit(&channel->backend, &request, &channel->ping))
-        channel->ping_sent_ms = 0;
-}
-
-void channel_check_lease(struct channel *channel)
-{
-    if (!lease_lapses(&channel->lease, lease_now_ms()))
-        return;
-    channel->options.on_lease(channel->options.user, false);
-    tell_trust(channel);
-}
-
-static void on_lease_alarm(struct alarm *alarm)
-{
-    struct channel *channel = alarm->data;
-    channel_check_lease(channel);
-    if (lease_pings(&channel->lease, lease_now_ms()))
-        lease_ping(channel);
-    lease_alarm_set(channel);
-}
-
-static void lease_up(struct channel *channel)
-{
-    const struct uplink *uplink = &channel->uplink;
-    if (!uplink->lease_ms)
-        return;
-    if (lease_begin(&channel->lease, uplink->lease_ms, uplink->hello_sent_ms, lease_now_ms()))
-        channel->options.on_lease(channel->options.user, true);
-    tell_trust(channel);
-    lease_alarm_set(channel);
-}
-
-static void lease_down(struct channel *channel)
-{
-    bool held = channel->lease.held;
-    lease_end(&channel->lease);
-    if (channel->uplink.wants_lease)
-        alarm_stop(&channel->lease_alarm);
-    if (held) {
-        channel->options.on_lease(channel->options.user, false);
-        tell_trust(channel);
-    }
-}
-
 void channel_tell(struct channel *channel, const struct kv_request *request)
 {
     if (!uplink_is_up(&channel->uplink))
@@ -389,7 +265,7 @@ static void on_up(struct uplink *uplink)
         claim_nothing(channel);
     if (!uplink_is_up(uplink))
         return; /* there was no memory for the claims, which broke the connection */
-    lease_up(channel);
+    channel_lease_up(channel);
     send_waiting(channel);
     if (minds_locks(channel))
         uplink_expect(uplink);
@@ -403,7 +279,7 @@ static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
     if (channel->closing)
         return;
     channel->down_code = code;
-    lease_down(channel);
+    channel_lease_down(channel);
     if (was_up)
         pending_connection_lost(&channel->table, code == -EPROTO ? code : 0, deadline_from_now(channel));
     deadline_set(channel);
@@ -725,7 +601,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->text = strdup(all_options->text ? all_options->text : address->text);
     int rc = channel->text ? 0 : -ENOMEM;
     if (rc == 0 && wants_lease)
-        rc = alarm_init(&channel->lease_alarm, loop, on_lease_alarm);
+        rc = alarm_init(&channel->lease_alarm, loop, channel_on_lease_alarm);
     if (rc < 0) {
         channel_discard(channel);
         return rc;
