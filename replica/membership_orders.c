@@ -227,6 +227,13 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
                           "replicaof: this node belongs to another shard; `kv replicaof none` leaves it");
         return;
     }
+    if (!membership->joins && is_in_slot_map(membership)) {
+        member_refuse(conn, message->id, -EBUSY,
+                      "replicaof: this node holds the slots of shard %u of a cluster; `kv cluster remove` moves them "
+                      "away first",
+                      membership->engine->store.state.placement.number);
+        return;
+    }
     if (engine_log_end(membership->engine).index && !force) {
         member_refuse(
             conn, message->id, -EEXIST,

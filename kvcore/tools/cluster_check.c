@@ -131,6 +131,23 @@ static void check_copy(struct inspection *inspection, const struct node_view *pr
     }
 }
 
+/* A failover between two looks shows two primaries as well, so the fault may pass. */
+static void check_rivals(struct inspection *inspection, const struct map_shard *shard, const struct node_view *primary)
+{
+    char address[ROSTER_ADDRESS_BYTES];
+    struct node_view view;
+    for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
+        if (strcmp(address, primary->address) == 0 || cluster_look(inspection->cluster, address, &view) < 0 ||
+            !view.serves || view.node_id == primary->node_id || view.cluster != primary->cluster ||
+            view.number != primary->number)
+            continue;
+        find(inspection, "fault",
+             "%s and %s both serve shard %u, each with its own data: stop one, and start it with an empty directory",
+             primary->address, address, shard->number);
+        inspection->may_pass = true;
+    }
+}
+
 static void check_shard(struct inspection *inspection, const struct map_shard *shard)
 {
     struct cluster *cluster = inspection->cluster;
@@ -156,6 +173,7 @@ static void check_shard(struct inspection *inspection, const struct map_shard *s
         return;
     check_copy(inspection, &view, own);
     slot_map_free(own);
+    check_rivals(inspection, shard, &view);
     check_root(inspection, &view);
     if (view.trouble[0])
         find(inspection, "fault", "shard %u cannot end a rename to another shard: %s", shard->number, view.trouble);

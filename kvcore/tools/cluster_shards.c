@@ -357,6 +357,17 @@ static bool has_slots(const struct slot_map *map, uint32_t shard)
     return slot_set_count(&slots);
 }
 
+/* A former member that comes back with its data is made the primary by the sentinels, beside the new one. */
+static void warn_of_absent(struct cluster *cluster, uint32_t shard, const struct node_view *primary)
+{
+    char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
+    list_members(primary, members);
+    for (const char *rest = slot_map_shard(cluster->map, shard)->addresses; addresses_next(&rest, address);)
+        if (!addresses_have(members, address))
+            cluster_say(cluster, "%s must not start with its old data: it would serve shard %u a second time", address,
+                        shard);
+}
+
 /* `is_first`: the shard is the one with which the cluster begins. */
 static int join_shard(struct cluster *cluster, uint32_t shard, bool is_first)
 {
@@ -369,6 +380,8 @@ static int join_shard(struct cluster *cluster, uint32_t shard, bool is_first)
                                 "%s; start shard %u with its data, or give those up by `kv cluster add --force %s`",
                                 cluster->why, shard, view.address);
         rc = cluster_join(cluster, view.address, cluster->map, shard);
+        if (rc == 0 && cluster->force)
+            warn_of_absent(cluster, shard, &view);
         if (rc == 0)
             cluster_say(cluster, "%s is shard %u", view.address, shard);
         else if (rc == -EEXIST || rc == -ENOTEMPTY || rc == -ENOTSUP || rc == -EINVAL ||
@@ -484,7 +497,8 @@ int cluster_mend(struct cluster *cluster)
 
 /* --- out of the map ----------------------------------------------------------------------------------------------- */
 
-/* Files without a name do not move: they stay until their last user closes them. */
+/* Files without a name do not move: they stay until their last user closes them. Also returns when another command has
+ * given the shard slots, whose files would stay for ever. */
 static int await_empty(struct cluster *cluster, uint32_t shard)
 {
     enum { TELL_MS = 1000 };
@@ -493,6 +507,10 @@ static int await_empty(struct cluster *cluster, uint32_t shard)
     int rc;
     while ((rc = cluster_primary(cluster, shard, cluster_deadline(cluster), &view)) == 0 &&
            (view.sweeping || view.transfers || view.nodes > 1)) {
+        if (view.map > cluster->map->version && (rc = cluster_read(cluster, cluster_deadline(cluster))) < 0)
+            return rc;
+        if (has_slots(cluster->map, shard))
+            return 0;
         if (!view.sweeping && cluster_now_ms() >= tell_ms) {
             tool_complain(cluster->tool,
                           "waiting until files without a name are closed: shard %u has %llu; `kv -s kv://%s clients` "
@@ -502,7 +520,7 @@ static int await_empty(struct cluster *cluster, uint32_t shard)
         }
         cluster_pause(cluster, tell_ms == INT64_MAX ? 10 * CLUSTER_PAUSE_MS : CLUSTER_PAUSE_MS, INT64_MAX);
     }
-    if (rc < 0 && rc != -ENXIO)
+    if (rc < 0 && rc != -ENXIO && slot_map_shard(cluster->map, shard))
         return cluster_fail(cluster, rc, "%s; it has no slots, and --force takes it out unasked", cluster->why);
     return 0;
 }
@@ -528,12 +546,17 @@ static int await_transfers(struct cluster *cluster, uint32_t leaving)
     return 0;
 }
 
-/* Another command may give the shard slots meanwhile: then it is drained again. */
+/* Gives up if the shard has slots again after the drain: two commands that remove different shards would pass them to
+ * and fro for ever. */
 static int take_out(struct cluster *cluster, uint32_t shard)
 {
     int rc = cluster_reach(cluster, &(struct goal){.kind = GOAL_DRAIN, .shard = shard});
     if (rc == 0 && !cluster->force)
         rc = await_empty(cluster, shard);
+    if (rc == 0 && has_slots(cluster->map, shard))
+        return cluster_fail(cluster, -EBUSY,
+                            "another command has given shard %u slots meanwhile: repeat this one when that has ended",
+                            shard);
     if (rc == 0 && (rc = await_transfers(cluster, shard)) < 0 && cluster->force)
         rc = 0;
     if (rc == 0)

@@ -59,6 +59,7 @@ interrupt() {
     says 0 'No shard is watched' kv sentinel status
     says 0 'have gone along' kv cluster move --to "$(address_of c)" --key k1
     [ "$(shard_of second-name)" = 3 ]
+    says 4 'holds the slots of shard 2' on b replicaof --force "$(address_of a)"
     says 0 'warning +shard 2 is one node' kv cluster check
     says 0 'No shard is watched' kv -s "$(cluster_by_sentinels)" sentinel status
     is 7 kv -s "$(cluster_by_sentinels)" get k7/v
@@ -187,6 +188,37 @@ interrupt() {
     kill_node holder
     wait "${NODE_PID[remover]}"
     status_is '.shards[].shard' 1
+}
+
+@test "remove ends when its shard gets slots while it waits, and is repeated" {
+    is_long
+    start_cluster 2
+    key=$(key_of 2) other=$(key_of 1)
+    kv mkdir "$key"
+    kv set "$other" value
+    hold n2a "[\"tmpfile\", \"$key\"]"
+    kv cluster remove 2 >"$T/remove.out" 2>&1 3>&- &
+    NODE_PID[remover]=$!
+    wait_until grep -q 'waiting until files without a name are closed' "$T/remove.out"
+    kill -STOP "${NODE_PID[remover]}"
+    move_key "$other" 2
+    kill -CONT "${NODE_PID[remover]}"
+    kill_node holder
+    wait_until grep -q 'another command has given shard 2 slots' "$T/remove.out"
+    kv cluster remove 2
+    is value kv get "$other"
+}
+
+@test "check finds a replica that has come back after its shard was given up" {
+    is_long
+    start_cluster 3 1
+    kill_shard 2
+    rm -r "$T/n2a"
+    start_node n2a
+    says 0 "$(address_of n2b) must not start with its old data" kv cluster add --force "$(address_of n2a)"
+    start_node n2b
+    wait_until leads n2b
+    says 1 'fault +.* both serve shard 2' kv cluster check
 }
 
 @test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
