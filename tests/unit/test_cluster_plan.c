@@ -114,16 +114,16 @@ static void moves_between_distinct_pairs_run_side_by_side(void **state)
     assert_int_equal(rebalance().most_at_once, 3);
 }
 
+/* A plan would choose other slots than these, so one that overlooked the move would bring them back. */
 static void a_move_under_way_counts_as_done(void **state)
 {
-    struct map_move move;
+    struct slot_set slots = {0};
     (void)state;
     add_shards(2);
-    plan_rebalance(map, &ties, &plan);
-    assert_true(plan_next(&plan, map, &ties, &move));
-    assert_int_equal(slot_map_begin_move(map, move.from, move.to, &move.slots), 0);
-    assert_int_equal(rebalance().moved, SLOTS / 2 - PLAN_PIECE_SLOTS);
-    assert_slots(2, "8192-16383");
+    assert_true(slots_parse("0-99", &slots));
+    assert_int_equal(slot_map_begin_move(map, 1, 2, &slots), 0);
+    assert_int_equal(rebalance().moved, SLOTS / 2 - 100);
+    assert_slots(2, "0-99,8292-16383");
 }
 
 static void a_shard_is_drained_of_what_is_still_on_its_way_to_it(void **state)

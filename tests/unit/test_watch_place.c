@@ -290,6 +290,7 @@ static void shard_that_is_down_holds_up_only_what_follows_its_events(void **stat
     struct chance chance = chance_start(__func__);
     world_init(&world, &chance);
     move_now(&world, 0, 2, false);
+    move_now(&world, 3, 3, false); /* so that shard 3 is read although shard 2 has not named it */
     begin_watching(&world);
     change(&world, 0);
     move_now(&world, 0, 3, false);
