@@ -236,6 +236,8 @@ int transfer_verdict(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct buf *all = &exec->store->cluster.verdicts;
+    if (all->len == 0) /* its data may be NULL */
+        return TRANSFER_UNKNOWN;
     struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;
     while (verdict < end && (verdict->session != exec->session->id || verdict->message != exec->session->message))
         verdict++;
