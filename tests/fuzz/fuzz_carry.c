@@ -1,0 +1,191 @@
+/* Reads any bytes as what the shards of a cluster store and send to each other. The first byte chooses the reader:
+ *
+ *   a slot map               is refused, or keeps its invariants and can be written and read again
+ *   notes of the log         make a placement that a snapshot can hold
+ *   the notes of a snapshot  likewise
+ *   messages of `carry`      leave a valid tree at the target of a move, also after that is done or cancelled
+ *
+ * Notes of the log and messages are byte strings, each behind its length.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/store/store.h"
+
+#include <stdlib.h>
+
+enum reader { READ_MAP, READ_LOG_NOTES, READ_SNAPSHOT_NOTES, CARRY_AND_FINISH, CARRY_AND_CANCEL, READERS };
+/* The messages in the corpus name these. A target that has nodes refuses a stream with another seed. */
+enum { CLUSTER = 7, SOURCE = 1, TARGET = 2, MOVE = 4, SEED = 5, ORIGIN = 5000 };
+enum { TIDY_NODES = 64, TIDY_ROUNDS_MAX = 10000 };
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+/* A copy of the next byte string, so that the sanitizer sees a read beyond its end. NULL: there is none. */
+static char *copy_next(struct decode *decode, size_t *ret_len)
+{
+    struct bytes next = decode_bytes(decode);
+    if (decode->bad)
+        return NULL;
+    char *copy = malloc(next.len ? next.len : 1);
+    CHECK(copy);
+    *ret_len = next.len;
+    return memcpy(copy, next.data, next.len);
+}
+
+/* --- maps and placements --- */
+
+static void read_map(struct bytes bytes)
+{
+    struct slot_map *map, *again;
+    struct buf written = {0};
+    if (slot_map_decode(bytes, &map) < 0)
+        return;
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        CHECK(slot_map_shard(map, map->owners[slot]));
+    for (const struct map_move *move = map->moves; move && move < map->moves + map->move_count; move++)
+        CHECK(slot_map_move_of(map, move->from) == move && slot_map_move_of(map, move->to) == move);
+    CHECK(slot_map_encode(&written, map) == 0 && slot_map_decode(buf_bytes(&written), &again) == 0);
+    CHECK(again->shard_count == map->shard_count && again->move_count == map->move_count);
+    CHECK(memcmp(again->owners, map->owners, sizeof map->owners) == 0);
+    slot_map_free(again);
+    slot_map_free(map);
+    buf_close(&written);
+}
+
+static void check_in_snapshot(const struct placement *placement)
+{
+    struct placement again = {0};
+    struct buf written = {0};
+    CHECK(placement_to_notes(placement, &written) == 0);
+    struct bytes notes = written.len ? buf_bytes(&written) : bytes_of("");
+    CHECK(placement_from_notes(&again, &notes) == 0 && notes.len == 0);
+    CHECK(again.number == placement->number && again.stage == placement->stage && again.lead == placement->lead);
+    CHECK(again.intent_count == placement->intent_count);
+    placement_close(&again);
+    buf_close(&written);
+}
+
+static void read_log_notes(struct bytes bytes)
+{
+    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
+    struct placement placement = {0};
+    size_t len;
+    for (char *note; (note = copy_next(&decode, &len)); free(note))
+        (void)placement_apply(&placement, bytes_make(note, len));
+    check_in_snapshot(&placement);
+    placement_close(&placement);
+}
+
+static void read_snapshot_notes(struct bytes notes)
+{
+    struct placement placement = {0};
+    if (placement_from_notes(&placement, &notes) == 0)
+        check_in_snapshot(&placement);
+    placement_close(&placement);
+}
+
+/* --- the target of a move --- */
+
+struct target {
+    struct clock clock; /* first */
+    int64_t now_ms;
+    struct store store;
+    struct session session;
+};
+
+static int64_t on_mono_ms(struct clock *clock) { return ((struct target *)clock)->now_ms; }
+
+static int64_t on_real_ns(struct clock *clock) { return on_mono_ms(clock) * 1000000; }
+
+static int run(struct target *target, struct kv_request request)
+{
+    struct kv_reply reply;
+    store_execute(&target->store, &target->session, &request, &reply);
+    return reply.error;
+}
+
+/* Does what a primary does between requests. */
+static void tidy(struct target *target)
+{
+    struct store *store = &target->store;
+    for (int left = TIDY_ROUNDS_MAX; !store->cluster.is_swept; left--)
+        CHECK(left && store_sweep(store, TIDY_NODES));
+    for (int left = TIDY_ROUNDS_MAX; store_expire(store, TIDY_NODES) + store_reap(store, TIDY_NODES); left--)
+        CHECK(left);
+    tree_verify(store->state.tree);
+}
+
+/* The target owns the slot of "far", and that of "m" is on its way to it. */
+static void join(struct target *target)
+{
+    struct slot_map *map = slot_map_new(CLUSTER);
+    struct slot_set moving = {0};
+    struct buf bytes = {0};
+    CHECK(map && slot_map_add(map, "a:1") == SOURCE && slot_map_add(map, "b:2") == TARGET);
+    map->version = MOVE;
+    map->owners[key_slot(bytes_of("far"))] = TARGET;
+    slot_set_add(&moving, key_slot(bytes_of("m")));
+    CHECK(slot_map_begin_move(map, SOURCE, TARGET, &moving) == 0 && slot_map_encode(&bytes, map) == 0);
+    const struct kv_request request = {
+        .op = KV_OP_JOIN, .options = KV_OPT_SHARD, .shard = TARGET, .value = buf_bytes(&bytes)};
+    CHECK(run(target, request) == 0);
+    buf_close(&bytes);
+    slot_map_free(map);
+}
+
+/* A message may have brought a later map, with another move or none. */
+static void end_move(struct store *store, bool done)
+{
+    struct buf bytes = {0};
+    if (!store->state.placement.move || store->state.placement.map->version == UINT64_MAX)
+        return;
+    struct slot_map *map = slot_map_next(store->state.placement.map);
+    CHECK(map);
+    slot_map_end_move(map, TARGET, done);
+    CHECK(slot_map_encode(&bytes, map) == 0 && store_adopt_map(store, buf_bytes(&bytes)) == 0);
+    buf_close(&bytes);
+    slot_map_free(map);
+}
+
+static void carry(struct bytes bytes, bool done)
+{
+    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
+    struct target target = {.clock = {on_real_ns, on_mono_ms}, .now_ms = 1000000};
+    const struct store_options options = {
+        .memory_bytes_max = 64 << 20, .hash_seed = SEED, .root_mode = 0755, .clock = &target.clock, .mode = "test"};
+    const struct kv_request set = {
+        .op = KV_OP_SET, .options = KV_OPT_PARENTS, .node = kv_ref_key(bytes_of("far/old")), .value = bytes_of("v")};
+    size_t len;
+    CHECK(store_init(&target.store, &options) == 0);
+    tree_begin_ids(target.store.state.tree, ORIGIN);
+    store_session_begin(&target.store, &target.session);
+    join(&target);
+    tidy(&target);
+    CHECK(run(&target, set) == 0);
+    for (char *message; (message = copy_next(&decode, &len)); free(message)) {
+        run(&target, (struct kv_request){.op = KV_OP_CARRY, .value = bytes_make(message, len)});
+        tidy(&target);
+    }
+    end_move(&target.store, done);
+    target.now_ms += 3600000;
+    tidy(&target);
+    check_in_snapshot(&target.store.state.placement);
+    store_session_end(&target.store, &target.session);
+    store_close(&target.store);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    if (size == 0)
+        return 0;
+    enum reader reader = data[0] % READERS;
+    struct bytes bytes = bytes_make((const char *)data + 1, size - 1);
+    if (reader == READ_MAP)
+        read_map(bytes);
+    else if (reader == READ_LOG_NOTES)
+        read_log_notes(bytes);
+    else if (reader == READ_SNAPSHOT_NOTES)
+        read_snapshot_notes(bytes);
+    else
+        carry(bytes, reader == CARRY_AND_FINISH);
+    return 0;
+}
