@@ -353,7 +353,7 @@ int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **
     }
     uv_timer_init(loop, &duty->retry);
     duty->retry.data = duty;
-    if (!duty->sentinel)
+    if (!duty->sentinel && !options->votes_are_stale)
         recall_post(duty);
     *ret_duty = duty;
     return 0;

@@ -22,6 +22,7 @@ struct duty_options {
     const struct address *listen; /* of the node */
     unsigned listen_count;
     int port;              /* of the node */
+    bool votes_are_stale;  /* the directory is a copy: the remembered sentinel does not start */
     struct service *other; /* gets all other operations */
 };
 

@@ -229,6 +229,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
                               .datadir = {-1},
                               .keeping = options->keeping,
                               .history_bytes = options->history_bytes,
+                              .guards_slots = options->guards_slots,
                               .disk = options->disk,
                               .borrows_disk = options->disk != NULL};
     if (!options->dir && !options->disk)

@@ -34,6 +34,7 @@ struct engine_options {
     uint32_t lease_ms;      /* term of leases; 0: no leases are granted */
     uint64_t history_bytes; /* bound of the history of changes, for watchers; 0: no history */
     bool member;            /* the node belongs to a shard: once loaded, its store follows (follow.h) */
+    bool guards_slots;      /* loading fails in a copy of the directory of a cluster's node */
 };
 
 /* State of loading. While it goes on, the thread of recovery writes here. */
@@ -68,7 +69,7 @@ struct engine {
     uint64_t history_bytes;
     uint64_t refusals; /* changes that were refused because the disk is full or broken */
     struct disk *disk; /* NULL: nothing is written to disk */
-    bool borrows_disk;
+    bool borrows_disk, guards_slots;
     struct journal journal; /* valid if has_journal */
     struct marks marks;
     struct timeline_anchor anchor; /* as it was saved last */
@@ -106,6 +107,8 @@ bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, co
 /* The same, but returns when loading is done. Negative with a sentence in `why`. */
 int engine_load_now(struct engine *engine, char *why, size_t why_bytes);
 bool engine_is_loading(const struct engine *engine);
+/* Was the directory copied since a node last ran in it? To be asked before loading. */
+bool engine_is_copied(const struct engine *engine);
 /* Has the start proved that there is everything that was ever written? */
 bool engine_is_whole(const struct engine *engine);
 

@@ -103,13 +103,23 @@ static int set_replica_of(struct config *config, const char *text, char *why, si
     return 0;
 }
 
+static int read_yes_no(const char *word, const char *text, bool *ret_yes, char *why, size_t why_bytes)
+{
+    *ret_yes = strcmp(text, "yes") == 0;
+    if (*ret_yes || strcmp(text, "no") == 0)
+        return 0;
+    snprintf(why, why_bytes, "%s takes yes or no, not '%s'", word, text);
+    return -EINVAL;
+}
+
 static int set_sub_replica(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    config->sub_replica = strcmp(text, "yes") == 0;
-    if (config->sub_replica || strcmp(text, "no") == 0)
-        return 0;
-    snprintf(why, why_bytes, "sub-replica takes yes or no, not '%s'", text);
-    return -EINVAL;
+    return read_yes_no("sub-replica", text, &config->sub_replica, why, why_bytes);
+}
+
+static int set_restored(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return read_yes_no("restored", text, &config->restored, why, why_bytes);
 }
 
 static int set_announce(struct config *config, const char *text, char *why, size_t why_bytes)
@@ -208,6 +218,8 @@ const struct config_setting config_settings[] = {
      set_min_in_sync},
     {"priority", 0, "N", "of the replicas in sync the one with the lowest takes over; 0: never this one (default 100)",
      set_priority},
+    {"restored", 0, "yes|no",
+     "serve a cluster's slots from a copied data directory, which is the only one (default no)", set_restored},
     {"sentinel", 0, "FILE", "run a sentinel inside this node, with the settings in FILE", set_sentinel},
     {"max-connections", 0, "N", "how many clients at once (default 16384)", set_connections},
     {"lease", 0, "TIME", "how long a mount that does not answer may keep others waiting (2s, 500ms; default 10s)",

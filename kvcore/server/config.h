@@ -35,6 +35,7 @@ struct config {
     uint32_t min_in_sync;                  /* a primary takes no changes while fewer members are in sync */
     uint32_t priority;                     /* of this node as the next primary: the lowest first; 0: never */
     char sentinel[4096];                   /* the settings of a sentinel to run inside the node; "": none */
+    bool restored;                         /* a copied directory may serve the slots of its cluster's shard */
     enum log_level log_level;
 };
 

@@ -149,6 +149,7 @@ static int open_duty(struct daemon *daemon, const struct config *config, char *w
                                          .listen = config->listen,
                                          .listen_count = config->listen_count,
                                          .port = daemon->port,
+                                         .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
                                          .other = &daemon->membership.service};
     int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);
     if (rc == 0)
@@ -213,6 +214,7 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
                                     .mode = "server",
                                     .keeping = config->keeping,
                                     .lease_ms = config->lease_ms,
+                                    .guards_slots = !config->restored,
                                     .member =
                                         config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
                                     .history_bytes = config->history_bytes};

@@ -8,7 +8,7 @@ _kvcored() {
     --maxmemory-policy) mapfile -t COMPREPLY < <(compgen -W 'noeviction allkeys-lru allkeys-lfu volatile-ttl' -- "$cur") ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'memory written replicated synced' -- "$cur") ;;
     --persistence) mapfile -t COMPREPLY < <(compgen -W 'log+snapshots log snapshots none' -- "$cur") ;;
-    --snapshot-at-exit) mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur") ;;
+    --snapshot-at-exit | --sub-replica | --restored) mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur") ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --replica-of | --announce | --min-in-sync | --priority) ;;
     *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;

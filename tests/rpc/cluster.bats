@@ -337,6 +337,24 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     kv cluster check
 }
 
+@test "a copy of a node's directory serves its slots only if it is said to be restored" {
+    start_cluster 2
+    fill
+    stop_node n1a
+    cp -a "$T/n1a" "$T/copy"
+    for _ in 1 2; do says 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0; done
+    run timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0
+    [[ $output != *'sentinel listens'* ]]
+    rm -r "${T:?}/n1a"
+    mv "$T/copy" "$T/n1a"
+    start_node n1a --restored=yes
+    is_filled
+    stop_node n1a
+    start_node n1a
+    is_filled
+    wait_until kv cluster check
+}
+
 @test "slots keep moving while their sources, targets and sentinels are killed" {
     is_long
     start_cluster 3 1
