@@ -45,10 +45,14 @@ static uint64_t first_word(const char *name, size_t len)
     (LITERAL_BYTE(name, 0) | LITERAL_BYTE(name, 1) | LITERAL_BYTE(name, 2) | LITERAL_BYTE(name, 3) |                   \
      LITERAL_BYTE(name, 4) | LITERAL_BYTE(name, 5) | LITERAL_BYTE(name, 6) | LITERAL_BYTE(name, 7))
 
-/* A chain of comparisons with constants, in the order of the table, which begins with the busiest operations. It takes
- * 2 ns for get and set; a hash table would cost a multiplication, a lookup and a cache line. */
+/* A chain of comparisons with constants, the busiest operations first. A hash table would cost a multiplication, a
+ * lookup and a cache line. */
 static enum kv_op op_from_word(uint64_t word)
 {
+    if (word == LITERAL_WORD("get"))
+        return KV_OP_GET;
+    if (word == LITERAL_WORD("set"))
+        return KV_OP_SET;
 #define X(symbol, name, args, options, flags, reply)                                                                   \
     if (word == LITERAL_WORD(name))                                                                                    \
         return KV_OP_##symbol;
