@@ -100,7 +100,7 @@ void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct 
         rc = carry_encode(&message, carry);
     if (rc == 0)
         rc = mover->io->carry(mover->io->user, shard, buf_bytes(&message),
-                              carry->kind == CARRY_LAST || carry->kind == CARRY_FILE, ++mover->tags);
+                              carry->kind == CARRY_LAST || (carry->kind == CARRY_FILE && !carry->next), ++mover->tags);
     buf_close(&map);
     buf_close(&message);
     errand->tag = rc == 0 ? mover->tags : 0;

@@ -10,9 +10,7 @@
 enum {
     REST_MS = 20, /* after two renames have met: time for the other one */
     PAUSE_MAX_MS = 200,
-    BYTES_PER_MS = 50000,       /* a file is not packed again sooner than so many bytes take a millisecond */
-    STEP_BYTES = 1 << 20,       /* no further file is packed in a step that has packed so much, ... */
-    UNDER_WAY_BYTES = 64 << 20, /* ... or while so much has no answer */
+    STEP_BYTES = 256 << 10, /* no further piece is packed in a step that has packed so much */
 };
 
 void sending_forget(struct sending *sending)
@@ -37,7 +35,7 @@ static void pause_sending(struct mover *mover, struct sending *sending, struct b
 {
     struct cluster *cluster = &mover->store->cluster;
     sending->pause_ms = sending->pause_ms ? 2 * sending->pause_ms : MOVER_POLL_MS;
-    sending->errand.again_ms += sending->pause_ms + (int64_t)(sending->bytes / BYTES_PER_MS);
+    sending->errand.again_ms += sending->pause_ms;
     if (sending->pause_ms < PAUSE_MAX_MS / 2)
         return;
     sending->pause_ms = PAUSE_MAX_MS / 2;
@@ -58,6 +56,11 @@ void sending_answered(struct mover *mover, struct sending *sending, const struct
     }
     if (sending->probes) {
         sending->probes = false;
+        return;
+    }
+    if (carried->status == CARRIED_MORE) {
+        sending->piece = carried->position;
+        sending->pause_ms = 0;
         return;
     }
     end(mover, sending, carried->error == -ENOENT && sending->given_up ? sending->given_up : carried->error,
@@ -101,17 +104,16 @@ static uint64_t send_file(struct mover *mover, const struct intent *intent, stru
 {
     struct buf bytes = {0};
     struct carry carry = {.kind = CARRY_MAP};
-    int rc = sending->probes ? 0 : transfer_pack(mover->store, intent, &bytes, &carry);
-    sending->bytes = bytes.len;
-    if (sending->given_up)
-        carry.effects = carry.companions = (struct bytes){0};
+    uint64_t position = sending->given_up ? CARRIED_DECIDED : sending->piece;
+    int rc = sending->probes ? 0 : transfer_pack(mover->store, intent, position, &bytes, &carry);
+    uint64_t packed = bytes.len;
     if (rc == 0)
         mover_send(mover, &sending->errand, intent->to, &carry, false);
     else
         mover_wake_in(mover, MOVER_AGAIN_MS);
     buf_close(&bytes);
     sending->probes |= !sending->errand.tag;
-    return sending->bytes;
+    return packed;
 }
 
 static void end_rest(struct mover *mover)
@@ -128,9 +130,7 @@ static void end_rest(struct mover *mover)
 void sendings_step(struct mover *mover)
 {
     const struct placement *placement = mover_placement(mover);
-    uint64_t packed = 0, under_way = 0;
-    for (int i = 0; i < TRANSFERS_MAX; i++)
-        under_way += mover->sendings[i].errand.tag ? mover->sendings[i].bytes : 0;
+    uint64_t packed = 0;
     if (!placement->intent_count)
         mover->store->cluster.trouble[0] = '\0';
     for (uint32_t i = placement->intent_count; i-- > 0;) {
@@ -141,7 +141,7 @@ void sendings_step(struct mover *mover)
         if (sending &&
             !slot_map_shard(placement->map, intent->to)) /* removed by force: to keep the file loses nothing */
             end(mover, sending, KV_MOVED, (struct bytes){0});
-        else if (!sending || !is_ready(mover, intent, sending) || packed >= STEP_BYTES || under_way >= UNDER_WAY_BYTES)
+        else if (!sending || !is_ready(mover, intent, sending) || packed >= STEP_BYTES)
             mover_wake_in(mover, MOVER_POLL_MS);
         else
             packed += send_file(mover, intent, sending);

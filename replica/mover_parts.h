@@ -45,7 +45,7 @@ struct sending {
     struct errand errand;
     bool probes;      /* the target has not answered; the file is sent again once it has answered an empty message */
     int64_t pause_ms; /* after the next answer that decides nothing; doubles */
-    uint64_t bytes;   /* of the errand */
+    uint64_t piece;   /* the position from which the target wants the file */
     int given_up;     /* the target cannot take the file for this reason, and is only asked whether it has; 0: it can */
 };
 

@@ -98,7 +98,6 @@
 #define SHARD_NUMBER_MAX       65535        /* shards that a cluster has in its whole life */
 #define MOVE_BACKLOG_BYTES_MAX (256u << 20) /* changes of moving slots that wait to be sent; beyond: the move ends */
 #define TRANSFERS_MAX          64           /* files that one shard is renaming to others at a time */
-#define TRANSFER_BYTES_MAX     (64u << 20)  /* such a file, without its holes; a longer one gives EXDEV */
 #define RECEIPTS_MAX           (16 * SHARDS_MAX) /* answers to such renames that one shard remembers */
 #define PARKED_BYTES_MAX       (256u << 20)      /* requests of all clients that wait for a slot or a file on its way */
 

@@ -8,7 +8,7 @@ int carry_encode(struct buf *out, const struct carry *carry)
 {
     int rc = PACKED_PUT(out, PACKED_VERSION, carry->kind, carry->cluster, carry->from, carry->to, carry->map_version,
                         carry->number, carry->run, carry->position, carry->version, zigzag(carry->timeline_ns),
-                        carry->noreplace, zigzag(carry->expires_ns));
+                        carry->noreplace, zigzag(carry->expires_ns), carry->id, carry->next);
     if (rc == 0)
         rc = ref_encode(out, &carry->target);
     if (rc == 0)
@@ -33,6 +33,8 @@ int carry_decode(struct bytes bytes, struct carry *ret_carry)
     carry.timeline_ns = unzigzag(decode_varint(&decode));
     carry.noreplace = decode_varint(&decode);
     carry.expires_ns = unzigzag(decode_varint(&decode));
+    carry.id = decode_varint(&decode);
+    carry.next = decode_varint(&decode);
     carry.target = ref_decode(&decode);
     carry.map = decode_bytes(&decode);
     carry.companions = decode_bytes(&decode);

@@ -25,9 +25,11 @@ struct carry {
     uint64_t position;
     uint64_t version;     /* the source's: the target's are higher from now on */
     int64_t timeline_ns;  /* the source's present, by which its expiries are meant */
-    struct bytes effects; /* parcel.h; FILE: empty if the source only asks what has become of the intent */
+    struct bytes effects; /* parcel.h */
     struct bytes companions;
-    /* FILE: */
+    /* FILE. Its positions are 0 before the node has been made, then 1 more than the offset of its next bytes. */
+    uint64_t id;   /* 0: the source only asks what has become of the intent */
+    uint64_t next; /* the position behind this piece; 0: it is the last */
     struct kv_ref target;
     bool noreplace;
     int64_t expires_ns;
@@ -36,8 +38,11 @@ struct carry {
 enum carried_status {
     CARRIED_YES,
     CARRIED_LATER, /* send it again */
+    CARRIED_MORE,  /* FILE: send it from `position` on */
     CARRIED_NO,    /* for good */
 };
+
+#define CARRIED_DECIDED UINT64_MAX /* as the position with MORE: ask what has become of the intent */
 
 struct carried {
     enum carried_status status;

@@ -65,7 +65,8 @@ int exec_hold(struct exec *exec, struct session *session, uint64_t id)
 
 bool exec_is_orphan(const struct exec *exec, const struct node *node)
 {
-    return holds_of(node) && !radix_find(&exec->store->keepers, node->id);
+    return holds_of(node) && !radix_find(&exec->store->keepers, node->id) &&
+           !placement_is_incoming(&exec->store->state.placement, node->id);
 }
 
 /* --- removing names --- */

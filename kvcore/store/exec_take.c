@@ -22,7 +22,7 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
         return slot < 0 ? -ESTALE : KV_MOVED;
     if (gate == GATE_WAITS)
         return carry_later(carried, "the slot of the new name is moving");
-    if (tree_find(exec->tree, id))
+    if (carry->position == 0 && tree_find(exec->tree, id))
         return carry_later(carried, "it has not yet removed the file from when it had it before");
     int rc = exec_place(exec, &carry->target, false, place);
     if (rc < 0)
@@ -40,13 +40,13 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     return rc < 0 ? rc : exec_admit(exec, carry->effects.len + KEY_BYTES_MAX);
 }
 
-/* Makes the file without a name. */
+/* Makes the file without a name, or adds a piece to it. */
 static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
 {
     int rc = 0;
     for (size_t at = 0; rc == 0 && at < carry->effects.len;) {
         struct effect effect;
-        bool is_first = at == 0;
+        bool is_first = at == 0 && carry->position == 0;
         rc = parcel_next(carry->effects, &at, &effect);
         if (rc < 0)
             return rc;
@@ -107,23 +107,85 @@ static int install(struct exec *exec, const struct carry *carry, uint64_t id, st
     return rc;
 }
 
+/* --- long files --- */
+
+static int ask_from(struct carried *carried, uint64_t position)
+{
+    *carried = (struct carried){.status = CARRIED_MORE, .position = position};
+    return CARRY_LATER;
+}
+
+/* Removes the pieces that have come. */
+static void drop_pieces(struct exec *exec, const struct incoming *incoming)
+{
+    const struct node *node = incoming ? tree_find(exec->tree, incoming->id) : NULL;
+    if (node && node_nlink(node) == 0)
+        exec_release(exec, node->id);
+}
+
+/* How much of the file is here. A new primary does not know, and begins anew. */
+static uint64_t position_of(struct exec *exec, const struct carry *carry)
+{
+    struct incoming *incoming = placement_incoming(&exec->store->state.placement, carry->from, carry->number);
+    if (!incoming)
+        return 0;
+    if (incoming->term != exec->store->cluster.terms || !tree_find(exec->tree, incoming->id))
+        incoming->position = 0;
+    if (incoming->position == 0) {
+        drop_pieces(exec, incoming);
+        exec_end(exec);
+        exec->changed = false;
+        exec_renew(exec);
+    }
+    return incoming->position;
+}
+
+static int take_piece(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct incoming first = {.from = carry->from, .number = carry->number, .id = carry->id};
+    struct buf note = {0};
+    int rc = exec_admit(exec, carry->effects.len);
+    if (rc == 0 && !placement_incoming(placement, carry->from, carry->number))
+        rc = exec_note(exec, placement_note_incoming(&note, &first), &note);
+    if (rc == 0)
+        rc = unpack(exec, carry, carry->id);
+    if (rc < 0)
+        return rc;
+    struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
+    incoming->term = exec->store->cluster.terms;
+    incoming->position = carry->next;
+    return ask_from(carried, carry->next);
+}
+
+/* --- the decision --- */
+
+/* 0: the file has its name; CARRY_LATER: nothing is decided; or the error to refuse it with. */
 static int decide(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
+    const struct placement *placement = &exec->store->state.placement;
+    const struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
     struct tree_place place;
-    struct effect first;
-    size_t at = 0;
-    if (exec->store->state.placement.receipt_count >= RECEIPTS_MAX)
+    if (placement->receipt_count + placement->incoming_count >= RECEIPTS_MAX && !incoming)
         return carry_later(carried, "it remembers too many renames");
-    if (carry->effects.len == 0 || parcel_next(carry->effects, &at, &first) < 0)
+    if (!carry->id)
         return -ENOENT;
-    int rc = check(exec, carry, first.id, &place, carried);
-    return rc != 0 ? rc : install(exec, carry, first.id, &place);
+    if ((incoming && incoming->id != carry->id) || (carry->position == 0 && carry->effects.len == 0))
+        return -EPROTO;
+    uint64_t position = position_of(exec, carry);
+    if (carry->position != position)
+        return ask_from(carried, position);
+    int rc = position == 0 || !carry->next ? check(exec, carry, carry->id, &place, carried) : 0;
+    if (rc != 0)
+        return rc;
+    return carry->next ? take_piece(exec, carry, carried) : install(exec, carry, carry->id, &place);
 }
 
 int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried)
 {
+    const struct placement *placement = &exec->store->state.placement;
     struct coherence *coherence = exec->store->coherence;
-    const struct receipt *receipt = placement_receipt(&exec->store->state.placement, carry->from, carry->number);
+    const struct receipt *receipt = placement_receipt(placement, carry->from, carry->number);
     if (carry->number == 0)
         return -EPROTO;
     /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
@@ -133,7 +195,11 @@ int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_
     if (error == CARRY_LATER)
         return 0;
     *ret_carried = (struct carried){.status = error ? CARRIED_NO : CARRIED_YES, .error = error};
-    if (error)
+    if (error) {
         ret_carried->text = carry_reason(exec, error);
+        drop_pieces(exec, placement_incoming(placement, carry->from, carry->number));
+    }
+    if (carry->next) /* this answer does not wait for the disk, so the source must not act on it */
+        (void)ask_from(ret_carried, CARRIED_DECIDED);
     return note_receipt(exec, carry, error);
 }

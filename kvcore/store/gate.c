@@ -32,7 +32,7 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
         return judge_slot(&store->state.placement, (unsigned)*ret_slot);
     }
     const struct node *node = tree_find(store->state.tree, ref->id);
-    if (!node)
+    if (!node || (node_nlink(node) == 0 && placement_is_incoming(&store->state.placement, node->id)))
         return GATE_ELSEWHERE;
     int slot = tree_home(node);
     enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.placement, (unsigned)slot);

@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-enum note { NOTE_MAP = 1, NOTE_STAGE, NOTE_INTENT, NOTE_INTENT_END, NOTE_RECEIPT, NOTE_COUNTERS };
+enum note { NOTE_MAP = 1, NOTE_STAGE, NOTE_INTENT, NOTE_INTENT_END, NOTE_RECEIPT, NOTE_COUNTERS, NOTE_INCOMING };
 enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_TOUCHED = 4 };
 
 static void free_intent(struct intent *intent) { free((void *)(uintptr_t)intent->target.name.data); }
@@ -17,6 +17,7 @@ void placement_close(struct placement *placement)
         free_intent(&placement->intents[i]);
     free(placement->intents);
     free(placement->receipts);
+    free(placement->incomings);
     *placement = (struct placement){0};
 }
 
@@ -34,6 +35,22 @@ const struct intent *placement_intent_for(const struct placement *placement, uin
         if (placement->intents[i].id == id)
             return &placement->intents[i];
     return NULL;
+}
+
+struct incoming *placement_incoming(const struct placement *placement, uint32_t from, uint64_t number)
+{
+    for (size_t i = 0; i < placement->incoming_count; i++)
+        if (placement->incomings[i].from == from && placement->incomings[i].number == number)
+            return &placement->incomings[i];
+    return NULL;
+}
+
+bool placement_is_incoming(const struct placement *placement, uint64_t id)
+{
+    for (size_t i = 0; i < placement->incoming_count; i++)
+        if (placement->incomings[i].id == id)
+            return true;
+    return false;
 }
 
 const struct receipt *placement_receipt(const struct placement *placement, uint32_t from, uint64_t number)
@@ -84,6 +101,11 @@ int placement_note_intent(struct buf *out, const struct intent *intent)
 
 int placement_note_intent_end(struct buf *out, uint64_t number) { return PACKED_PUT(out, NOTE_INTENT_END, number); }
 
+int placement_note_incoming(struct buf *out, const struct incoming *incoming)
+{
+    return PACKED_PUT(out, NOTE_INCOMING, incoming->from, incoming->number, incoming->id);
+}
+
 int placement_note_receipt(struct buf *out, const struct receipt *receipt, uint64_t floor, uint64_t lead)
 {
     int rc = PACKED_PUT(out, NOTE_RECEIPT, receipt->from, receipt->number, floor, lead);
@@ -99,7 +121,7 @@ static void derive(struct placement *placement)
     placement->waiting = waits ? move->slots : (struct slot_set){0};
     for (size_t i = 0; i < sizeof placement->open.words / sizeof placement->open.words[0]; i++)
         placement->open.words[i] = placement->owned.words[i] & ~placement->waiting.words[i];
-    placement->has_all = slot_set_count(&placement->open) == SLOTS;
+    placement->has_all = slot_set_count(&placement->open) == SLOTS && placement->map->shard_count == 1;
 }
 
 static void raise_lead(struct placement *placement, uint64_t lead)
@@ -199,6 +221,21 @@ static int apply_intent_end(struct placement *placement, struct decode *decode)
     return 0;
 }
 
+static int apply_incoming(struct placement *placement, struct decode *decode)
+{
+    struct incoming incoming = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
+    incoming.number = decode_varint(decode);
+    incoming.id = decode_varint(decode);
+    if (decode->bad)
+        return -EBADMSG;
+    struct incoming *all = realloc(placement->incomings, (placement->incoming_count + 1) * sizeof *all);
+    if (!all)
+        return -ENOMEM;
+    placement->incomings = all;
+    all[placement->incoming_count++] = incoming;
+    return 0;
+}
+
 /* A receipt with the number 0 only sets the floor. */
 static int apply_receipt(struct placement *placement, struct decode *decode)
 {
@@ -226,6 +263,9 @@ static int apply_receipt(struct placement *placement, struct decode *decode)
         receipts[kept++] = receipt;
     receipts[kept++] = floor;
     placement->receipt_count = kept;
+    struct incoming *incoming = placement_incoming(placement, receipt.from, receipt.number);
+    if (incoming)
+        *incoming = placement->incomings[--placement->incoming_count];
     placement->arrivals += is_new && !receipt.error;
     raise_lead(placement, lead);
     return 0;
@@ -254,6 +294,8 @@ static int apply_next(struct placement *placement, struct decode *decode)
         return apply_intent_end(placement, decode);
     case NOTE_RECEIPT:
         return apply_receipt(placement, decode);
+    case NOTE_INCOMING:
+        return apply_incoming(placement, decode);
     case NOTE_COUNTERS:
         return apply_counters(placement, decode);
     default:
@@ -286,6 +328,8 @@ static int note_all(const struct placement *placement, struct buf *out)
         rc = placement_note_receipt(out, receipt->is_floor ? &none : receipt, receipt->is_floor ? receipt->number : 0,
                                     0);
     }
+    for (size_t i = 0; rc == 0 && i < placement->incoming_count; i++)
+        rc = placement_note_incoming(out, &placement->incomings[i]);
     return rc < 0 ? rc : PACKED_PUT(out, NOTE_COUNTERS, placement->since, placement->arrivals);
 }
 

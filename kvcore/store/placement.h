@@ -46,6 +46,13 @@ struct receipt {
     bool is_floor; /* no answer, but the lowest number that is still taken from that shard */
 };
 
+/* A long file of which this shard has got some pieces. It has no name, and nobody sees it. The receipt ends that. */
+struct incoming {
+    uint32_t from;
+    uint64_t number, id;
+    uint64_t term, position; /* how far it is, known to the primary of that cluster.terms alone; not stored */
+};
+
 /* Zeroed: in no cluster. */
 struct placement {
     struct slot_map *map; /* NULL: the shard is in no cluster */
@@ -59,12 +66,14 @@ struct placement {
     uint32_t intent_count;
     struct receipt *receipts;
     size_t receipt_count;
+    struct incoming *incomings;
+    size_t incoming_count;
     /* These follow from the rest. */
     const struct map_move *move; /* in which the shard takes part; NULL: none */
     struct slot_set owned;
     struct slot_set open;    /* owned, and not frozen */
     struct slot_set waiting; /* frozen or arrived */
-    bool has_all;            /* all slots are open */
+    bool has_all;            /* it is the only shard */
     uint64_t changes;        /* moves whenever a request that waits may be able to go on; not stored */
 };
 
@@ -81,6 +90,7 @@ int placement_note_map(struct buf *out, uint32_t number, uint64_t version, struc
 int placement_note_stage(struct buf *out, enum stage stage, uint64_t lead);
 int placement_note_intent(struct buf *out, const struct intent *intent);
 int placement_note_intent_end(struct buf *out, uint64_t number);
+int placement_note_incoming(struct buf *out, const struct incoming *incoming);
 /* Receipts of that shard below `floor` are dropped. */
 int placement_note_receipt(struct buf *out, const struct receipt *receipt, uint64_t floor, uint64_t lead);
 
@@ -92,6 +102,8 @@ int placement_from_notes(struct placement *placement, struct bytes *notes);
 /* NULL: there is none. Borrowed until the next note. */
 const struct intent *placement_intent(const struct placement *placement, uint64_t number);
 const struct intent *placement_intent_for(const struct placement *placement, uint64_t id);
+struct incoming *placement_incoming(const struct placement *placement, uint32_t from, uint64_t number);
+bool placement_is_incoming(const struct placement *placement, uint64_t id);
 /* The receipt for this intent, or the floor if the number is below that. */
 const struct receipt *placement_receipt(const struct placement *placement, uint32_t from, uint64_t number);
 

@@ -10,6 +10,9 @@
 
 #include <stdio.h>
 
+/* The first piece is short, since the target may refuse the name. */
+enum { FIRST_PIECE_BYTES = 64 << 10, PIECE_BYTES = 512 << 10 };
+
 /* How a transfer has ended. */
 struct verdict {
     uint64_t session, message;
@@ -45,8 +48,6 @@ static int check_file(struct exec *exec, const struct tree_place *from)
         return refuse(exec, "they cannot change places");
     if (node_nlink(node) != (links ? 0 : 1))
         return refuse(exec, "all names of a file must be on one");
-    if (node_stored_bytes(node) > TRANSFER_BYTES_MAX)
-        return refuse(exec, "a file of more than 64 MiB cannot change its shard");
     if (companions_hindrance(exec->store, &(struct leaving){.id = node->id}))
         return refuse(exec, "a client whose session does not last has a lock on the file");
     return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
@@ -104,21 +105,36 @@ int transfer_begin(struct exec *exec, uint32_t to)
     return rc;
 }
 
-int transfer_pack(const struct store *store, const struct intent *intent, struct buf *bytes, struct carry *carry)
+/* Writes the piece at a position. *ret_next: as carry.next. */
+static int pack_piece(const struct node *node, uint64_t position, struct buf *bytes, uint64_t *ret_next)
 {
-    const struct node *node = tree_find(store->state.tree, intent->id);
-    int rc = node ? parcel_put_node(bytes, node, NULL) : 0;
-    bool is_long = rc > 0;
-    for (uint64_t at = 0; is_long && (rc = parcel_put_bytes(bytes, node, &at, node_size(node))) == 0;)
+    uint64_t at = position ? position - 1 : 0;
+    int rc = position ? 1 : parcel_put_node(bytes, node, NULL);
+    *ret_next = 0;
+    if (rc <= 0)
+        return rc;
+    while ((rc = parcel_put_bytes(bytes, node, &at, node_size(node))) == 0 &&
+           bytes->len < (position ? PIECE_BYTES : FIRST_PIECE_BYTES))
         continue;
+    *ret_next = rc == 0 && at < node_size(node) ? at + 1 : 0;
+    return rc < 0 ? rc : 0;
+}
+
+int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
+                  struct carry *carry)
+{
+    const struct node *node = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
+    int rc = node ? pack_piece(node, position, bytes, &carry->next) : 0;
     size_t effects_len = bytes->len;
-    if (rc >= 0)
+    if (rc == 0 && node && !carry->next)
         rc = companions_encode(bytes, store, &(struct leaving){.id = intent->id});
     if (rc < 0)
         return rc;
     carry->kind = CARRY_FILE;
     carry->number = intent->number;
     carry->run = intent->floor;
+    carry->id = node ? node->id : 0;
+    carry->position = position;
     carry->target = intent->target;
     carry->noreplace = intent->noreplace;
     carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;

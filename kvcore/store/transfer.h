@@ -12,6 +12,8 @@
  * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds
  * the stored answer or a verdict.
  *
+ * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming).
+ *
  * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
  * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a
  * floor, below which all intents to that target have ended: the target drops those receipts, and refuses those numbers.
@@ -39,8 +41,10 @@ int transfer_verdict(struct exec *exec);
 
 /* --- for the mover --- */
 
-/* Fills the fields of a CARRY_FILE, whose bytes go into the empty buffer. -ENOMEM. */
-int transfer_pack(const struct store *store, const struct intent *intent, struct buf *bytes, struct carry *carry);
+/* Fills the fields of the CARRY_FILE at this position, whose bytes go into the empty buffer. At CARRIED_DECIDED it only
+ * asks the target, which refuses unless it has taken the file. -ENOMEM. */
+int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
+                  struct carry *carry);
 
 /* Ends an intent as the target has decided: `error` is 0 if it has the file. After KV_MOVED and KV_BUSY the request
  * begins anew. -ENOSPC, -ENOMEM: the intent is still open. */

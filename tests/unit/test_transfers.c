@@ -126,10 +126,65 @@ static void the_file_is_not_packed_again_and_again(void **state)
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
     for (int i = 0; i < 1000; i++)
         pair_step(pair);
-    assert_in_range(offered_bytes, sizeof data, 2 * sizeof data);
+    assert_in_range(offered_bytes, 1, sizeof data / 4);
     pair->sides->io.carry = side_carry;
     pair_settle(pair);
     assert_int_equal(attr_of(pair, "far").size, sizeof data);
+}
+
+/* --- long files --- */
+
+enum { LONG_BYTES = 3000000 };
+
+static char long_value[LONG_BYTES];
+
+/* Returns when the target has a part of the file. */
+static uint64_t begin_long_rename(struct pair *pair)
+{
+    struct kv_request set = on_key(KV_OP_SET, "m");
+    for (size_t i = 0; i < LONG_BYTES; i++)
+        long_value[i] = (char)(i % 251);
+    set.value = bytes_make(long_value, LONG_BYTES);
+    put(pair, "far", "old");
+    move_key(pair, "far");
+    assert_int_equal(ask(pair, set), 0);
+    uint64_t id = attr_of(pair, "m").id;
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
+    for (int i = 0; i < 3; i++)
+        pair_step(pair);
+    assert_non_null(tree_find(pair->sides[1].store.state.tree, id));
+    return id;
+}
+
+static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void **state)
+{
+    struct pair *pair = *state;
+    struct side *target = &pair->sides[1];
+    size_t released = 0, at = 0;
+    uint64_t id = begin_long_rename(pair);
+    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .node = kv_ref_id(id)}), -ESTALE);
+    expect_contents(pair, "far", "old");
+    store_release_orphans(&target->store, SIZE_MAX, &released);
+    assert_int_equal(released, 0);
+    cluster_lead(&target->store.cluster);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), 0);
+    assert_int_equal(pair->reply.bytes, LONG_BYTES);
+    for (size_t i = 0; i < pair->reply.count; at += pair->reply.pieces[i++].len)
+        assert_memory_equal(pair->reply.pieces[i].data, long_value + at, pair->reply.pieces[i].len);
+    assert_int_equal(target->store.state.placement.incoming_count, 0);
+}
+
+static void a_target_that_fills_up_keeps_no_piece(void **state)
+{
+    struct pair *pair = *state;
+    struct store *target = &pair->sides[1].store;
+    uint64_t id = begin_long_rename(pair);
+    target->options.memory_bytes_max = store_used(target);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), -ENOSPC);
+    assert_null(tree_find(target->state.tree, id));
+    assert_int_equal(attr_of(pair, "m").size, LONG_BYTES);
+    expect_contents(pair, "far", "old");
 }
 
 int main(void)
@@ -141,6 +196,8 @@ int main(void)
         PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
         PAIR_TEST(other_keys_expire_and_are_freed_meanwhile),
         PAIR_TEST(the_file_is_not_packed_again_and_again),
+        PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
+        PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
