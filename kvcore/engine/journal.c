@@ -59,6 +59,7 @@ static void fail(struct journal *journal, int error)
 
 static void tell_news(struct journal *journal)
 {
+    journal->news_written = aof_written(journal->aof);
     if (journal->on_news)
         journal->on_news(journal);
 }
@@ -187,7 +188,7 @@ int journal_write(struct journal *journal)
         fail(journal, rc);
     else if (rc == 0 && journal_error(journal) == 0)
         journal->told = false;
-    if (rc == 0 && before != wanted)
+    if (rc == 0 && journal->news_written != wanted) /* a long record was written as it was appended */
         tell_news(journal);
     return rc;
 }
@@ -324,7 +325,7 @@ void journal_share(struct journal *journal, bool shared)
 
 void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch)
 {
-    *journal = (struct journal){.loop = loop, .aof = aof, .shared = store->shared};
+    *journal = (struct journal){.loop = loop, .aof = aof, .news_written = aof_written(aof), .shared = store->shared};
     /* Reserves room for deletes on a full disk; if there is too little, as much as there is. */
     for (uint64_t bytes = JOURNAL_RESERVE_BYTES; bytes && aof_room(aof, bytes) < 0; bytes /= 2)
         continue;

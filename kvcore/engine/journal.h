@@ -46,6 +46,7 @@ struct journal {
     /* The fields below are private. */
     struct sync_gate synced, replicated; /* answers that wait; `replicated`: for the shard */
     uint64_t sync_wanted;                /* somebody waits until the log is synced up to here */
+    uint64_t news_written;               /* how far the log was written at the last on_news */
     bool shared;
     uint64_t committed, committed_synced; /* if shared: how far the shard is */
     bool told;                            /* it was logged that the log is broken */

@@ -33,6 +33,14 @@ start_shard() {
     says 1 ENOENT on b --replica get '{x}a'
 }
 
+@test "a long value goes to the replica at once, not with the next sync" {
+    start_shard a b
+    random_file "$T/long" 300000
+    before=$(on a info --json | jq .persistence.log_syncs)
+    for _ in {1..10}; do on a set long <"$T/long"; done
+    [ "$(on a info --json | jq .persistence.log_syncs)" -lt $((before + 8)) ] # there is one a second
+}
+
 @test "kv replicaof makes a running node a replica, and kv replicas shows the members" {
     start_node a
     start_node b
