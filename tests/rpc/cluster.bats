@@ -355,6 +355,33 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     wait_until kv cluster check
 }
 
+@test "a file of 68 MiB is renamed between shards whole, also while their primaries are killed" {
+    start_cluster 3 1
+    keys=("$(key_of 1)" "$(key_of 2)")
+    for _ in {1..17}; do head -c 4M /dev/urandom | tee -a "$T/long" | kv append "${keys[0]}" >/dev/null; done
+    nodes=$(cluster_status '[.shards[].nodes] | add')
+    victims=(0)
+    [ -z "${KV_CLUSTER_LONG:-}" ] || victims+=(1 2 2 1)
+    for victim in "${victims[@]}"; do
+        wait_until status_is '.shards[].state' 'ok ok ok'
+        ((victim == 0)) || name=$(primary_of "$victim")
+        kv mv "${keys[@]}" 3>&- &
+        NODE_PID[mover]=$!
+        if ((victim)); then
+            sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
+            kill_node "$name"
+        fi
+        wait "${NODE_PID[mover]}"
+        unset 'NODE_PID[mover]'
+        ((victim == 0)) || start_node "$name"
+        is "${keys[1]}" kv ls
+        kv get "${keys[1]}" | cmp - "$T/long"
+        keys=("${keys[1]}" "${keys[0]}")
+    done
+    wait_until status_is '[.shards[].nodes] | add' "$nodes" # no piece is left
+    wait_until cluster_is_sound
+}
+
 @test "slots keep moving while their sources, targets and sentinels are killed" {
     is_long
     start_cluster 3 1
