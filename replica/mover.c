@@ -7,6 +7,7 @@
 enum {
     SWEEP_NODES = 256,
     SWEEP_FULL_MS = 1000,
+    STALLED_POLL_MS = 1000,
     READ_MOVING_MS = 500,
     READ_ARRIVED_MS = 100, /* the source tells the target; this is in case it has failed */
     HEDGE_MS = 150,        /* then a swap goes to another sentinel as well */
@@ -245,6 +246,8 @@ int64_t mover_step(struct mover *mover, int64_t now_ms)
     tell_target(mover);
     move_step(mover);
     sendings_step(mover);
+    if (store_drop_stalled(store, now_ms))
+        mover_wake_in(mover, STALLED_POLL_MS);
     mind_register(mover);
     if (!store->cluster.is_swept)
         mover_wake_in(mover, store_sweep(store, SWEEP_NODES) ? 0 : SWEEP_FULL_MS);

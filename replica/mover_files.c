@@ -63,7 +63,7 @@ void sending_answered(struct mover *mover, struct sending *sending, const struct
         sending->pause_ms = 0;
         return;
     }
-    end(mover, sending, carried->error == -ENOENT && sending->given_up ? sending->given_up : carried->error,
+    end(mover, sending, carried->error == KV_BUSY && sending->given_up ? sending->given_up : carried->error,
         carried->text);
 }
 

@@ -137,7 +137,7 @@ static const char *hindrance(struct mover *mover, const struct leaving *leaving,
     if (!is_walked || progress.end - progress.acknowledged > BATCH_BYTES)
         return "the slots change faster than the target takes them";
     if (has_transfer(mover, leaving))
-        return "a file is being renamed to a shard that does not answer";
+        return "a file is still being renamed to another shard";
     return store_reaps(mover->store) ? "expired directories are still being removed" : NULL;
 }
 

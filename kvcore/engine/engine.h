@@ -107,7 +107,7 @@ bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, co
 /* The same, but returns when loading is done. Negative with a sentence in `why`. */
 int engine_load_now(struct engine *engine, char *why, size_t why_bytes);
 bool engine_is_loading(const struct engine *engine);
-/* Was the directory copied since a node last ran in it? To be asked before loading. */
+/* Was the directory copied since a node last ran in it, or does it lack node.conf? To be asked before loading. */
 bool engine_is_copied(const struct engine *engine);
 /* Has the start proved that there is everything that was ever written? */
 bool engine_is_whole(const struct engine *engine);

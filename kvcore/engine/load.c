@@ -275,7 +275,8 @@ bool engine_is_copied(const struct engine *engine)
 {
     struct nodeconf conf;
     char why[sizeof engine->loading.why];
-    return engine->disk && nodeconf_load(engine->disk, &conf, why, sizeof why) == 0 && conf.is_copy;
+    int rc = engine->disk ? nodeconf_load(engine->disk, &conf, why, sizeof why) : -ENODEV;
+    return rc == -ENOENT || (rc == 0 && conf.is_copy);
 }
 
 /* Gives the recovered state to the store. */
@@ -291,11 +292,13 @@ static int take_over(struct engine *engine, char *why, size_t why_bytes)
                  error_text(loading->placement_rc));
         return loading->placement_rc;
     }
-    if (engine->guards_slots && !loading->reloads && loading->conf.is_copy && loading->state.placement.map) {
-        snprintf(why, why_bytes,
-                 "this data directory is a copy from a node of a cluster: it would serve slots that may have another "
-                 "owner. If its shard has another member, start an empty node with --replica-of instead. If no other "
-                 "node has the shard's data, and no slot has moved since the copy, start once with --restored=yes");
+    bool is_copy = loading->conf.is_copy || loading->is_new;
+    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.placement.map) {
+        snprintf(
+            why, why_bytes,
+            "this data directory is a copy from a node of a cluster: it would serve slots that may have another "
+            "owner. If its shard has another member, start an empty node with --replica-of instead. If no other "
+            "node has the shard's data, and no slot has moved since the copy, start kvcored once with --restored=yes");
         return -EPERM;
     }
     bool tells_what_is_written = engine->store.options.durability != DURABILITY_MEMORY;

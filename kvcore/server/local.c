@@ -274,8 +274,11 @@ static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
 int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local, char *why,
                size_t why_bytes)
 {
-    struct engine_options options = {
-        .dir = dir, .mode = "embedded", .keeping = *keeping, .history_bytes = HISTORY_BYTES_DEFAULT};
+    struct engine_options options = {.dir = dir,
+                                     .mode = "embedded",
+                                     .keeping = *keeping,
+                                     .history_bytes = HISTORY_BYTES_DEFAULT,
+                                     .guards_slots = true};
     char name[NAME_MAX + 1];
     if (datadir_is_foreign(dir, name, sizeof name)) {
         snprintf(why, why_bytes,

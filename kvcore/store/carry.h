@@ -62,6 +62,7 @@ int carried_decode(struct bytes bytes, struct carried *ret_carried);
 /* --- for the receiving side --- */
 
 struct exec;
+struct store;
 
 enum { CARRY_LATER = 1 };
 
@@ -78,5 +79,8 @@ int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t
 uint64_t carry_lead(const struct exec *exec, const struct carry *carry);
 /* Decides on a CARRY_FILE (exec_take.c). Negative: it is not decided. */
 int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried);
+/* Refuses the long files of which no piece has come for long: their source may be gone for good. True: some are still
+ * coming, so it is to be called again. */
+bool store_drop_stalled(struct store *store, int64_t now_ms);
 
 #endif

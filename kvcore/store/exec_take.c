@@ -5,6 +5,8 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/parcel.h"
 
+enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */
+
 /* Two renames that want each other's files would wait for ever. So only the one from the lower shard waits. */
 static int meet_intent(const struct carry *carry, struct carried *carried)
 {
@@ -115,6 +117,13 @@ static int ask_from(struct carried *carried, uint64_t position)
     return CARRY_LATER;
 }
 
+/* The file has got its name, and there was no memory for the receipt. */
+static bool is_installed(const struct tree *tree, const struct incoming *incoming)
+{
+    const struct node *node = incoming ? tree_find(tree, incoming->id) : NULL;
+    return node && node_nlink(node) > 0;
+}
+
 /* Removes the pieces that have come. */
 static void drop_pieces(struct exec *exec, const struct incoming *incoming)
 {
@@ -155,7 +164,37 @@ static int take_piece(struct exec *exec, const struct carry *carry, struct carri
     struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
     incoming->term = exec->store->cluster.terms;
     incoming->position = carry->next;
+    incoming->stalled_ms = 0;
     return ask_from(carried, carry->next);
+}
+
+/* To refuse is always safe. A source that is still there hears KV_BUSY, and begins anew. */
+static int give_up(struct store *store, const struct incoming *incoming)
+{
+    if (!store_may_shrink(store, RECORD_NAME_BYTES))
+        return -ENOSPC;
+    struct buf note = {0};
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    const struct receipt receipt = {incoming->from, incoming->number, is_installed(exec.tree, incoming) ? 0 : KV_BUSY,
+                                    false};
+    exec_stamp(&exec);
+    drop_pieces(&exec, incoming);
+    int rc = exec_note(&exec, placement_note_receipt(&note, &receipt, 0, 0), &note);
+    exec_end(&exec);
+    return rc;
+}
+
+bool store_drop_stalled(struct store *store, int64_t now_ms)
+{
+    struct placement *placement = &store->state.placement;
+    for (size_t i = placement->incoming_count; i-- > 0;) {
+        struct incoming *incoming = &placement->incomings[i];
+        if (!incoming->stalled_ms)
+            incoming->stalled_ms = now_ms + STALLED_MS;
+        else if (now_ms >= incoming->stalled_ms && give_up(store, incoming) < 0)
+            break;
+    }
+    return placement->incoming_count > 0;
 }
 
 /* --- the decision --- */
@@ -168,8 +207,10 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
     struct tree_place place;
     if (placement->receipt_count + placement->incoming_count >= RECEIPTS_MAX && !incoming)
         return carry_later(carried, "it remembers too many renames");
+    if (is_installed(exec->tree, incoming))
+        return 0;
     if (!carry->id)
-        return -ENOENT;
+        return carry->position == CARRIED_DECIDED ? KV_BUSY : -ENOENT;
     if ((incoming && incoming->id != carry->id) || (carry->position == 0 && carry->effects.len == 0))
         return -EPROTO;
     uint64_t position = position_of(exec, carry);

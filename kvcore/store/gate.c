@@ -173,7 +173,9 @@ static int judge_one(struct exec *exec, const struct kv_ref *ref)
     int slot;
     enum gate gate = gate_judge(exec->store, ref, &slot);
     if (gate == GATE_ELSEWHERE)
-        return slot < 0 && placement_of(exec)->has_all ? PASSES : send_away(exec, slot);
+        return slot < 0 && placement_of(exec)->has_all && !placement_is_incoming(placement_of(exec), ref->id)
+                   ? PASSES
+                   : send_away(exec, slot);
     if (gate == GATE_OPEN && !(placement_of(exec)->intent_count && meets_transfer(exec, ref)))
         return PASSES;
     return claims_lock(exec) ? PASSES : PARKS;

@@ -51,6 +51,7 @@ struct incoming {
     uint32_t from;
     uint64_t number, id;
     uint64_t term, position; /* how far it is, known to the primary of that cluster.terms alone; not stored */
+    int64_t stalled_ms;      /* when it is given up, unless a piece comes; 0: one has just come; not stored */
 };
 
 /* Zeroed: in no cluster. */

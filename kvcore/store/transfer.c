@@ -139,7 +139,7 @@ int transfer_pack(const struct store *store, const struct intent *intent, uint64
     carry->noreplace = intent->noreplace;
     carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;
     carry->effects = bytes_make(bytes->data, effects_len);
-    carry->companions = bytes_make(bytes->data + effects_len, bytes->len - effects_len);
+    carry->companions = bytes->len ? bytes_make(bytes->data + effects_len, bytes->len - effects_len) : carry->effects;
     return 0;
 }
 

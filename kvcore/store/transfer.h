@@ -12,7 +12,8 @@
  * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds
  * the stored answer or a verdict.
  *
- * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming).
+ * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming). It drops
+ * them, and refuses, when no more come.
  *
  * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
  * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a

@@ -342,9 +342,12 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     fill
     stop_node n1a
     cp -a "$T/n1a" "$T/copy"
+    cp -a "$T/n1a" "$T/image"
+    rm "$T/image/node.conf"
     for _ in 1 2; do says 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0; done
     run timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0
     [[ $output != *'sentinel listens'* ]]
+    says 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/image" --listen 127.0.0.1:0
     rm -r "${T:?}/n1a"
     mv "$T/copy" "$T/n1a"
     start_node n1a --restored=yes

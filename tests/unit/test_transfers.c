@@ -187,6 +187,20 @@ static void a_target_that_fills_up_keeps_no_piece(void **state)
     expect_contents(pair, "far", "old");
 }
 
+static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void **state)
+{
+    struct pair *pair = *state;
+    struct side *target = &pair->sides[1];
+    uint64_t id = begin_long_rename(pair);
+    for (int seconds = 0; seconds < 40; seconds++, pair->now_ms += 1000) /* the source stands still */
+        side_step(target, pair->sides);
+    assert_null(tree_find(target->store.state.tree, id));
+    assert_int_equal(target->store.state.placement.incoming_count, 0);
+    expect_contents(pair, "far", "old");
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(attr_of(pair, "far").size, LONG_BYTES);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -198,6 +212,7 @@ int main(void)
         PAIR_TEST(the_file_is_not_packed_again_and_again),
         PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
         PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
+        PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
