@@ -130,14 +130,6 @@ bool client_in_cluster(const struct client *client) { return client->in_cluster;
 
 bool client_is_routed(const struct client *client) { return client->router; }
 
-void client_refresh_map(struct client *client, uint64_t version)
-{
-    if (client->router)
-        router_refresh(client->router, version);
-    if (!client_map(client) && !TAILQ_EMPTY(&client->members))
-        channel_ask_identity(TAILQ_FIRST(&client->members)->channel);
-}
-
 static int deal_slots(struct client *client, uint32_t left_out)
 {
     const struct slot_map *before = router_map(client->router);

@@ -125,9 +125,6 @@ struct backend *client_backend(struct client *client);
  * or the map has not been read yet; client_await waits for it. Borrowed until the loop runs again. */
 const struct slot_map *client_map(const struct client *client);
 
-/* Reads the map again soon, unless the client has `version` or a later one. 0: in any case. */
-void client_refresh_map(struct client *client, uint64_t version);
-
 /* For kv+hash://: the keys of this shard go to the other nodes, or no longer do. Leaving it out breaks the connection
  * to it. -EINVAL: there is no such shard, or the address is of another kind; -ENOMEM. */
 int client_leave_out(struct client *client, uint32_t shard, bool left_out);

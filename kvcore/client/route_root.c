@@ -230,6 +230,17 @@ static bool is_redirect(const struct route *part)
     return part && part->answer.reply.error == KV_MOVED && part->answer.reply.stamp;
 }
 
+/* True: the part has failed, so the parent has ended or begins again. */
+static bool passes_on_error(struct route *parent, struct route *part)
+{
+    bool has_failed = part->answer.reply.error;
+    if (is_redirect(part))
+        route_again_later(parent, part->pinned, &part->answer.reply);
+    else if (has_failed)
+        route_finish(parent, &part->answer.reply);
+    return has_failed;
+}
+
 static void on_stat(struct route *parent, struct route *part)
 {
     struct kv_reply reply = {.kind = KV_REPLY_ATTR};
@@ -279,14 +290,8 @@ static void on_changed_first(struct route *parent, struct route *part)
 {
     struct kv_request request = parent->request;
     struct router_shard *shard;
-    if (is_redirect(part)) {
-        route_again_later(parent, part->pinned, &part->answer.reply);
+    if (passes_on_error(parent, part))
         return;
-    }
-    if (part->answer.reply.error) {
-        route_finish(parent, &part->answer.reply);
-        return;
-    }
     request.options &= ~(KV_OPT_NX | KV_OPT_XX | KV_OPT_IF_OWNER);
     TAILQ_FOREACH(shard, &parent->router->shards, list)
         if (shard->in_map && shard != part->pinned && !route_add_part(parent, &request, shard))
@@ -371,14 +376,8 @@ static void on_page(struct route *parent, struct route *part)
 {
     struct merged_page page = {.by_cookie = parent->request.op == KV_OP_READDIR};
     int rc = 0;
-    if (is_redirect(part)) {
-        route_again_later(parent, part->pinned, &part->answer.reply);
+    if (passes_on_error(parent, part))
         return;
-    }
-    if (part->answer.reply.error) {
-        route_finish(parent, &part->answer.reply);
-        return;
-    }
     if (parent->open)
         return;
     TAILQ_FOREACH(part, &parent->parts, sibling)
