@@ -61,12 +61,7 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_number(fields, "clients.connections_max", proxy->settings->connections_max);
     fields_number(fields, "clients.accepted", proxy->accepted);
     fields_number(fields, "clients.refused", proxy->refused);
-    fields_number(fields, "net.bytes_in", proxy->hub.bytes_in);
-    fields_number(fields, "net.bytes_out", proxy->hub.bytes_out);
-    fields_number(fields, "net.reads", proxy->hub.reads);
-    fields_number(fields, "net.writes", proxy->hub.writes);
-    fields_number(fields, "net.input_bytes", proxy->hub.input_bytes);
-    fields_number(fields, "net.output_bytes", proxy->hub.output_bytes);
+    conn_hub_add_info(&proxy->hub, fields);
 }
 
 /* Answers hello or info. */

@@ -3,6 +3,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/fields.h"
 
 #include <fcntl.h>
 #include <signal.h>
@@ -59,6 +60,16 @@ err:
     decoder_free(hub->decoder);
     *hub = (struct conn_hub){0};
     return rc;
+}
+
+void conn_hub_add_info(const struct conn_hub *hub, struct kv_fields *fields)
+{
+    fields_number(fields, "net.bytes_in", hub->bytes_in);
+    fields_number(fields, "net.bytes_out", hub->bytes_out);
+    fields_number(fields, "net.reads", hub->reads);
+    fields_number(fields, "net.writes", hub->writes);
+    fields_number(fields, "net.input_bytes", hub->input_bytes);
+    fields_number(fields, "net.output_bytes", hub->output_bytes);
 }
 
 void conn_hub_close(struct conn_hub *hub)

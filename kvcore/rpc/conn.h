@@ -75,6 +75,10 @@ int conn_hub_init(struct conn_hub *hub, uv_loop_t *loop);
  * bounds the number of such answers. Uncorking sends all answers; after that every paused connection continues. */
 void conn_hub_cork(struct conn_hub *hub, bool corked);
 
+/* Adds the section `net` of `info`. */
+struct kv_fields;
+void conn_hub_add_info(const struct conn_hub *hub, struct kv_fields *fields);
+
 /* Call it after the last on_close. The loop must turn once more before the loop itself is closed. */
 void conn_hub_close(struct conn_hub *hub);
 

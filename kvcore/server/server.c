@@ -64,12 +64,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
     fields_number(fields, "clients.refused", server->refused);
-    fields_number(fields, "net.bytes_in", server->hub.bytes_in);
-    fields_number(fields, "net.bytes_out", server->hub.bytes_out);
-    fields_number(fields, "net.reads", server->hub.reads);
-    fields_number(fields, "net.writes", server->hub.writes);
-    fields_number(fields, "net.input_bytes", server->hub.input_bytes);
-    fields_number(fields, "net.output_bytes", server->hub.output_bytes);
+    conn_hub_add_info(&server->hub, fields);
 }
 
 static void before_flush(struct conn_hub *hub)
