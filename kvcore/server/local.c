@@ -296,6 +296,15 @@ int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, 
     rc = engine_load_now(&local->engine, why, why_bytes);
     if (rc < 0)
         goto err_engine;
+    const struct placement *placement = &local->engine.store.state.placement;
+    if (placement->map && !placement->has_all) {
+        snprintf(why, why_bytes,
+                 "'%s' holds one shard of a cluster, so only a part of the tree: start kvcored on it, and mount its "
+                 "address kv://HOST:PORT",
+                 dir);
+        rc = -EINVAL;
+        goto err_engine;
+    }
     rc = listen_in(local, loop, dir);
     if (rc < 0) {
         snprintf(why, why_bytes, "cannot serve '%s': %s", dir, error_text(rc));

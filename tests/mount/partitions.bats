@@ -121,3 +121,14 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     echo last >"$M/f50"
     is last kv get f50
 }
+
+@test "the directory of one shard is not mounted as a store, nor is a copy of it" {
+    start_cluster 2
+    stop_node n1a
+    mkdir "$T/alone"
+    cp -a "$T/n1a" "$T/copy"
+    says 1 'holds one shard of a cluster' kvfs "$T/n1a" "$T/alone"
+    says 1 'is a copy from a node of a cluster' kvfs "$T/copy" "$T/alone"
+    start_node n1a
+    wait_until cluster_is_sound
+}
