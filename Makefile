@@ -220,6 +220,8 @@ packages:
 $(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
 $(BUILD)/obj/sentinel/http.o: CPPFLAGS += $(CURL_CFLAGS)
 $(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS)
+# Optimized, most of these take longer to compile than to run.
+$(BUILD)/obj/tests/unit/test_%.o: CFLAGS += -Og
 
 $(BUILD)/obj/%.o: %.c Makefile | packages
 	@mkdir -p $(@D)

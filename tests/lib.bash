@@ -33,13 +33,14 @@ setup_kvfs() {
 
 # wait_until COMMAND...: until it succeeds, for WAIT_S (default 30) seconds; fails when it never did.
 wait_until() {
-    local deadline=$((SECONDS + ${WAIT_S:-30}))
+    local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
     until "$@"; do
         if [ $SECONDS -ge $deadline ]; then
             echo "waited ${WAIT_S:-30} s in vain for: $*"
             return 1
         fi
-        sleep 0.02
+        # Each try starts programs, which take the cores from the other tests.
+        if ((++wait_tries < 4)); then sleep 0.02; else sleep 0.1; fi
     done
 }
 

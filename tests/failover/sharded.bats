@@ -4,22 +4,11 @@
 
 load ../lib
 load ../crash/hosts
+load rounds
 
-setup() {
-    local missing
-    setup_kvfs
-    missing=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)} || true
-    [ -z "$missing" ] || skip "$missing"
-    LOGS=${KV_FAILOVER_LOGS:-$T}/$BATS_TEST_NUMBER
-    mkdir -p "$LOGS"
-    start_network a b c d e f
-}
+setup() { setup_rounds a b c d e f; }
 
-teardown() {
-    tail -n 25 "$LOGS"/*.log || true
-    stop_network
-    teardown_kvfs
-}
+teardown() { teardown_rounds; }
 
 @test "a cluster survives the loss of a host and kills during moves, and its clients keep what they hold" {
     local faults name hosts=()
