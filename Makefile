@@ -62,7 +62,7 @@ LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard $1))
 MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c kvcore/proxy/main.c sentinel/main.c fsd/main.c)
-CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
+CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc access coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
 FSD := $(filter-out $(MAINS),$(call objects,fsd/*.c))
 LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a

@@ -76,6 +76,12 @@
 #define COVER_AREAS_MAX     512 /* areas in which a session is known to have leases, or locks; beyond that: anywhere */
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 
+/* Users (kvcore/access/users.h) */
+#define USERS_MAX       65536
+#define USER_NAME_BYTES 64  /* with its end */
+#define USER_HASH_BYTES 384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
+#define USER_GRANTS_MAX 256 /* rights of one user */
+
 /* Locks (kvcore/base/locks.h) */
 #define LOCKS_MAX   (1u << 20) /* held by all sessions together */
 #define HOLDERS_MAX (1u << 16) /* open files and processes that have locks, on one mount */

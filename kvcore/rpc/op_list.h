@@ -36,9 +36,10 @@
     /* connection and server */                                                                                        \
     X(HELLO, "hello", "",                                                                                              \
       KV_OPT_CLIENT | KV_OPT_PASSWORD | KV_OPT_LEASE | KV_OPT_SESSION | KV_OPT_HOST | KV_OPT_REPLICA |                 \
-          KV_OPT_MONITOR | KV_OPT_SHARD,                                                                               \
+          KV_OPT_MONITOR | KV_OPT_SHARD | KV_OPT_USER,                                                                 \
       KV_OP_I | KV_OP_A | KV_OP_L, MAP)                                                                                \
     X(BYE, "bye", "", 0, KV_OP_I | KV_OP_L, NIL)                                                                       \
+    X(WHOAMI, "whoami", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                                \
     X(CLAIM, "claim", "?N", 0, KV_OP_I, NIL)                                                                           \
     X(PING, "ping", "", 0, KV_OP_I | KV_OP_L, TEXT)                                                                    \
     X(RECALLED, "recalled", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
@@ -191,6 +192,7 @@
     X(MAP, "map", UINT, map_version)                                                                                   \
     X(SHARD, "shard", UINT32, shard)                                                                                   \
     X(CURSOR, "cursor", BYTES, after)                                                                                  \
-    X(SPLIT, "split", BOOL, op)
+    X(SPLIT, "split", BOOL, op)                                                                                        \
+    X(USER, "user", BYTES, user)
 
 #endif

@@ -98,6 +98,7 @@ struct kv_request {
     struct bytes after;
     struct bytes groups; /* the caller's groups, 4 bytes each, little endian */
     struct bytes host;   /* hello: identifies the client's running kernel */
+    struct bytes user;   /* hello: whose password it is */
     uint64_t owner;      /* the owner of a lock */
     uint32_t pid;        /* the process that asks for a lock */
     uint32_t round;      /* how often the client's message ids have come round: the upper half of the change's number */

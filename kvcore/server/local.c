@@ -261,7 +261,8 @@ static bool wants(struct store_keeper *keeper, uint64_t id)
 static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
 {
     char path[PATH_MAX], why[ERROR_TEXT_BYTES];
-    struct server_options options = {CONNECTIONS_DEFAULT, INPUT_TOTAL_BYTES_DEFAULT};
+    struct server_options options = {.connections_max = CONNECTIONS_DEFAULT,
+                                     .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     int rc = server_new(loop, &local->engine.store, &options, &local->server);
     if (rc < 0)
         return rc;

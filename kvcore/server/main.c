@@ -210,7 +210,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
 static int start(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
-                                    .password = config->password,
+                                    .needs_login = config->password[0],
                                     .mode = "server",
                                     .keeping = config->keeping,
                                     .lease_ms = config->lease_ms,
@@ -218,7 +218,7 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
                                     .member =
                                         config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
                                     .history_bytes = config->history_bytes};
-    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
+    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT, config->password};
     tell_directory(engine.dir);
     int rc = engine_open(&daemon->engine, &daemon->loop, &engine, why, why_bytes);
     if (rc < 0)

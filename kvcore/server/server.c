@@ -7,6 +7,7 @@
 #include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/listeners.h"
+#include "kvcore/rpc/password.h"
 #include "kvcore/server/outbox.h"
 #include "kvcore/server/parked.h"
 
@@ -341,7 +342,7 @@ static void follow(struct peer *peer, const struct store_outcome *outcome)
 static bool is_for_service(const struct peer *peer, const struct message *message)
 {
     return peer->server->service && message->error == 0 && kv_op_info(message->request.op)->flags & KV_OP_M &&
-           peer->session->authenticated;
+           store_may_administer(peer->session);
 }
 
 /* The service may set the connection apart. So what the store has answered before must be ready to leave. */
@@ -457,6 +458,15 @@ static void unpark(struct server *server)
     }
 }
 
+static void log_in(struct peer *peer, const struct message *message)
+{
+    const char *password = peer->server->options.password;
+    const struct kv_request *request = &message->request;
+    if (message->error == 0 && request->op == KV_OP_HELLO && request->options & KV_OPT_PASSWORD && password &&
+        password_matches(password, request->value))
+        store_session_login(peer->server->store, peer->session, NULL);
+}
+
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
@@ -468,6 +478,8 @@ static void on_message(struct conn *conn, const struct message *message)
     peer->session->heard_ms = clock_mono_ms(server->store->options.clock);
     if (peer->session->member.joined)
         coherence_heard(server->store->coherence, &peer->session->member);
+    if (!peer->session->authenticated)
+        log_in(peer, message);
     if (is_for_service(peer, message)) {
         pass_on(peer, message);
         return;

@@ -18,6 +18,7 @@ struct server;
 struct server_options {
     uint32_t connections_max;
     uint64_t input_bytes_max; /* incomplete requests of all connections together */
+    const char *password;     /* NULL or "": none; borrowed */
 };
 
 /* -ENOMEM. The store is borrowed and must outlive the server. */

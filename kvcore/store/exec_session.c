@@ -4,7 +4,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/host.h"
 #include "kvcore/base/version.h"
-#include "kvcore/rpc/password.h"
 #include "kvcore/store/exec.h"
 
 #include <sys/random.h>
@@ -14,7 +13,7 @@
 void store_session_begin(struct store *store, struct session *session)
 {
     *session = (struct session){.id = ++store->next_session};
-    session->authenticated = !store->options.password || !store->options.password[0];
+    session->authenticated = !store->options.needs_login;
     session->begun_ms = session->heard_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
@@ -153,10 +152,7 @@ struct session *store_next_lost(struct store *store)
 static int authenticate(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct session *session = exec->session;
-    if (!session->authenticated && request->options & KV_OPT_PASSWORD)
-        session->authenticated = password_matches(exec->store->options.password, request->value);
-    if (session->authenticated)
+    if (exec->session->authenticated)
         return 0;
     return kv_reply_fail(exec->reply, KV_NOAUTH, "hello: %s",
                          request->options & KV_OPT_PASSWORD ? "the password is wrong" : "a password is required");
@@ -212,6 +208,8 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
     struct lasting *lasting = key ? sessions_find(&store->state.sessions, key) : NULL;
     if (exec->session->lasting)
         return kv_reply_fail(exec->reply, -EINVAL, "hello: this connection has a lasting session already");
+    if (lasting && lasting->session.user_is_known && lasting->session.user != exec->session->user)
+        lasting = NULL; /* another user's: its locks, nodes and answers are not for this one */
     *ret_resumed = lasting;
     *ret_lapsed = lasting && lasting->lapsed;
     if (lasting) {
@@ -226,7 +224,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
         if (rc < 0)
             return rc;
     }
-    lasting->session.authenticated = true;
+    store_session_login(store, &lasting->session, exec->session->user);
     exec->outcome->session = lasting;
     return 0;
 }

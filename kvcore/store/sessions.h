@@ -36,6 +36,7 @@
 #ifndef KV_STORE_SESSIONS_H
 #define KV_STORE_SESSIONS_H
 
+#include "kvcore/access/users.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/base/locks.h"
 #include "kvcore/coherence/coherence.h"
@@ -47,6 +48,8 @@
 /* The client of a request: one for each connection or mount. */
 struct session {
     uint64_t id;
+    const struct user *user; /* NULL: the client may do everything */
+    bool user_is_known;      /* false until a client logs in, which for a lasting session is since the last restart */
     bool authenticated;
     bool reads_replica;            /* the client has said that it only reads, and may do so from a replica */
     char client[64];               /* the client's name for itself */

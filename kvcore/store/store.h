@@ -95,7 +95,7 @@ TAILQ_HEAD(lock_requests, lock_request);
 struct store_options {
     uint64_t memory_bytes_max;  /* beyond this, changes that need memory fail with ENOSPC, ... */
     enum evict_policy eviction; /* ... unless this policy finds files to evict */
-    const char *password;       /* NULL or "": none; borrowed */
+    bool needs_login;           /* a session may do nothing until store_session_login */
     uint64_t hash_seed;
     uint32_t root_uid, root_gid, root_mode;
     struct clock *clock;
@@ -227,6 +227,14 @@ uint64_t store_used(const struct store *store);
 
 /* Begins a session. Its id is unique within a run of the store. */
 void store_session_begin(struct store *store, struct session *session);
+/* The session's client has proved to be `user`, who is borrowed until store_use_users; NULL: it has given the node's
+ * password, and may do everything. Call it before the store gets that client's `hello`. */
+void store_session_login(struct store *store, struct session *session, const struct user *user);
+/* Every user's session goes by the line of that name in `users` (may be NULL) from now on, and may do nothing if there
+ * is none. The table before must still be valid; this one is borrowed until the next call. */
+void store_use_users(struct store *store, const struct users *users);
+/* May the session do all that the node's password allows? Operations with the flag KV_OP_M need that. */
+bool store_may_administer(const struct session *session);
 /* Ends a session and releases everything that it held. */
 void store_session_end(struct store *store, struct session *session);
 /* The session's connection is gone. The session ends, unless it is a lasting one whose client has not said bye: that

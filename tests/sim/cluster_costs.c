@@ -18,7 +18,7 @@ static uint64_t messages(void) { return universe.result.counts.messages + 2 * un
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     last_error = reply->error;
-    OWNER_OF(call, struct user, pending)->is_busy = false;
+    OWNER_OF(call, struct actor, pending)->is_busy = false;
 }
 
 static struct kv_ref key_of(unsigned number, char name[16])
@@ -29,7 +29,7 @@ static struct kv_ref key_of(unsigned number, char name[16])
 static void ask(enum kv_op op, unsigned number, unsigned other)
 {
     char names[2][16];
-    struct user *user = universe.users;
+    struct actor *user = universe.users;
     const struct kv_request request = {
         .op = op, .node = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
     user->is_busy = true;

@@ -130,7 +130,7 @@ void sim_end(void)
 {
     universe.result.counts.virtual_ms = (uint64_t)(universe.now_ms - START_MS);
     universe.is_working = universe.tells = false;
-    for (struct user *user = universe.users; user < universe.users + SIM_USERS; user++)
+    for (struct actor *user = universe.users; user < universe.users + SIM_USERS; user++)
         user_close(user);
     for (unsigned number = 1; number <= SIM_SHARDS_MAX && universe.shards[number]; number++)
         sim_shard_close(universe.shards[number]);

@@ -105,7 +105,7 @@ static void on_look(void *subject, uint64_t number, struct bytes bytes)
 
 static void claim(struct leg *leg)
 {
-    const struct user *user = leg->user;
+    const struct actor *user = leg->user;
     const struct kv_ref held = kv_ref_id(user->held);
     if (user->locked && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_LOCK, .node = kv_ref_id(user->locked)});
@@ -289,7 +289,7 @@ static int64_t now_ms(void *user)
 
 static void on_wake(void *subject, uint64_t at_ms, struct bytes bytes)
 {
-    struct user *user = subject;
+    struct actor *user = subject;
     (void)bytes;
     if (user->wake_ms != (int64_t)at_ms)
         return;
@@ -299,23 +299,23 @@ static void on_wake(void *subject, uint64_t at_ms, struct bytes bytes)
 
 static void wake(void *user, int64_t at_ms)
 {
-    ((struct user *)user)->wake_ms = at_ms;
+    ((struct actor *)user)->wake_ms = at_ms;
     if (at_ms != INT64_MAX)
         sim_after(at_ms - universe.now_ms, on_wake, user, (uint64_t)at_ms, (struct bytes){0});
 }
 
-void user_open(struct user *user, unsigned number, bool is_mount)
+void user_open(struct actor *user, unsigned number, bool is_mount)
 {
     static const struct router_ops ops = {
         .open = open_leg, .close = close_leg, .now_ms = now_ms, .wake = wake, .tell = tell};
     struct slot_map *map;
-    *user = (struct user){.number = number, .is_mount = is_mount};
+    *user = (struct actor){.number = number, .is_mount = is_mount};
     CHECK(router_new(&ops, user, &(struct router_options){.for_mount = is_mount}, &user->router) == 0);
     CHECK(slot_map_decode(buf_bytes(&universe.map_bytes), &map) == 0);
     router_set_map(user->router, map);
 }
 
-void user_close(struct user *user)
+void user_close(struct actor *user)
 {
     struct leg *leg;
     router_free(user->router);

@@ -86,7 +86,7 @@ struct sim_shard {
 /* A user's backend for one shard, as kvcore/client has it: a lasting session, and a line that is made again. */
 struct leg {
     struct backend backend;
-    struct user *user;
+    struct actor *user;
     struct sim_shard *shard;
     struct router_shard *entry;
     struct line *line;
@@ -97,7 +97,7 @@ struct leg {
     LIST_ENTRY(leg) of_user;
 };
 
-struct user {
+struct actor {
     unsigned number;
     struct host host;
     struct router *router;
@@ -141,7 +141,7 @@ extern struct universe {
         uint64_t move;
         uint32_t digest;
     } frozen[SIM_TOPS]; /* what the source had below each name when it last froze that */
-    struct user users[SIM_USERS];
+    struct actor users[SIM_USERS];
     struct buf calls, births, ballast;
     uint64_t last_number;
 } universe;
@@ -226,15 +226,15 @@ void taking_drop(struct primary *primary);
 
 /* --- cluster_legs.c --- */
 
-void user_open(struct user *user, unsigned number, bool is_mount);
-void user_close(struct user *user);
+void user_open(struct actor *user, unsigned number, bool is_mount);
+void user_close(struct actor *user);
 
 /* --- cluster_users.c --- */
 
 /* The names in the root; the first TOP_PLACES are places. */
 extern const char *const sim_tops[SIM_TOPS];
 
-void user_start(struct user *user);
+void user_start(struct actor *user);
 /* `leg` has an answer that may be cached. */
 void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply);
 /* NULL: all that the leg has leased. */

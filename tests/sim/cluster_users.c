@@ -55,7 +55,7 @@ static struct bytes repeated(uint64_t number, uint64_t length)
 static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
 
 /* By key, as a mount names it, or through a symlink where the operation follows one. */
-static struct kv_ref ref_of(const struct user *user, unsigned place, bool follows)
+static struct kv_ref ref_of(const struct actor *user, unsigned place, bool follows)
 {
     if (follows && (place == LINKED_TOP || place == LINKED_DEEP) && sim_below(2))
         return key(place == LINKED_TOP ? "l0" : "l1");
@@ -87,7 +87,7 @@ static struct kv_request churn(void)
     return request;
 }
 
-static struct kv_request request_for(const struct user *user, const struct call *call)
+static struct kv_request request_for(const struct actor *user, const struct call *call)
 {
     if (call->kind == CALL_CHURN)
         return churn();
@@ -152,7 +152,7 @@ static struct kv_request request_for(const struct user *user, const struct call 
     return request;
 }
 
-static void submit(struct user *user, const struct kv_request *request)
+static void submit(struct actor *user, const struct kv_request *request)
 {
     const struct kv_reply *reply = backend_submit(router_backend(user->router), request, &user->pending);
     if (reply)
@@ -181,7 +181,7 @@ static uint64_t number_in(const struct kv_reply *reply, uint64_t length)
 }
 
 /* Sets a bit of the call's answer for each name, and asks for the next page. */
-static void take_page(struct user *user, const struct kv_reply *reply)
+static void take_page(struct actor *user, const struct kv_reply *reply)
 {
     struct kv_request request = request_for(user, &user->call);
     for (size_t i = 0; i < reply->count; i++) {
@@ -210,9 +210,9 @@ static void note_listing(struct call call)
     }
 }
 
-static void note_lock(struct user *user)
+static void note_lock(struct actor *user)
 {
-    for (const struct user *other = universe.users; other < universe.users + SIM_USERS; other++)
+    for (const struct actor *other = universe.users; other < universe.users + SIM_USERS; other++)
         if (other->locked == user->call.id)
             universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
     user->locked = user->call.id;
@@ -236,7 +236,7 @@ void users_prolong(int64_t ms)
             calls[i].ended_ms += ms;
 }
 
-static void take_answer(struct user *user, struct call *call, const struct kv_reply *reply)
+static void take_answer(struct actor *user, struct call *call, const struct kv_reply *reply)
 {
     if (call->kind == CALL_SET || call->kind == CALL_INCR)
         call->answer = reply->uint;
@@ -270,7 +270,7 @@ static bool is_expected(const struct call *call, int error)
            (error == -ENOENT || error == -EEXIST || error == -ENODATA || (error == -EINVAL && call->kind == CALL_COPY));
 }
 
-static void end_call(struct user *user)
+static void end_call(struct actor *user)
 {
     user->is_busy = false;
     universe.result.counts.calls++;
@@ -280,10 +280,10 @@ static void end_call(struct user *user)
 static void on_released(struct kv_call *pending, const struct kv_reply *reply)
 {
     if (reply->error != -ECANCELED)
-        end_call(OWNER_OF(pending, struct user, pending));
+        end_call(OWNER_OF(pending, struct actor, pending));
 }
 
-static void release(struct user *user)
+static void release(struct actor *user)
 {
     const struct kv_ref held = kv_ref_id(user->held);
     user->held = 0;
@@ -303,7 +303,7 @@ static bool is_any_move_known(void)
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 {
-    struct user *user = OWNER_OF(pending, struct user, pending);
+    struct actor *user = OWNER_OF(pending, struct actor, pending);
     struct call *call = &user->call;
     if (reply->error == -ECANCELED)
         return;
@@ -367,9 +367,9 @@ void user_forget(struct leg *leg, const struct kv_change *change)
 }
 
 /* A cache may show the state from before any change that has not returned yet. */
-static void read_cache(struct user *user, struct call *call)
+static void read_cache(struct actor *user, struct call *call)
 {
-    for (const struct user *other = universe.users; other < universe.users + SIM_USERS; other++)
+    for (const struct actor *other = universe.users; other < universe.users + SIM_USERS; other++)
         if (other->is_busy && other->call.begun_ms < call->begun_ms)
             call->begun_ms = other->call.begun_ms;
     call->ended_ms = universe.now_ms;
@@ -411,7 +411,7 @@ static uint64_t id_to_lock(void)
     return id ? id : known_id();
 }
 
-static struct call choose(struct user *user)
+static struct call choose(struct actor *user)
 {
     struct call call = {.kind = any_kind(), .client = user->number, .begun_ms = universe.now_ms};
     if (user->number == 0 && sim_below(100) < universe.looking) /* so that its cache lives long */
@@ -448,7 +448,7 @@ static struct call choose(struct user *user)
 
 static void on_turn(void *subject, uint64_t number, struct bytes bytes)
 {
-    struct user *user = subject;
+    struct actor *user = subject;
     (void)number, (void)bytes;
     if (!universe.is_working && !user->locked)
         return;
@@ -466,11 +466,11 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
     submit(user, &request);
 }
 
-void user_start(struct user *user) { sim_later(1, on_turn, user); }
+void user_start(struct actor *user) { sim_later(1, on_turn, user); }
 
 bool users_are_idle(void)
 {
-    for (const struct user *user = universe.users; user < universe.users + SIM_USERS; user++)
+    for (const struct actor *user = universe.users; user < universe.users + SIM_USERS; user++)
         if (user->is_busy || user->locked)
             return false;
     return true;

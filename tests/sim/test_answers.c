@@ -106,7 +106,7 @@ static void the_service_hears_nobody_without_the_password(void **state)
 {
     (void)state;
     struct client_sim stranger;
-    f.node.engine.store.options.password = "secret";
+    f.node.engine.store.options.needs_login = true;
     client_sim_open(&stranger, &f.node);
     assert_int_equal(ask_member(&stranger), KV_NOAUTH);
     assert_int_equal(f.members.messages, 0);
@@ -546,7 +546,7 @@ static void a_replica_names_the_primary_to_clients(void **state)
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_PING}), 0);
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_INFO}), 0);
     assert_int_equal(ask_member(&f.client), 0);
-    f.node.engine.store.options.password = "secret"; /* a stranger is told nothing */
+    f.node.engine.store.options.needs_login = true; /* a stranger is told nothing */
     client_sim_close(&f.client);
     client_sim_open(&f.client, &f.node);
     assert_int_equal(ask(&f.client, request_get("a")), KV_NOAUTH);

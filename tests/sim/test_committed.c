@@ -19,7 +19,7 @@ enum { CLIENTS = 5, KEYS = 3, STEPS = 400, INDEXES_MAX = 2 * STEPS * CLIENTS, NO
 static const char *const names[KEYS] = {"a", "b", "c"};
 
 /* One client with one request at a time. */
-struct user {
+struct actor {
     struct client_sim client;
     enum kv_op op;
     unsigned key;
@@ -33,7 +33,7 @@ static struct fixture {
     struct store_sink sink;
     uint64_t states[INDEXES_MAX][KEYS]; /* after each index: each key's version; NOTHING: there is no such key */
     uint64_t index;
-    struct user users[CLIENTS];
+    struct actor users[CLIENTS];
     uint64_t committed, synced; /* what the node was told */
     uint64_t begun;             /* what it inherited counts as committed when all of that is */
     uint64_t known;             /* the newest change that an answer has told of */
@@ -83,7 +83,7 @@ static void commit(struct chance *chance, bool all)
     journal_committed(&f.node.engine.journal, f.committed, f.synced);
 }
 
-static void send_something(struct user *user, struct chance *chance)
+static void send_something(struct actor *user, struct chance *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_DEL, KV_OP_STAT, KV_OP_STAT, KV_OP_STAT};
     user->op = ops[chance_below(chance, sizeof ops / sizeof ops[0])];
@@ -99,7 +99,7 @@ static void send_something(struct user *user, struct chance *chance)
 }
 
 /* The version of the key that the answer tells of. */
-static uint64_t version_told(const struct user *user)
+static uint64_t version_told(const struct actor *user)
 {
     const struct kv_reply *reply = &user->client.reply;
     if (user->op == KV_OP_DEL || reply->error == -ENOENT)
@@ -107,7 +107,7 @@ static uint64_t version_told(const struct user *user)
     return user->op == KV_OP_SET ? reply->uint : reply->attr.version;
 }
 
-static void check_answer(struct user *user)
+static void check_answer(struct actor *user)
 {
     const struct kv_reply *reply = &user->client.reply;
     if (reply->error && reply->error != -ENOENT) { /* the log was broken */
@@ -127,13 +127,13 @@ static void check_answer(struct user *user)
     f.answers++;
 }
 
-static void hear(struct user *user)
+static void hear(struct actor *user)
 {
     if (client_sim_hears(&user->client))
         check_answer(user);
 }
 
-static void reopen(struct user *user)
+static void reopen(struct actor *user)
 {
     client_sim_close(&user->client);
     client_sim_open(&user->client, &f.node);
@@ -161,7 +161,7 @@ static void change_lease(void)
 
 static void step(struct chance *chance)
 {
-    struct user *user = &f.users[chance_below(chance, CLIENTS)];
+    struct actor *user = &f.users[chance_below(chance, CLIENTS)];
     if (!user->client.waits)
         send_something(user, chance);
     if (chance_below(chance, 4) == 0)

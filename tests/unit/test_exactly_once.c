@@ -24,14 +24,14 @@ enum {
 
 struct request {
     struct kv_call call; /* first */
-    struct user *user;
+    struct actor *user;
     struct kv_request request;
     char keys[2][32];
     char value[16];
 };
 
 /* One client with its own keys, and what a store without connections answers. */
-struct user {
+struct actor {
     struct client *client;
     unsigned number, round, left;
     struct request requests[BATCH_MAX];
@@ -47,7 +47,7 @@ static struct fixture {
     struct cutter cutter;
     struct store model;
     struct kv_reply reply;
-    struct user users[CLIENTS];
+    struct actor users[CLIENTS];
     unsigned done;
     struct chance chance;
     uv_timer_t patience, restart;
@@ -78,7 +78,7 @@ static void cut_somewhere(struct cutter *cutter, size_t ret_limits[2])
  * after those behind it. */
 static struct kv_ref key_of(struct request *request, int which)
 {
-    struct user *user = request->user;
+    struct actor *user = request->user;
     snprintf(request->keys[which], sizeof request->keys[which], "%u/%u.%u", user->number,
              (unsigned)(request - user->requests), (unsigned)chance_below(&user->chance, 3));
     return kv_ref_key(bytes_of(request->keys[which]));
@@ -89,7 +89,7 @@ static void request_make(struct request *request)
 {
     static const enum kv_op ops[] = {KV_OP_APPEND, KV_OP_APPEND, KV_OP_INCR,   KV_OP_INCR,  KV_OP_RENAME,
                                      KV_OP_UNLINK, KV_OP_DEL,    KV_OP_CREATE, KV_OP_MKDIR, KV_OP_SYMLINK};
-    struct user *user = request->user;
+    struct actor *user = request->user;
     struct kv_request *made = &request->request;
     *made = (struct kv_request){.op = ops[chance_below(&user->chance, sizeof ops / sizeof ops[0])]};
     made->node = key_of(request, 0);
@@ -128,12 +128,12 @@ static void assert_same_answer(const struct kv_request *request, const struct kv
         assert_int_equal(got->attr.size, want->attr.size);
 }
 
-static void batch_begin(struct user *user);
+static void batch_begin(struct actor *user);
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct request *request = (struct request *)call;
-    struct user *user = request->user;
+    struct actor *user = request->user;
     store_execute(&f.model, &user->session, &request->request, &f.reply);
     assert_same_answer(&request->request, reply, &f.reply);
     if (--user->left)
@@ -144,7 +144,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
         f.done++;
 }
 
-static void batch_begin(struct user *user)
+static void batch_begin(struct actor *user)
 {
     user->left = 1 + (unsigned)chance_below(&user->chance, BATCH_MAX);
     for (unsigned i = 0, count = user->left; i < count; i++) {
@@ -159,9 +159,8 @@ static void batch_begin(struct user *user)
 
 static void server_start(void)
 {
-    struct engine_options engine = {
-        .dir = f.dir[0] ? f.dir : NULL, .password = "", .mode = "server", .lease_ms = 10000};
-    struct server_options server = {1000, INPUT_TOTAL_BYTES_DEFAULT};
+    struct engine_options engine = {.dir = f.dir[0] ? f.dir : NULL, .mode = "server", .lease_ms = 10000};
+    struct server_options server = {.connections_max = 1000, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.port};
     char why[1024];
     keeping_init(&engine.keeping);
@@ -186,11 +185,11 @@ static void make_directory(struct store *store, unsigned number)
     store_session_end(store, &session);
 }
 
-static void user_start(struct user *user, unsigned number)
+static void user_start(struct actor *user, unsigned number)
 {
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.cutter.port, .text = "the server"};
     struct client_options options = {.lasting = true};
-    *user = (struct user){.number = number, .chance = {chance_next(&f.chance)}};
+    *user = (struct actor){.number = number, .chance = {chance_next(&f.chance)}};
     store_session_begin(&f.model, &user->session);
     make_directory(&f.model, number);
     make_directory(&f.engine.store, number);
@@ -231,7 +230,7 @@ static void on_restart(uv_timer_t *timer)
     server_stop();
 }
 
-static void on_client_closed(void *user) { ((struct user *)user)->closed = true; }
+static void on_client_closed(void *user) { ((struct actor *)user)->closed = true; }
 
 static void run(const char *test)
 {

@@ -40,8 +40,8 @@ static struct fixture f;
 
 static int setup_for(uint32_t connections_max)
 {
-    struct engine_options engine = {.password = "", .mode = "server"};
-    struct server_options server = {connections_max, INPUT_TOTAL_BYTES_DEFAULT};
+    struct engine_options engine = {.mode = "server"};
+    struct server_options server = {.connections_max = connections_max, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     char why[ERROR_TEXT_BYTES];
     memset(&f, 0, sizeof f);
     f.address.sun_family = AF_UNIX;

@@ -20,11 +20,11 @@ struct fixture {
 static int64_t fixture_real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ns; }
 static int64_t fixture_mono_ms(struct clock *clock) { return ((struct fixture *)clock)->now_ns / 1000000; }
 
-static void fixture_open(struct fixture *fixture, const char *password, uint64_t memory_bytes_max)
+static void fixture_open(struct fixture *fixture, bool needs_login, uint64_t memory_bytes_max)
 {
     *fixture = (struct fixture){.clock = {fixture_real_ns, fixture_mono_ms}, .now_ns = 1000000000000};
     struct store_options options = {.memory_bytes_max = memory_bytes_max,
-                                    .password = password,
+                                    .needs_login = needs_login,
                                     .hash_seed = 7,
                                     .root_uid = 10,
                                     .root_gid = 20,
@@ -38,7 +38,7 @@ static void fixture_open(struct fixture *fixture, const char *password, uint64_t
 static int setup(void **state)
 {
     static struct fixture fixture;
-    fixture_open(&fixture, NULL, UINT64_MAX);
+    fixture_open(&fixture, false, UINT64_MAX);
     *state = &fixture;
     return 0;
 }
@@ -459,16 +459,12 @@ static void without_the_password_only_hello_is_answered(void **state)
     struct fixture *fixture = *state;
     store_session_end(&fixture->store, &fixture->session);
     store_close(&fixture->store);
-    fixture_open(fixture, "secret", UINT64_MAX);
+    fixture_open(fixture, true, UINT64_MAX);
     assert_int_equal(set(fixture, "k", "v", 0), KV_NOAUTH);
-    static const char *const wrong[] = {"", "secre", "secrets", "Secret"};
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_PASSWORD};
-    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        hello.value = bytes_of(wrong[i]);
-        assert_int_equal(run(fixture, &hello), KV_NOAUTH);
-        assert_int_equal(set(fixture, "k", "v", 0), KV_NOAUTH);
-    }
-    hello.value = bytes_of("secret");
+    assert_int_equal(run(fixture, &hello), KV_NOAUTH);
+    assert_int_equal(set(fixture, "k", "v", 0), KV_NOAUTH);
+    store_session_login(&fixture->store, &fixture->session, NULL);
     assert_int_equal(run(fixture, &hello), 0);
     assert_int_equal(set(fixture, "k", "v", 0), 0);
 }
@@ -476,8 +472,9 @@ static void without_the_password_only_hello_is_answered(void **state)
 static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace(void **state)
 {
     struct fixture *fixture = *state;
-    static const enum kv_op without_node[] = {KV_OP_HELLO, KV_OP_BYE,    KV_OP_CLIENTS,  KV_OP_PING,      KV_OP_CANCEL,
-                                              KV_OP_INFO,  KV_OP_STATFS, KV_OP_SLOT_MAP, KV_OP_SLOT_LIST, KV_OP_TIES};
+    static const enum kv_op without_node[] = {KV_OP_HELLO,     KV_OP_BYE,  KV_OP_CLIENTS, KV_OP_PING,
+                                              KV_OP_CANCEL,    KV_OP_INFO, KV_OP_STATFS,  KV_OP_SLOT_MAP,
+                                              KV_OP_SLOT_LIST, KV_OP_TIES, KV_OP_WHOAMI};
     for (int code = 0; code < KV_OP_COUNT; code++) {
         bool skip = false;
         for (size_t i = 0; i < sizeof without_node / sizeof without_node[0]; i++)
@@ -628,7 +625,7 @@ static void what_a_copy_shares_is_admitted_when_it_is_written(void **state)
     static struct fixture fixture;
     char *bytes = calloc(1, LEN);
     assert_non_null(bytes);
-    fixture_open(&fixture, NULL, 16u << 20);
+    fixture_open(&fixture, false, 16u << 20);
     fixture.store.options.memory_bytes_max = fixture.store.state.tree->mem.used + LEN + 8 * CHUNK_BYTES;
     set(&fixture, "a", "", 0);
     set(&fixture, "b", "", 0);
