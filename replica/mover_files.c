@@ -67,6 +67,11 @@ void sending_answered(struct mover *mover, struct sending *sending, const struct
         carried->text);
 }
 
+static int recall(struct mover *mover, const struct intent *intent, struct sending *sending)
+{
+    return store_recall(mover->store, &(struct leaving){.id = intent->id}, &sending->recalls);
+}
+
 /* The place of an intent, which is taken if it has none yet. NULL: out of memory. */
 static struct sending *find_or_begin(struct mover *mover, const struct intent *intent)
 {
@@ -76,7 +81,7 @@ static struct sending *find_or_begin(struct mover *mover, const struct intent *i
             return sending;
         free_one = free_one || sending->number ? free_one : sending;
     }
-    if (store_recall(mover->store, &(struct leaving){.id = intent->id}, &free_one->recalls) < 0)
+    if (!transfer_is_readable(mover->store, intent) && recall(mover, intent, free_one) < 0)
         return NULL;
     free_one->number = intent->number;
     free_one->index = mover->store->state.index;
@@ -107,12 +112,20 @@ static uint64_t send_file(struct mover *mover, const struct intent *intent, stru
     uint64_t position = sending->given_up ? CARRIED_DECIDED : sending->piece;
     int rc = sending->probes ? 0 : transfer_pack(mover->store, intent, position, &bytes, &carry);
     uint64_t packed = bytes.len;
-    if (rc == 0)
-        mover_send(mover, &sending->errand, intent->to, &carry, false);
-    else
-        mover_wake_in(mover, MOVER_AGAIN_MS);
+    bool is_last = rc == 0 && carry.id && !carry.next;
+    if (is_last && transfer_is_readable(mover->store, intent)) { /* it is packed again when no cache has the file */
+        rc = recall(mover, intent, sending);
+        if (rc == 0)
+            transfer_hide(mover->store, intent->number);
+        mover_wake_in(mover, rc == 0 ? 0 : MOVER_AGAIN_MS);
+    } else {
+        if (rc == 0)
+            mover_send(mover, &sending->errand, intent->to, &carry, false);
+        else
+            mover_wake_in(mover, MOVER_AGAIN_MS);
+        sending->probes |= !sending->errand.tag;
+    }
     buf_close(&bytes);
-    sending->probes |= !sending->errand.tag;
     return packed;
 }
 

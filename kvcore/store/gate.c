@@ -149,6 +149,7 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
+    bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
     struct tree_place place;
     int rc = exec_place(exec, ref, follows, &place);
     exec->reply->error = 0;
@@ -156,6 +157,8 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     bool went_astray = ref->kind == KV_REF_KEY &&
                        (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
     for (uint32_t i = 0; i < placement->intent_count; i++) {
+        if (only_reads && transfer_is_readable(exec->store, &placement->intents[i]))
+            continue;
         const struct node *file = tree_find(exec->tree, placement->intents[i].id);
         const struct dentry *name = file ? node_first_dentry(file) : NULL;
         if (file && (file == node || (name && sees_entries && name->dir == node)))

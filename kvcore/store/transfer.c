@@ -95,14 +95,29 @@ int transfer_begin(struct exec *exec, uint32_t to)
                             .tells_touched = kv_tells_touched(request->op, request->options),
                             .session = exec->session->lasting ? exec->session->id : 0,
                             .message = exec->session->message};
+    bool is_long = node_stored_bytes(from.node) > FIRST_PIECE_BYTES;
     intent.floor = floor_of(&store->state.placement, &intent);
     rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
     exec_end(exec);
-    if (rc == 0 && store->cluster.exporter)
+    if (rc < 0)
+        return rc;
+    if (store->cluster.exporter)
         export_withdraw(store->cluster.exporter, intent.id);
-    if (rc == 0)
-        store->state.placement.intents[store->state.placement.intent_count - 1].asker = exec->session->id;
-    return rc;
+    struct intent *logged = &store->state.placement.intents[store->state.placement.intent_count - 1];
+    logged->asker = exec->session->id;
+    logged->readable_term = is_long ? store->cluster.terms + 1 : 0;
+    return 0;
+}
+
+bool transfer_is_readable(const struct store *store, const struct intent *intent)
+{
+    return !store->follows && intent->readable_term == store->cluster.terms + 1;
+}
+
+void transfer_hide(struct store *store, uint64_t number)
+{
+    struct placement *placement = &store->state.placement;
+    placement->intents[placement_intent(placement, number) - placement->intents].readable_term = 0;
 }
 
 /* Writes the piece at a position. *ret_next: as carry.next. */

@@ -13,7 +13,9 @@
  * the stored answer or a verdict.
  *
  * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming). It drops
- * them, and refuses, when no more come.
+ * them, and refuses, when no more come. It cannot take the file without the last piece, so until that is due the source
+ * still answers reads and listings, and only then recalls the leases. This is not logged: a new primary assumes that
+ * the last piece has been sent.
  *
  * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
  * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a
@@ -35,6 +37,9 @@ int transfer_begin(struct exec *exec, uint32_t to);
 /* Has the running request an open intent already? */
 bool transfer_is_open(const struct exec *exec);
 
+/* Is it certain that the last piece has not been sent, so that the file may still be read here? */
+bool transfer_is_readable(const struct store *store, const struct intent *intent);
+
 enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
 
 /* If a transfer for the running request has ended, fills the reply: TRANSFER_ANSWERED, or the error. */
@@ -46,6 +51,9 @@ int transfer_verdict(struct exec *exec);
  * asks the target, which refuses unless it has taken the file. -ENOMEM. */
 int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
                   struct carry *carry);
+
+/* From now on reads wait, too. The last piece may be sent once the leases are recalled. */
+void transfer_hide(struct store *store, uint64_t number);
 
 /* Ends an intent as the target has decided: `error` is 0 if it has the file. After KV_MOVED and KV_BUSY the request
  * begins anew. -ENOSPC, -ENOMEM: the intent is still open. */

@@ -3,7 +3,7 @@
  *
  * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
  * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
- * (test_move_search.c has the steps).
+ * (test_move_search.c has the steps). A take is a file's last piece: the others decide nothing.
  *
  * A rename takes effect when the target's yes is safe. Whatever can be read has to agree with that order, so both names
  * are linearizable, and a file is never at both or at neither.
@@ -21,7 +21,8 @@
 enum { SHARDS = 3, NAMES = 4, RENAMES = 3, NUMBERS = 3 };
 
 #define FLAW_LIST(X)                                                                                                   \
-    X(NO_FREEZE, "the old name can be read while its intent is open")                                                  \
+    X(NO_FREEZE, "the old name can be read after a take has left")                                                     \
+    X(INHERITS_READABLE, "a new primary lets the old name be read until it sends a take itself")                       \
     X(INTENT_UNSAFE, "a take leaves before its intent is safe")                                                        \
     X(FLOOR_UNSAFE, "the floor passes an intent whose end is not safe")                                                \
     X(RECEIPT_UNSAFE, "the target answers before its receipt is safe")                                                 \
@@ -75,6 +76,7 @@ struct log {
 struct shard {
     struct log live, safe;
     uint8_t effects[2 * RENAMES]; /* renames + 1 that take effect when the log is safe */
+    uint8_t readable;             /* in memory: a bit for each intent whose old name may still be read */
 };
 
 struct take {
@@ -89,13 +91,17 @@ struct world {
     uint8_t files[NAMES], effects[RENAMES]; /* in the order of effect */
 };
 
-static bool is_frozen(const struct log *log, unsigned name)
+/* A bit for each open intent that takes this name away. */
+static unsigned intents_of(const struct log *log, unsigned name)
 {
+    unsigned bits = 0;
     for (unsigned number = 0; number < NUMBERS; number++)
         if (log->intents[number].rename && plot->renames[log->intents[number].rename - 1].from == name)
-            return true;
-    return false;
+            bits |= 1u << number;
+    return bits;
 }
+
+static bool is_frozen(const struct log *log, unsigned name) { return intents_of(log, name); }
 
 static uint8_t lowest_open(const struct log *log)
 {
@@ -123,8 +129,9 @@ static void note_effect(struct shard *shard, uint8_t rename)
 static void check(struct search *search, const struct world *world)
 {
     for (unsigned name = 0; name < NAMES; name++) {
-        const struct log *safe = &world->shards[world->owners[name]].safe;
-        if ((!is_frozen(safe, name) || flaw == NO_FREEZE) && safe->files[name] != world->files[name])
+        const struct shard *shard = &world->shards[world->owners[name]];
+        const struct log *safe = &shard->safe;
+        if (!(intents_of(safe, name) & ~shard->readable) && safe->files[name] != world->files[name])
             search_fail(search, "a name shows the wrong file");
         if (count_of(safe, safe->files[name]) > 1)
             search_fail(search, "a shard has an id twice");
@@ -166,17 +173,19 @@ static void request(struct search *search, struct world next, uint8_t rename)
         return;
     }
     log->intents[log->next_number] = (struct intent){rename + 1, next.owners[to], lowest_open(log)};
-    log->next_number++;
+    next.shards[who].readable |= 1 << log->next_number++;
     search_step(search, &next, who, "logs an intent");
 }
 
 static void send_take(struct search *search, struct world next, unsigned who, unsigned number)
 {
-    const struct shard *shard = &next.shards[who];
+    struct shard *shard = &next.shards[who];
     const struct intent *intent = &shard->live.intents[number];
     struct take *take = &next.takes[who][number];
     if (!shard->safe.intents[number].rename && flaw != INTENT_UNSAFE)
         return;
+    if (flaw != NO_FREEZE)
+        shard->readable &= ~(1 << number);
     take->rename = intent->rename - 1;
     take->file = shard->live.files[plot->renames[take->rename].from];
     take->targets |= 1 << (flaw == FOLLOWS_SLOT ? next.owners[plot->renames[take->rename].to] : intent->target);
@@ -266,8 +275,11 @@ static void fail_over(struct search *search, struct world next, unsigned who)
     if (next.failovers++ == plot->failovers)
         return;
     *shard = (struct shard){.live = shard->safe, .safe = shard->safe};
-    for (unsigned number = 0; number < NUMBERS; number++)
+    for (unsigned number = 0; number < NUMBERS; number++) {
         next.takes[who][number].verdicts = 0; /* answers go to the primary that has asked */
+        if (flaw == INHERITS_READABLE && shard->safe.intents[number].rename)
+            shard->readable |= 1 << number;
+    }
     search_step(search, &next, who, "fails over");
 }
 

@@ -201,6 +201,44 @@ static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void
     assert_int_equal(attr_of(pair, "far").size, LONG_BYTES);
 }
 
+static bool waits(struct pair *pair, struct kv_request request)
+{
+    request.options |= request.op == KV_OP_LS ? KV_OPT_MAP : 0;
+    request.map_version = pair->map->version;
+    int rc = run_as(pair->sides, &pair->sides->peer, request);
+    assert_int_equal(rc, pair->outcome.parks ? KV_BUSY : 0);
+    return pair->outcome.parks;
+}
+
+static bool has_sent_last(const struct side *side)
+{
+    struct carry carry;
+    return side->tag && carry_decode(buf_bytes(&side->message), &carry) == 0 && carry.kind == CARRY_FILE && !carry.next;
+}
+
+static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **state)
+{
+    struct pair *pair = *state;
+    begin_long_rename(pair);
+    assert_false(waits(pair, on_key(KV_OP_LS, "")));
+    assert_false(waits(pair, on_key(KV_OP_GET, "m")));
+    assert_true(waits(pair, on_key(KV_OP_APPEND, "m")));
+    assert_true(waits(pair, on_key(KV_OP_LOCK, "m")));
+    for (int left = 100; !has_sent_last(pair->sides); pair_step(pair))
+        assert_true(--left);
+    assert_true(waits(pair, on_key(KV_OP_LS, "")));
+    assert_true(waits(pair, on_key(KV_OP_GET, "m")));
+}
+
+static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
+{
+    struct pair *pair = *state;
+    begin_long_rename(pair);
+    cluster_lead(&pair->sides->store.cluster);
+    assert_true(waits(pair, on_key(KV_OP_LS, "")));
+    assert_true(waits(pair, on_key(KV_OP_GET, "m")));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -213,6 +251,8 @@ int main(void)
         PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
         PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
         PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
+        PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
+        PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
