@@ -1,20 +1,10 @@
 /* Every order of events while one slot moves between two shards, there and back, in a model of replica/mover.h. The
- * rules hold, and each one that is left out is missed. KV_TELL=1 prints the histories.
+ * rules hold, and each one that is left out is missed.
  *
  * A shard is its log, of which a part is safe; a failover drops the rest, and all that was in memory. What was sent may
  * arrive at any later time, again, or never. That covers deposed primaries, whose batches and swaps are just late. A
  * move may be cancelled at any time, which covers all timeouts. The slot has one key, which is there or not.
  */
-#include "tests/sim/search.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
-#include <stdlib.h>
-#include <string.h>
-
-#include <cmocka.h>
-
 enum { SHARDS = 2, VERSIONS = 4, RUNS = 2, FAILOVERS = 1, WRITES = 1 };
 
 #define FLAW_LIST(X)                                                                                                   \
@@ -30,12 +20,7 @@ enum { SHARDS = 2, VERSIONS = 4, RUNS = 2, FAILOVERS = 1, WRITES = 1 };
     X(NO_SWEEP, "a copy begins on top of what an earlier one has left")                                                \
     X(OLDER_MAP, "a shard returns to an older map")
 
-#define X(symbol, text) symbol,
-static enum flaw { SOUND, FLAW_LIST(X) FLAWS } flaw;
-#undef X
-#define X(symbol, text) text,
-static const char *const flaw_texts[] = {"", FLAW_LIST(X)};
-#undef X
+#include "tests/sim/search_tests.h"
 
 enum phase { IDLE, FROZEN, ARRIVING, ARRIVED };
 enum change { UNCHANGED, REMOVED, CREATED };
@@ -234,38 +219,10 @@ static void expand(struct search *search, const void *state)
     }
 }
 
-static struct search_result search_with(enum flaw planted)
+static struct search_result search_model(bool tells)
 {
     const struct world first = {.has_key = true, .shards[0] = {.live.has_key = true, .safe.has_key = true}};
-    flaw = planted;
-    return search_run(&first, sizeof first, expand, !planted || getenv("KV_TELL"));
+    return search_run(&first, sizeof first, expand, tells);
 }
 
-static void a_slot_has_one_owner_and_loses_nothing(void **state)
-{
-    struct search_result result = search_with(SOUND);
-    (void)state;
-    if (result.violation)
-        fail_msg("%s", result.violation);
-    print_message("# %zu states\n", result.states);
-}
-
-static void each_rule_that_is_left_out_is_missed(void **state)
-{
-    (void)state;
-    for (enum flaw planted = SOUND + 1; planted < FLAWS; planted++) {
-        struct search_result result = search_with(planted);
-        if (!result.violation)
-            fail_msg("no harm is found if %s", flaw_texts[planted]);
-        print_message("# if %s, %s\n", flaw_texts[planted], result.violation);
-    }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_slot_has_one_owner_and_loses_nothing),
-        cmocka_unit_test(each_rule_that_is_left_out_is_missed),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+int main(void) { return search_tests_run("a_slot_has_one_owner_and_loses_nothing"); }

@@ -1,19 +1,8 @@
 /* Every order of events while a client seeks a file by its id (docs/protocol.md, "Clusters"), and renames and moves
- * take the file from shard to shard. It is never called gone, unless a rule is left out. KV_TELL=1 prints the
- * histories.
+ * take the file from shard to shard. It is never called gone, unless a rule is left out.
  *
  * There are two maps. The second has one more shard, and the client begins with the first.
  */
-#include "tests/sim/search.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
-#include <stdlib.h>
-#include <string.h>
-
-#include <cmocka.h>
-
 enum { SHARDS = 3, NEW_SHARD = 2, GIVING_SHARD = 1, HOPS = 4 };
 
 #define FLAW_LIST(X)                                                                                                   \
@@ -23,12 +12,7 @@ enum { SHARDS = 3, NEW_SHARD = 2, GIVING_SHARD = 1, HOPS = 4 };
     X(DENIES_WAITING, "a shard denies a file that is frozen or not yet open")                                          \
     X(OWN_SLOTS_ONLY, "only a shard that has gained or lost slots tells of a newer map")
 
-#define X(symbol, text) symbol,
-static enum flaw { SOUND, FLAW_LIST(X) FLAWS } flaw;
-#undef X
-#define X(symbol, text) text,
-static const char *const flaw_texts[] = {"", FLAW_LIST(X)};
-#undef X
+#include "tests/sim/search_tests.h"
 
 enum presence { ABSENT, OPEN, LEAVING, ARRIVED };
 
@@ -106,35 +90,10 @@ static void expand(struct search *search, const void *state)
     }
 }
 
-static struct search_result search_with(enum flaw planted)
+static struct search_result search_model(bool tells)
 {
     const struct world first = {.shards[0].file = OPEN, .shards[NEW_SHARD].map = 1};
-    flaw = planted;
-    return search_run(&first, sizeof first, expand, !planted || getenv("KV_TELL"));
+    return search_run(&first, sizeof first, expand, tells);
 }
 
-static void a_living_file_is_never_called_gone(void **state)
-{
-    struct search_result result = search_with(SOUND);
-    (void)state;
-    if (result.violation)
-        fail_msg("%s", result.violation);
-    print_message("# %zu states\n", result.states);
-}
-
-static void each_rule_that_is_left_out_is_missed(void **state)
-{
-    (void)state;
-    for (enum flaw planted = SOUND + 1; planted < FLAWS; planted++)
-        if (!search_with(planted).violation)
-            fail_msg("no harm is found if %s", flaw_texts[planted]);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_living_file_is_never_called_gone),
-        cmocka_unit_test(each_rule_that_is_left_out_is_missed),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+int main(void) { return search_tests_run("a_living_file_is_never_called_gone"); }

@@ -1,5 +1,5 @@
 /* Every order of events while files are renamed between three shards, in a model of kvcore/store/transfer.h. The rules
- * hold, and each one that is left out is missed. KV_TELL=1 prints the histories.
+ * hold, and each one that is left out is missed.
  *
  * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
  * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
@@ -8,16 +8,6 @@
  * A rename takes effect when the target's yes is safe. Whatever can be read has to agree with that order, so both names
  * are linearizable, and a file is never at both or at neither.
  */
-#include "tests/sim/search.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
-#include <stdlib.h>
-#include <string.h>
-
-#include <cmocka.h>
-
 enum { SHARDS = 3, NAMES = 4, RENAMES = 3, NUMBERS = 3 };
 
 #define FLAW_LIST(X)                                                                                                   \
@@ -36,12 +26,7 @@ enum { SHARDS = 3, NAMES = 4, RENAMES = 3, NUMBERS = 3 };
     X(MOVES_INTENT, "a slot moves while an intent in it is open")                                                      \
     X(MOVES_SAME_ID, "a slot brings a file whose id the target still has")
 
-#define X(symbol, text) symbol,
-static enum flaw { SOUND, FLAW_LIST(X) FLAWS } flaw;
-#undef X
-#define X(symbol, text) text,
-static const char *const flaw_texts[] = {"", FLAW_LIST(X)};
-#undef X
+#include "tests/sim/search_tests.h"
 
 /* Name n begins at shard n % SHARDS with the file n + 1. */
 static const struct plot {
@@ -318,7 +303,7 @@ static void expand(struct search *search, const void *state)
     }
 }
 
-static struct search_result search_with(enum flaw planted)
+static struct search_result search_model(bool tells)
 {
     struct search_result all = {0};
     struct world first = {0};
@@ -327,39 +312,11 @@ static struct search_result search_with(enum flaw planted)
         first.owners[name] = name % SHARDS;
         first.files[name] = shard->live.files[name] = shard->safe.files[name] = name + 1;
     }
-    flaw = planted;
     for (plot = plots; plot < plots + sizeof plots / sizeof *plots && !all.violation; plot++) {
-        struct search_result result = search_run(&first, sizeof first, expand, !planted || getenv("KV_TELL"));
+        struct search_result result = search_run(&first, sizeof first, expand, tells);
         all = (struct search_result){result.violation, all.states + result.states};
     }
     return all;
 }
 
-static void a_rename_between_shards_is_atomic_and_ends(void **state)
-{
-    struct search_result result = search_with(SOUND);
-    (void)state;
-    if (result.violation)
-        fail_msg("%s", result.violation);
-    print_message("# %zu states\n", result.states);
-}
-
-static void each_rule_that_is_left_out_is_missed(void **state)
-{
-    (void)state;
-    for (enum flaw planted = SOUND + 1; planted < FLAWS; planted++) {
-        struct search_result result = search_with(planted);
-        if (!result.violation)
-            fail_msg("no harm is found if %s", flaw_texts[planted]);
-        print_message("# if %s, %s\n", flaw_texts[planted], result.violation);
-    }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_rename_between_shards_is_atomic_and_ends),
-        cmocka_unit_test(each_rule_that_is_left_out_is_missed),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+int main(void) { return search_tests_run("a_rename_between_shards_is_atomic_and_ends"); }
