@@ -246,10 +246,23 @@ int cluster_arrange_sentinels(struct cluster *cluster, const struct map_shard *s
 int cluster_end_sentinels(struct cluster *cluster, const char *addresses)
 {
     struct duty_view duty;
-    char address[ROSTER_ADDRESS_BYTES];
-    int rc = 0;
-    while (rc == 0 && addresses_next(&addresses, address))
-        if ((rc = call_duty(cluster, address, "", "", &duty)) == 0 && duty.sentinel[0])
+    char primary[ROSTER_ADDRESS_BYTES], address[ROSTER_ADDRESS_BYTES], why[CLUSTER_WHY_BYTES];
+    int failure = 0;
+    addresses_next(&(const char *){addresses}, primary);
+    while (addresses_next(&addresses, address)) {
+        int rc = call_duty(cluster, address, "", "", &duty);
+        if (rc == 0 && duty.sentinel[0])
             rc = end_duty(cluster, &duty);
-    return rc;
+        if (rc == 0 || failure)
+            continue;
+        failure = rc;
+        if (strcmp(address, primary) != 0)
+            cluster_fail(
+                cluster, rc,
+                "the store kv://%s is in no cluster any more, but its replica %s may still have a sentinel to "
+                "end (%s): start it and repeat this command; if it is gone for good, `kv -s kv://%s forget %s`",
+                primary, address, cluster->why, primary, address);
+        memcpy(why, cluster->why, sizeof why);
+    }
+    return failure ? cluster_fail(cluster, failure, "%s", why) : 0;
 }
