@@ -60,8 +60,12 @@ static void on_answer(struct consulted *asked, const struct kv_reply *reply)
         on_failure(asked, reply->error && !is_silence(reply->error) ? reply->text : NULL);
         return;
     }
-    if (roster_from_value(&value, &roster) < 0 || roster.shard != membership->file.roster.shard ||
-        roster.config.version < home_of(membership)->since) {
+    int rc = roster_from_value(&value, &roster);
+    if (rc == 0 && !roster.shard && roster.config.version > membership->file.roster.config.version) {
+        on_failure(asked, "`kv cluster add --force` has given its data up; start this node with an empty directory");
+        return;
+    }
+    if (rc < 0 || roster.shard != membership->file.roster.shard || roster.config.version < home_of(membership)->since) {
         on_failure(asked, "their register does not hold this shard; `kv sentinel status` says why");
         return;
     }

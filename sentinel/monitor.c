@@ -360,7 +360,7 @@ static void call_register(struct monitor *monitor, int64_t now_ms, struct monito
     monitor->calls = true;
     monitor->decides = monitor->phase == (todo->gets ? MONITOR_READS : MONITOR_NAMES);
     monitor->may_have_changed = false;
-    monitor->known = monitor->roster.config.version;
+    monitor->known = monitor_version(monitor);
     monitor->called_ms = now_ms;
 }
 
@@ -395,5 +395,5 @@ void monitor_question(const struct monitor *monitor, uint32_t node, struct quest
                                       .roster = monitor->roster,
                                       .offer = monitor->home};
     if (monitor_invites(monitor, node))
-        ret_question->offer.since = monitor->roster.config.version + 1;
+        ret_question->offer.since = monitor_version(monitor) + 1;
 }

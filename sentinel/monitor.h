@@ -22,6 +22,7 @@
  *
  * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
  * one roster that names these registers as its home, and that is put into the register (replica/membership_register.c).
+ * So it is after `kv cluster add --force` has left a vacant roster there, which the former members' rosters do not pass.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
  * has moved itself, a sentinel does: if a member says that it is elsewhere, answers there, and does not where it was.
@@ -87,6 +88,7 @@ struct monitor {
     uint32_t node_count;
     char note[ERROR_TEXT_BYTES]; /* what the shard waits for, and what to do; "": nothing */
     /* The fields below are private. */
+    uint64_t vacated; /* the version of a vacant roster, which counts as none; 0: the latest is not vacant */
     int64_t wake_ms;
     int64_t phase_ms;     /* when the phase began */
     int64_t served_ms;    /* when the primary was last heard to serve, or its epoch was first known */

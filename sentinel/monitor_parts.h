@@ -6,6 +6,12 @@
 
 static inline bool monitor_has_roster(const struct monitor *monitor) { return monitor->roster.config.version; }
 
+/* The latest version that the register is known to have held. */
+static inline uint64_t monitor_version(const struct monitor *monitor)
+{
+    return monitor_has_roster(monitor) ? monitor->roster.config.version : monitor->vacated;
+}
+
 /* The primary's place among the members, and so among the nodes. Only with a roster. */
 static inline uint32_t monitor_primary_at(const struct monitor *monitor)
 {

@@ -90,10 +90,11 @@ void monitor_follow_move(struct monitor *monitor, const struct monitor_node *nod
 
 void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms)
 {
-    if (roster->config.version <= monitor->roster.config.version)
+    if (roster->config.version <= monitor_version(monitor))
         return;
     const struct roster before = monitor->roster;
-    monitor->roster = *roster;
+    monitor->roster = roster->shard ? *roster : (struct roster){0};
+    monitor->vacated = roster->shard ? 0 : roster->config.version;
     monitor->wanted.config.version = 0;
     monitor_list_nodes(monitor);
     monitor_say_changes(monitor, &before);
@@ -132,7 +133,7 @@ void monitor_consider(struct monitor *monitor, const struct roster *roster, int6
     if (!home->registers_id && is_welcome)
         add_primary(monitor, roster);
     if (!home->registers_id || home->registers_id != monitor->home.registers_id ||
-        strcmp(home->name, monitor->home.name) != 0 || roster->config.version <= monitor->roster.config.version)
+        strcmp(home->name, monitor->home.name) != 0 || roster->config.version <= monitor_version(monitor))
         return;
     if (roster->config.version > home->since) { /* only the register makes those */
         if (!monitor_has_roster(monitor) || roster->shard == monitor->roster.shard)

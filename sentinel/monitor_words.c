@@ -57,6 +57,11 @@ static void say_epoch(const struct monitor *monitor)
 void monitor_say_changes(const struct monitor *monitor, const struct roster *before)
 {
     const struct roster *roster = &monitor->roster;
+    if (!roster->shard) {
+        if (before->shard)
+            monitor_say(monitor, "vacant", "the shard's data are given up, and its former members are shut out");
+        return;
+    }
     if (roster->shard != before->shard) {
         monitor_say(monitor, "found", "watching %u members, of which %s is the primary", roster->config.count,
                     roster_address(roster, roster->config.primary));

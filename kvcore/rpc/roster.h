@@ -85,6 +85,14 @@ void roster_name_nowhere(struct roster *roster, uint64_t node);
 /* Removes a member. */
 void roster_remove(struct roster *roster, uint64_t node);
 
+/* Makes the next version, which is vacant: it is of no shard. In a register it shuts the former members out, and lets
+ * another shard move in. */
+static inline void roster_vacate(struct roster *roster)
+{
+    roster->shard = 0;
+    roster->config.version++;
+}
+
 /* Takes a later configuration over, whose members keep their addresses. */
 void roster_configure(struct roster *roster, const struct shard_config *config);
 

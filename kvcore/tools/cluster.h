@@ -4,7 +4,7 @@
  *   cluster_shards.c    create, add, remove, dissolve      cluster_status.c, cluster_check.c
  *   cluster_moves.c     carries a plan out                 cluster_sentinels.c   starts and ends sentinels in nodes
  *   cluster_plan.h      decides                            cluster_root.c        the root's attributes
- *   cluster_calls.c     asks single nodes, and the register
+ *   cluster_calls.c     asks nodes, and the register       cluster_fence.c       shuts a lost shard's members out
  *
  * THE TOOL KEEPS NO STATE. Each step looks at what is so, and does what is missing. So a command that was killed at any
  * point is simply repeated, and a swap of the map needs no answer to the question whose swap has won.
@@ -114,6 +114,9 @@ const struct kv_reply *cluster_ask_sentinels(struct cluster *cluster, const stru
                                              int64_t deadline_ms);
 /* The version of any register; 0: it is empty. */
 int cluster_peek(struct cluster *cluster, const char *name, uint64_t *ret_version);
+/* Stores `next` if the register holds the version before; NULL: only reads. *ret_held: what it holds then, zeroed if
+ * nothing. The two may be the same. */
+int cluster_swap_roster(struct cluster *cluster, const char *name, const struct roster *next, struct roster *ret_held);
 /* Reads the map from the register. -ENOENT: that has none; -EPROTO: it has something else. */
 int cluster_read(struct cluster *cluster, int64_t deadline_ms);
 /* Stores `next`, which it takes, if the register is as it was read; NULL: it is to have no map. Afterwards
@@ -147,8 +150,14 @@ int cluster_meet_sentinels(struct cluster *cluster);
  * sentinel is the duty of a node. */
 int cluster_arrange_sentinels(struct cluster *cluster, const struct map_shard *shards, uint32_t count,
                               uint32_t leaving);
-/* Ends the sentinels that these nodes run as their duty. */
+/* Ends the sentinels that the members of a shard run as their duty, as far as they answer. The primary comes first. */
 int cluster_end_sentinels(struct cluster *cluster, const char *addresses);
+
+/* --- cluster_fence.c --- */
+
+/* Sees that no former member serves this shard of the map again, before `heir` joins as it. -EEXIST: one runs, or
+ * cannot be shut out. */
+int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir);
 
 /* --- cluster_root.c --- */
 

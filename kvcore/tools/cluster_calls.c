@@ -255,7 +255,10 @@ static int find_once(struct cluster *cluster, const char *addresses, struct node
         is_found |= rc == 0;
     }
     if (is_found && has_member && !ret_view->standing.roster.shard)
-        return cluster_fail(cluster, -ETIMEDOUT, "no member serves");
+        return cluster_fail(cluster, -ETIMEDOUT,
+                            "no member serves, and %s has lost its data: `kv sentinel status` tells what a failover "
+                            "waits for; the data are given up only when all members that have them are stopped",
+                            ret_view->address);
     return is_found ? 0 : rc;
 }
 
@@ -421,6 +424,20 @@ int cluster_peek(struct cluster *cluster, const char *name, uint64_t *ret_versio
     int rc = call_register(cluster, &request, cluster_deadline(cluster), &value);
     if (rc == 0)
         *ret_version = value.version;
+    return rc;
+}
+
+int cluster_swap_roster(struct cluster *cluster, const char *name, const struct roster *next, struct roster *ret_held)
+{
+    struct register_request request = {.expected = next ? next->config.version - 1 : 0};
+    struct register_value value;
+    struct buf bytes = {0};
+    snprintf(request.name, sizeof request.name, "%s", name);
+    CHECK(!next || roster_to_value(next, uv_hrtime(), &bytes, &request.value) == 0);
+    int rc = call_register(cluster, &request, cluster_deadline(cluster), &value);
+    buf_close(&bytes);
+    if (rc == 0 && roster_from_value(&value, ret_held) < 0)
+        return cluster_fail(cluster, -EPROTO, "the sentinels' register '%s' is of another version of kvfs", name);
     return rc;
 }
 

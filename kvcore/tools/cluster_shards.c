@@ -357,15 +357,19 @@ static bool has_slots(const struct slot_map *map, uint32_t shard)
     return slot_set_count(&slots);
 }
 
-/* A former member that comes back with its data is made the primary by the sentinels, beside the new one. */
-static void warn_of_absent(struct cluster *cluster, uint32_t shard, const struct node_view *primary)
+/* Has the map name just the present members. Clients and this tool distrust a single node while a former one answers. */
+static int readdress(struct cluster *cluster, uint32_t shard, const struct node_view *primary)
 {
-    char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
+    char members[CLUSTER_ADDRESSES_BYTES];
+    const struct map_shard *found;
+    int rc = 0;
     list_members(primary, members);
-    for (const char *rest = slot_map_shard(cluster->map, shard)->addresses; addresses_next(&rest, address);)
-        if (!addresses_have(members, address))
-            cluster_say(cluster, "%s must not start with its old data: it would serve shard %u a second time", address,
-                        shard);
+    while (rc == 0 && (found = slot_map_shard(cluster->map, shard)) && strcmp(found->addresses, members) != 0) {
+        struct slot_map *next = cluster_next(cluster);
+        CHECK(slot_map_set_addresses(next, shard, members) == 0);
+        rc = cluster_swap(cluster, next);
+    }
+    return rc;
 }
 
 /* `is_first`: the shard is the one with which the cluster begins. */
@@ -379,9 +383,9 @@ static int join_shard(struct cluster *cluster, uint32_t shard, bool is_first)
             return cluster_fail(cluster, -EEXIST,
                                 "%s; start shard %u with its data, or give those up by `kv cluster add --force %s`",
                                 cluster->why, shard, view.address);
+        if ((rc = cluster_fence(cluster, shard, &view)) < 0 || (rc = readdress(cluster, shard, &view)) < 0)
+            return rc;
         rc = cluster_join(cluster, view.address, cluster->map, shard);
-        if (rc == 0 && cluster->force)
-            warn_of_absent(cluster, shard, &view);
         if (rc == 0)
             cluster_say(cluster, "%s is shard %u", view.address, shard);
         else if (rc == -EEXIST || rc == -ENOTEMPTY || rc == -ENOTSUP || rc == -EINVAL ||
@@ -403,6 +407,8 @@ static int admit(struct cluster *cluster, const struct map_shard *shard, bool is
             rc = put_into_map(cluster, &primary);
     if (rc == 0)
         rc = join_shard(cluster, number, is_first && cluster->map->shard_count == 1);
+    if (rc == 0 && primary.standing.roster.shard) /* the primary would, but other shards would hear of it late */
+        rc = readdress(cluster, number, &primary);
     if (rc == 0)
         rc = cluster_copy_root(cluster, number);
     *ret_number = number;
@@ -713,19 +719,36 @@ static void say_dissolved(struct cluster *cluster, const char *members, const ch
             cluster_say(cluster, "%s had been removed, and only sends clients on: stop it once none names it", address);
 }
 
+/* The sentinels name each other by their own ports, which tell an operator little. */
+static int name_absent(struct cluster *cluster, int rc, const struct node_view *primary)
+{
+    char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES], why[CLUSTER_WHY_BYTES];
+    struct node_view view;
+    memcpy(why, cluster->why, sizeof why);
+    list_members(primary, members);
+    for (const char *rest = members; addresses_next(&rest, address);)
+        if (cluster_look(cluster, address, &view) < 0)
+            return cluster_fail(cluster, rc, "the node %s is away: start it, and repeat this command (%s)", address,
+                                why);
+    return cluster_fail(cluster, rc, "%s", why);
+}
+
 int cluster_dissolve(struct cluster *cluster, const char *named, bool frees)
 {
     char members[CLUSTER_ADDRESSES_BYTES];
     struct node_view view;
     int rc = cluster_find(cluster, named, cluster_deadline(cluster), &view);
-    bool had_cluster = rc == 0 && view.cluster;
+    if (rc < 0)
+        return rc;
+    const struct node_view first = view;
+    bool had_cluster = view.cluster;
     while (rc == 0 && view.cluster && (rc = empty_register(cluster, &view, named)) == 0 && cluster->map && !frees) {
         rc = follow_map(cluster, &view);
         slot_map_free(cluster->map);
         cluster->map = NULL;
     }
     if (rc < 0)
-        return rc;
+        return rc == -ETIMEDOUT ? name_absent(cluster, rc, &first) : rc;
     list_members(&view, members);
     if (view.cluster && (rc = cluster_release(cluster, members)) == 0)
         rc = leave(cluster, members, &view);

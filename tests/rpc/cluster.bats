@@ -209,16 +209,56 @@ interrupt() {
     is value kv get "$other"
 }
 
-@test "check finds a replica that has come back after its shard was given up" {
+@test "dissolve names a replica that is away, and is repeated when that is back" {
+    is_long
+    start_cluster 1 2
+    stop_node n1c
+    says 3 "its replica $(address_of n1c) may still .* start it and repeat" kv cluster dissolve
+    start_node n1c
+    wait_until in_sync n1a n1c
+    kv cluster dissolve
+    [ -z "$(find "$T" -name duty)" ]
+}
+
+@test "dissolve names the node whose sentinel it cannot do without" {
+    start_cluster 1 1
+    stop_node n1b
+    says 3 "the node $(address_of n1b) is away: start it" kv --timeout 200ms cluster dissolve
+}
+
+@test "a replica that comes back after its shard was given up does not serve" {
+    start_cluster 3 1
+    key=$(key_of 2)
+    kv set "$key" old
+    kill_shard 2
+    rm -r "$T/n2a"
+    start_node n2a
+    start_node n2b --priority 0
+    says 3 'only when all members that have them are stopped' kv --timeout 100ms cluster add --force "$(address_of n2a)"
+    kill_node n2b
+    says 0 "$(address_of n2b) is shut out of shard 2" kv cluster add --force "$(address_of n2a)"
+    kv set "$key" new
+    start_node n2b
+    wait_until grep -q 'has given its data up' "$T/n2b.log"
+    is new kv get "$key"
+    start_node n2c
+    kv cluster add "$(address_of n2a),$(address_of n2c)"
+    kill_node n2a
+    is new kv -s "kv://$(address_of n1a)" get "$key"
+    if leads n2b; then false; fi
+}
+
+@test "check finds a former member that a person has made a second owner" {
     is_long
     start_cluster 3 1
     kill_shard 2
     rm -r "$T/n2a"
     start_node n2a
-    says 0 "$(address_of n2b) must not start with its old data" kv cluster add --force "$(address_of n2a)"
+    kv cluster add --force "$(address_of n2a)"
     start_node n2b
+    wait_until on n2b sentinel release --force
     wait_until leads n2b
-    says 1 'fault +.* both serve shard 2' kv cluster check
+    wait_until says 1 'fault +.* both serve shard 2' kv cluster check
 }
 
 @test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
@@ -397,7 +437,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
         kill_node "$victim"
         wait "${NODE_PID[mover]}"
-        kv cluster check >/dev/null
+        wait_until cluster_is_sound # a victim that had no part in the moves may still be failing over
         start_node "$victim"
         wait_until status_is '.shards[].state, ([.shards[].nodes] | add)' 'ok ok ok 20000'
     done
