@@ -11,6 +11,10 @@
 
 enum { RESETS_MAX = 3 }; /* a node that closes so many connections before it answers `hello` will not serve us */
 
+/* So many requests leave at once, although the loop's turn may bring more. Otherwise all that a busy proxy has in flight
+ * gathers into one batch, and its clients, the proxy and the node work in turns instead of side by side. */
+enum { GATHERED_MAX = 256 };
+
 static void on_tell(uv_timer_t *timer);
 static void on_deadline(uv_timer_t *timer);
 
@@ -170,6 +174,7 @@ static void send_waiting(struct channel *channel)
     bool sent = false;
     while ((pending = TAILQ_FIRST(&table->waiting)) && may_send(channel, conn)) {
         conn_reuse_buffer(conn);
+        channel->gathered = conn->out.len ? channel->gathered + 1 : 1;
         int rc = append_request(channel, conn, pending);
         if (rc < 0) {
             pending_end(table, pending, rc);
@@ -181,10 +186,13 @@ static void send_waiting(struct channel *channel)
             pending_end(table, pending, -EINTR);
         sent = true;
     }
-    if (sent) {
+    if (!sent)
+        return;
+    if (channel->gathered >= GATHERED_MAX && !conn->in_batch)
+        conn_flush(conn);
+    else
         conn_flush_soon(conn);
-        uplink_expect(&channel->uplink);
-    }
+    uplink_expect(&channel->uplink);
 }
 
 void channel_tell(struct channel *channel, const struct kv_request *request)

@@ -33,10 +33,11 @@ struct channel {
     int64_t ping_sent_ms;
     enum told told; /* the state that on_state was last told */
     bool ever_up;
-    bool is_greeted; /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
-    bool is_routed;  /* a router stands before it, whose caller may trust the leases of other channels */
-    bool has_locked; /* see channel_mind_locks */
-    bool given_up;   /* channel_give_up was called */
+    unsigned gathered; /* requests in the connection's output buffer */
+    bool is_greeted;   /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
+    bool is_routed;    /* a router stands before it, whose caller may trust the leases of other channels */
+    bool has_locked;   /* see channel_mind_locks */
+    bool given_up;     /* channel_give_up was called */
     bool closing;
     int down_code; /* error of the last failed attempt or broken connection */
     int refused;   /* error that ends every request until a later attempt succeeds; 0: none */

@@ -1,6 +1,8 @@
 #include "tests/unit/client_fixture.h"
 #include "tests/unit/seed.h"
 
+#include <poll.h>
+
 /* --- the ordinary ------------------------------------------------------------------------------------------------ */
 
 static void answers_find_their_requests_in_any_order(void **state)
@@ -119,6 +121,23 @@ static void no_more_than_inflight_max_are_sent_at_once(void **state)
     run_until(f, f->ended == CLIENT_INFLIGHT_MAX + MORE);
     for (unsigned i = 0; i < CLIENT_INFLIGHT_MAX + MORE; i++)
         assert_int_equal(calls[i].error, 0);
+    free(calls);
+}
+
+static void many_requests_leave_before_the_turn_of_the_loop_ends(void **state)
+{
+    enum { MANY = 300 };
+    struct fixture *f = *state;
+    struct call *calls = calloc(MANY, sizeof *calls);
+    struct pollfd socket = {.events = POLLIN};
+    f->peer.on_request = on_request_answer;
+    call_start(f, &calls[0], KV_OP_GET, 0);
+    run_until(f, f->ended == 1);
+    assert_int_equal(uv_fileno(&f->peer.conns[0]->handle, &socket.fd), 0);
+    for (unsigned i = 1; i < MANY; i++)
+        call_start(f, &calls[i], KV_OP_GET, i);
+    assert_int_equal(poll(&socket, 1, 5000), 1);
+    run_until(f, f->ended == MANY);
     free(calls);
 }
 
@@ -353,6 +372,7 @@ int main(void)
         TEST_CONNECTED(client_call_waits_for_its_answer),
         TEST_CONNECTED(a_call_may_be_submitted_again_in_its_callback),
         TEST_CONNECTED(no_more_than_inflight_max_are_sent_at_once),
+        TEST_CONNECTED(many_requests_leave_before_the_turn_of_the_loop_ends),
         TEST_CONNECTED(what_was_in_flight_goes_before_what_waits),
         TEST_CONNECTED(no_more_bytes_than_output_bytes_are_given_to_the_connection),
         TEST_FRESH(past_requests_max_submit_says_busy),
