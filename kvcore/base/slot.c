@@ -1,16 +1,16 @@
 #include "kvcore/base/slot.h"
 
-/* CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. The shifts apply the polynomial to a whole byte at
- * once, without a table. */
-static uint16_t crc16(struct bytes bytes)
+/* CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. The shifts apply the polynomial to a whole byte. */
+#define CRC_SHIFTS(carry) (uint16_t)((carry) << 12 ^ (carry) << 5 ^ (carry))
+#define CRC_1(byte)       CRC_SHIFTS((byte) ^ (byte) >> 4)
+#define CRC_4(byte)       CRC_1(byte), CRC_1(byte + 1), CRC_1(byte + 2), CRC_1(byte + 3)
+#define CRC_16(byte)      CRC_4(byte), CRC_4(byte + 4), CRC_4(byte + 8), CRC_4(byte + 12)
+#define CRC_64(byte)      CRC_16(byte), CRC_16(byte + 16), CRC_16(byte + 32), CRC_16(byte + 48)
+
+static uint16_t crc_add(uint16_t crc, char byte)
 {
-    uint16_t crc = 0;
-    for (size_t i = 0; i < bytes.len; i++) {
-        unsigned carry = (unsigned)(crc >> 8) ^ (unsigned char)bytes.data[i];
-        carry ^= carry >> 4;
-        crc = (uint16_t)(crc << 8 ^ carry << 12 ^ carry << 5 ^ carry);
-    }
-    return crc;
+    static const uint16_t table[256] = {CRC_64(0), CRC_64(64), CRC_64(128), CRC_64(192)};
+    return (uint16_t)(crc << 8 ^ table[crc >> 8 ^ (unsigned char)byte]);
 }
 
 /* The part between the first '{' and the next '}', or the whole component. */
@@ -24,12 +24,26 @@ static struct bytes hash_tag(struct bytes component)
     return close && close > tag ? bytes_make(tag, (size_t)(close - tag)) : component;
 }
 
+static unsigned tagged_slot(struct bytes key)
+{
+    const char *slash = memchr(key.data, '/', key.len);
+    struct bytes tag = hash_tag(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len));
+    uint16_t crc = 0;
+    for (size_t i = 0; i < tag.len; i++)
+        crc = crc_add(crc, tag.data[i]);
+    return crc % SLOTS;
+}
+
+/* Every request in a cluster pays for this, at its client and at its node. So a name without a brace takes one pass. */
 unsigned key_slot(struct bytes key)
 {
-    if (key.len == 0)
-        return 0;
-    const char *slash = memchr(key.data, '/', key.len);
-    return crc16(hash_tag(bytes_make(key.data, slash ? (size_t)(slash - key.data) : key.len))) % SLOTS;
+    uint16_t crc = 0;
+    for (size_t i = 0; i < key.len && key.data[i] != '/'; i++) {
+        if (key.data[i] == '{')
+            return tagged_slot(key);
+        crc = crc_add(crc, key.data[i]);
+    }
+    return crc % SLOTS;
 }
 
 unsigned slot_set_count(const struct slot_set *set)

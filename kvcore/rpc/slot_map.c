@@ -196,12 +196,23 @@ void slot_map_end_move(struct slot_map *map, uint32_t shard, bool done)
 
 /* --- bytes --- */
 
+/* The first slot behind `first` with another owner, or SLOTS. Each new client asks for the map, so it takes strides. */
+static unsigned end_of_run(const uint16_t *owners, unsigned first)
+{
+    enum { STRIDE = 256 };
+    unsigned end = first + 1;
+    while (end + STRIDE <= SLOTS && memcmp(owners + end - 1, owners + end, STRIDE * sizeof *owners) == 0)
+        end += STRIDE;
+    while (end < SLOTS && owners[end] == owners[first])
+        end++;
+    return end;
+}
+
 static int encode_owners(struct buf *out, const struct slot_map *map)
 {
     int rc = 0;
     for (unsigned first = 0, end; rc == 0 && first < SLOTS; first = end) {
-        for (end = first + 1; end < SLOTS && map->owners[end] == map->owners[first];)
-            end++;
+        end = end_of_run(map->owners, first);
         rc = PACKED_PUT(out, end - first, map->owners[first]);
     }
     return rc;
