@@ -38,7 +38,7 @@ endif
 ask = $(eval $1 := $(shell pkg-config $2))$($1)
 # msgpack-c's file is called msgpack-c since its version 6, and msgpack before.
 CORE_PACKAGES := libuv $$(pkg-config --exists msgpack-c && echo msgpack-c || echo msgpack) \
-	libconfuse jansson libxxhash libisal libarchive
+	libconfuse jansson libxxhash libisal libarchive libssl libcrypto libcrypt
 CORE_CFLAGS = $(call ask,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call ask,CORE_LIBS,--libs $(CORE_PACKAGES))
 FUSE_CFLAGS = $(call ask,FUSE_CFLAGS,--cflags fuse3)
@@ -62,7 +62,7 @@ LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
 objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard $1))
 MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c kvcore/proxy/main.c sentinel/main.c fsd/main.c)
-CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log rpc access coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
+CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log tls rpc access coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
 FSD := $(filter-out $(MAINS),$(call objects,fsd/*.c))
 LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a

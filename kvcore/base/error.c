@@ -92,6 +92,7 @@ int error_to_errno(int code)
     case KV_READONLY:
         return EROFS;
     case KV_NOAUTH:
+    case KV_TLS:
         return EACCES;
     case KV_LOADING:
     case KV_BUSY:

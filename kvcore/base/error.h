@@ -20,7 +20,8 @@
     X(LOADING, "the node is still loading its data")                                                                   \
     X(BUSY, "the node is at a limit, try again")                                                                       \
     X(VERSION, "the node has another version than asked for")                                                          \
-    X(UNCERTAIN, "the connection broke: the change may or may not have happened")
+    X(UNCERTAIN, "the connection broke: the change may or may not have happened")                                      \
+    X(TLS, "the connection cannot be made secure")
 
 enum kv_error {
     KV_ERROR_BASE = -1000,

@@ -1,0 +1,15 @@
+#include "kvcore/tls/digest.h"
+
+#include <openssl/err.h>
+#include <openssl/hmac.h>
+
+uint64_t digest_keyed(struct bytes key, struct bytes text)
+{
+    unsigned char whole[EVP_MAX_MD_SIZE];
+    uint64_t digest = 0;
+    if (HMAC(EVP_sha256(), key.data, (int)key.len, (const unsigned char *)text.data, text.len, whole, NULL))
+        memcpy(&digest, whole, sizeof digest);
+    else
+        ERR_clear_error();
+    return digest;
+}
