@@ -23,6 +23,7 @@
 #include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
 #include "kvcore/server/local.h"
+#include "kvcore/tls/tls.h"
 
 #include <signal.h>
 #include <stdio.h>
@@ -72,6 +73,10 @@ static const char usage[] =
     "  -o replica         read from a replica, which may be a moment behind; the mount is read-only\n"
     "  -o password-file=FILE\n"
     "                     the server's password is in FILE's first line\n"
+    "  -o user=NAME       that password is this user's, and the mount has this user's rights\n"
+    "  -o tls             connect with TLS, as with kvs:// for kv://; so does each of these:\n"
+    "  -o tls-ca-cert-file=FILE, tls-cert-file=FILE, tls-key-file=FILE, tls-protocols=VERSIONS\n"
+    "                     who signs the server's certificate; this mount's own, and its key; as in kv(1)\n"
     "  -o uid=N, gid=N    show every file as this user's, this group's\n"
     "  -o umask=OCTAL     show every file with these permissions taken away from 0777\n"
     "  -o durability=LEVEL, persistence=MODE, save=RULES, keep-snapshots=N, snapshot-at-exit=yes|no\n"
@@ -250,12 +255,20 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     struct client_options client_options = {
         .name = "kvfs", .timeout_ms = options->timeout_ms, .for_mount = true, .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;
+    char why[2 * PATH_MAX];
+    int rc = options->store.is_secure
+                 ? tls_new(&options->tls, TLS_CLIENT, &kvfs->options.store.login.tls, why, sizeof why)
+                 : 0;
+    if (rc < 0) {
+        fail(rc, "%s", why);
+        return rc;
+    }
     feed_from_server(&kvfs->feed, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {
         client_options.from_replica = true;
         client_options.on_lease = NULL; /* a replica grants none */
     }
-    int rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
+    rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
     feed_set_client(&kvfs->feed, client);
     if (rc < 0)
         fail(rc, "%s: %s", options->store.text, error_text(rc));
@@ -380,6 +393,7 @@ static int run(struct kvfs *kvfs)
     kvfs->exit_code = mount_store(kvfs) < 0;
     uv_run(&kvfs->loop, UV_RUN_DEFAULT);
     device_free(&kvfs->device);
+    tls_free(kvfs->options.store.login.tls);
     uv_loop_close(&kvfs->loop);
     return kvfs->exit_code;
 }

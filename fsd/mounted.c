@@ -85,17 +85,12 @@ bool mounted_follow(const char *device, const char *mountinfo, char *path, size_
     return found;
 }
 
-static bool is_tcp(const char *store)
-{
-    return strncmp(store, "kv://", 5) == 0 || strncmp(store, "kv+sentinel://", 14) == 0;
-}
-
 /* Do the two addresses name one store, or one of them a directory in the other (kv://h, kv://h/d)? */
 static bool overlap(const char *a, const char *b)
 {
     struct address first, second;
     char why[256];
-    if (!is_tcp(a) || !is_tcp(b))
+    if (!address_is_tcp(a) || !address_is_tcp(b))
         return strcmp(a, b) == 0;
     return address_parse(a, &first, why, sizeof why) == 0 && address_parse(b, &second, why, sizeof why) == 0 &&
            address_overlap(&first, &second);

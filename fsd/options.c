@@ -4,6 +4,7 @@
 #include "kvcore/rpc/password.h"
 
 #include <limits.h>
+#include <pwd.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,6 +22,8 @@ struct parse {
     bool soft;
     uint32_t timeo_s;
     char password_file[PATH_MAX]; /* "": none */
+    char user[USER_NAME_BYTES];   /* likewise */
+    bool wants_tls;
     const char *names[2];
     int name_count;
     char *why;
@@ -41,7 +44,10 @@ enum action {
     SET_UID,
     SET_GID,
     SET_UMASK,
-    SET_PASSWORD_FILE
+    SET_PASSWORD_FILE,
+    SET_USER,
+    SET_TLS,
+    SET_TLS_WORD
 };
 
 struct rule {
@@ -76,6 +82,9 @@ static const struct rule words[] = {
     {"umask=", SET_UMASK, 0},
     {"timeo=", SET_TIMEO, 0},
     {"password-file=", SET_PASSWORD_FILE, 0},
+    {"user=", SET_USER, 0},
+    {"tls", SET_TLS, 0},
+    {"tls-", SET_TLS_WORD, 0},
     {"remount", SET_FLAG, offsetof(struct options, remount)},
     {"soft", SET_SOFT, 1},
     {"hard", SET_SOFT, 0},
@@ -119,7 +128,6 @@ static const struct rule words[] = {
     {"auto", IGNORE, 0},
     {"noauto", IGNORE, 0},
     {"user", IGNORE, 0},
-    {"user=", IGNORE, 0},
     {"nouser", IGNORE, 0},
     {"users", IGNORE, 0},
     {"owner", IGNORE, 0},
@@ -166,12 +174,39 @@ static int number_of(struct parse *parse, const char *option, int base, uint32_t
     return 0;
 }
 
+static int refuse_unknown(struct parse *parse, const char *option)
+{
+    return parse->sloppy ? 0 : refuse(parse, "unknown option: %s; kvfs -h lists what there is", option);
+}
+
+/* Where fstab lets users mount, mount(8) itself adds user=NAME, with the name of who calls it. */
+static int take_user(struct parse *parse, const char *name)
+{
+    const struct passwd *caller = parse->from_mount && getuid() != 0 ? getpwuid(getuid()) : NULL;
+    if (caller && strcmp(caller->pw_name, name) == 0)
+        return 0;
+    if ((size_t)snprintf(parse->user, sizeof parse->user, "%s", name) >= sizeof parse->user)
+        return refuse(parse, "option user: the name is longer than %zu bytes", sizeof parse->user - 1);
+    return 0;
+}
+
+static int take_tls_word(struct parse *parse, const char *option)
+{
+    char name[32];
+    const char *equals = strchrnul(option, '=');
+    snprintf(name, sizeof name, "%.*s", (int)(equals - option), option);
+    const struct tls_word *word = tls_word_find(name, TLS_FOR_CLIENTS);
+    if (!word)
+        return refuse_unknown(parse, option);
+    return tls_settings_set(&parse->options->tls, word, equals + (*equals == '='), parse->why, parse->why_bytes);
+}
+
 static int take_option(struct parse *parse, const struct rule *rules, const char *option)
 {
     struct options *options = parse->options;
     const struct rule *rule = rule_of(rules, option);
     if (!rule)
-        return parse->sloppy ? 0 : refuse(parse, "unknown option: %s; kvfs -h lists what there is", option);
+        return refuse_unknown(parse, option);
     switch (rule->action) {
     case IGNORE:
         return 0;
@@ -211,6 +246,13 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     case SET_UMASK:
         options->view.has_umask = true;
         return number_of(parse, option, 8, 0777, &options->view.umask);
+    case SET_USER:
+        return take_user(parse, strchr(option, '=') + 1);
+    case SET_TLS:
+        parse->wants_tls = true;
+        return 0;
+    case SET_TLS_WORD:
+        return take_tls_word(parse, option);
     case SET_PASSWORD_FILE: {
         int len = snprintf(parse->password_file, sizeof parse->password_file, "%s", strchr(option, '=') + 1);
         return len > 0 && (size_t)len < sizeof parse->password_file ? 0
@@ -308,12 +350,34 @@ static int take_password(struct parse *parse, struct address *store)
     const char *given = getenv("KV_PASSWORD");
     if (parse->password_file[0] && store->kind == ADDRESS_DIRECTORY)
         return refuse(parse, "option password-file: a store in a directory has no password");
-    if (parse->password_file[0] && !store->password[0])
-        return password_read(parse->password_file, store->password, sizeof store->password, parse->why,
+    if (parse->password_file[0] && !store->login.password[0])
+        return password_read(parse->password_file, store->login.password, sizeof store->login.password, parse->why,
                              parse->why_bytes);
     if (given && address_set_password(store, given) < 0)
-        return refuse(parse, "$KV_PASSWORD is longer than %zu bytes", sizeof store->password - 1);
+        return refuse(parse, "$KV_PASSWORD is longer than %zu bytes", sizeof store->login.password - 1);
     return 0;
+}
+
+/* Without a password user= is mount(8)'s own word. An address with a password says all, whatever $KV_USER holds. */
+static int take_login(struct parse *parse, struct address *store)
+{
+    const char *user = parse->user[0] || store->login.password[0] ? parse->user : getenv("KV_USER");
+    int rc = take_password(parse, store);
+    if (rc == 0 && user && store->login.password[0] && address_set_user(store, user) < 0)
+        return refuse(parse, "$KV_USER is longer than %d bytes", USER_NAME_BYTES - 1);
+    return rc;
+}
+
+static int take_tls(struct parse *parse, struct address *store)
+{
+    struct tls_settings *tls = &parse->options->tls;
+    const char *asking = parse->wants_tls ? "tls" : tls->first_word;
+    if (asking && store->kind != ADDRESS_TCP)
+        return refuse(parse, "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
+    if (asking)
+        address_make_secure(store);
+    int rc = store->is_secure ? tls_settings_from_environment(tls, parse->why, parse->why_bytes) : 0;
+    return rc < 0 ? rc : tls_settings_check(tls, true, parse->why, parse->why_bytes);
 }
 
 static int take_store(struct parse *parse)
@@ -334,7 +398,9 @@ static int take_store(struct parse *parse)
         return refuse(parse, "option submounts: not with soft, since the kernel unmounts what is mounted inside when a "
                              "request fails; leave out one of them");
     if (rc == 0)
-        rc = take_password(parse, store);
+        rc = take_login(parse, store);
+    if (rc == 0)
+        rc = take_tls(parse, store);
     if (rc < 0 || store->kind == ADDRESS_TCP)
         return rc;
     snprintf(text, sizeof text, "%s", store->path);
@@ -420,6 +486,8 @@ char *options_text(const struct options *options)
                         options->timeout_ms ? "soft" : "hard");
     if (rc == 0 && options->timeout_ms)
         rc = buf_printf(&text, "timeo: %u\n", options->timeout_ms / 1000);
+    if (rc == 0 && options->store.login.user[0])
+        rc = buf_printf(&text, "user: %s\n", options->store.login.user);
     if (rc == 0 && options->from_replica)
         rc = buf_printf(&text, "replica: yes\n");
     if (rc == 0 && view->has_uid)

@@ -12,9 +12,11 @@
 #include "fsd/attr.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/address.h"
+#include "kvcore/tls/settings.h"
 
 struct options {
-    struct address store;
+    struct address store; /* main adds its TLS */
+    struct tls_settings tls;
     char mountpoint[4096]; /* absolute */
     struct attr_view view;
     uint32_t timeout_ms; /* of each request; 0 (hard): requests wait for the server */

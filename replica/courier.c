@@ -252,7 +252,7 @@ int courier_new(struct membership *membership, struct courier **ret_courier)
     if (rc == 0) {
         courier->io = (struct mover_io){carry, consult, is_safe, courier};
         courier->mover = mover_new(&membership->engine->store, &courier->io, chance);
-        rc = courier->mover ? peers_open(&courier->peers, membership->loop, "kvcored", membership->options.password)
+        rc = courier->mover ? peers_open(&courier->peers, membership->loop, "kvcored", &membership->options.login)
                             : -ENOMEM;
     }
     if (rc < 0) {

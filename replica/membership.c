@@ -534,7 +534,7 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
     membership->standings = calloc(SHARD_MEMBERS_MAX, sizeof *membership->standings);
     membership->convened = calloc(1, sizeof *membership->convened);
     int rc = membership->standings && membership->convened
-                 ? peers_open(&membership->peers, loop, "kvcored", options->password)
+                 ? peers_open(&membership->peers, loop, "kvcored", &options->login)
                  : -ENOMEM;
     if (rc < 0) {
         free(membership->standings);

@@ -48,7 +48,7 @@ struct membership_options {
     const char *replica_of; /* HOST:PORT; NULL or "": none. Counts until the node belongs to a shard */
     bool is_sub;            /* as a sub-replica (wire.h) */
     const char *announce;   /* HOST:PORT by which others reach this node; NULL or "": as they see it */
-    const char *password;   /* borrowed; NULL: none */
+    struct login login;     /* at other members, and at sentinels */
     int port;               /* on which the server listens; 0: on none */
     uint32_t min_in_sync;
     uint32_t priority; /* as in struct standing */

@@ -150,7 +150,7 @@ static int follow(struct membership *membership, const char *addresses, char *wh
     struct upstream *upstream = calloc(1, sizeof *upstream);
     int rc = upstream
                  ? upstream_open(upstream, membership->loop, membership->engine, addresses, membership->file.is_sub,
-                                 membership->options.password, &upstream_events, membership, why, why_bytes)
+                                 &membership->options.login, &upstream_events, membership, why, why_bytes)
                  : -ENOMEM;
     if (rc < 0) {
         free(upstream);

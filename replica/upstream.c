@@ -300,13 +300,15 @@ static const struct uplink_events uplink_events = {
     .on_up = on_up, .on_message = on_message, .on_down = on_down, .on_closed = on_uplink_closed};
 
 int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
-                  const char *password, const struct upstream_events *events, void *owner, char *why, size_t why_bytes)
+                  const struct login *login, const struct upstream_events *events, void *owner, char *why,
+                  size_t why_bytes)
 {
     struct address address;
     *upstream = (struct upstream){.engine = engine, .events = events, .owner = owner};
     int rc = address_parse(addresses, &address, why, why_bytes);
-    if (rc == 0 && password && password[0])
-        rc = address_set_password(&address, password);
+    address.login = *login;
+    if (rc == 0 && login->tls)
+        address_make_secure(&address);
     if (rc == 0)
         rc = uplink_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
     upstream->open = rc == 0;

@@ -26,7 +26,7 @@ struct builtin {
     struct paxos *paxos;
     struct disk *disk;
     int lock_fd;
-    char password[sizeof((struct settings *)0)->password];
+    struct login login;
     struct peers peers;
     uv_timer_t timer;
     uv_idle_t idle;
@@ -168,6 +168,7 @@ static void builtin_free(struct builtin *builtin)
     disk_free(builtin->disk);
     if (builtin->lock_fd >= 0)
         close(builtin->lock_fd);
+    tls_free(builtin->login.tls);
     free(builtin);
 }
 
@@ -220,11 +221,12 @@ int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, stru
         return -ENOMEM;
     }
     *builtin = (struct builtin){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
-    memcpy(builtin->password, settings->password, sizeof builtin->password);
-    int rc = open_directory(builtin, settings->dir, why, why_bytes);
+    int rc = door_settings_login(&settings->door, &builtin->login, why, why_bytes);
+    if (rc == 0)
+        rc = open_directory(builtin, settings->dir, why, why_bytes);
     if (rc == 0)
         rc = open_core(builtin, settings, why, why_bytes);
-    if (rc == 0 && (rc = peers_open(&builtin->peers, loop, "kvsentinel", builtin->password)) < 0)
+    if (rc == 0 && (rc = peers_open(&builtin->peers, loop, "kvsentinel", &builtin->login)) < 0)
         snprintf(why, why_bytes, "cannot call the other sentinels: %s", error_text(rc));
     if (rc < 0) {
         builtin_free(builtin);

@@ -131,7 +131,7 @@ static int run_sentinel(struct duty *duty, const struct post *post, char why[WHY
     settings_init(settings);
     listen_as_node(&duty->options, atoi(strrchr(post->address, ':') + 1), settings);
     snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
-    snprintf(settings->password, sizeof settings->password, "%s", duty->options.password);
+    settings->door = *duty->options.door;
     settings->sentinels = post->sentinels;
     int rc = embedded_sentinel_with(settings, &duty->sentinel, why, WHY_BYTES);
     free(settings);
@@ -344,7 +344,7 @@ int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **
     duty->options = *options;
     snprintf(duty->dir, sizeof duty->dir, "%.4000s/sentinel", options->dir);
     snprintf(duty->gone, sizeof duty->gone, "%s.gone", duty->dir);
-    int rc = options->settings[0] ? embedded_sentinel_new(options->settings, options->dir, options->password,
+    int rc = options->settings[0] ? embedded_sentinel_new(options->settings, options->dir, options->door,
                                                           &duty->sentinel, why, why_bytes)
                                   : 0;
     if (rc < 0) {

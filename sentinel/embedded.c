@@ -16,8 +16,8 @@ struct embedded_sentinel {
     struct sentinel *sentinel;
 };
 
-static int read_settings(struct settings *settings, const char *path, const char *dir, const char *password, char *why,
-                         size_t why_bytes)
+static int read_settings(struct settings *settings, const char *path, const char *dir, const struct door_settings *door,
+                         char *why, size_t why_bytes)
 {
     settings_init(settings);
     int rc = settings_read(settings, path, why, why_bytes);
@@ -30,8 +30,12 @@ static int read_settings(struct settings *settings, const char *path, const char
     }
     if (!settings->dir[0] && dir[0])
         snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
-    if (!settings->password[0])
-        snprintf(settings->password, sizeof settings->password, "%s", password);
+    if (!settings->door.password[0])
+        memcpy(settings->door.password, door->password, sizeof door->password);
+    if (!settings->door.users_path[0])
+        memcpy(settings->door.users_path, door->users_path, sizeof door->users_path);
+    if (!settings->door.tls.first_word)
+        settings->door.tls = door->tls;
     return 0;
 }
 
@@ -95,12 +99,12 @@ int embedded_sentinel_with(const struct settings *settings, struct embedded_sent
     return rc;
 }
 
-int embedded_sentinel_new(const char *path, const char *dir, const char *password,
+int embedded_sentinel_new(const char *path, const char *dir, const struct door_settings *door,
                           struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes)
 {
     struct settings *settings = malloc(sizeof *settings);
     snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
-    int rc = settings ? read_settings(settings, path, dir, password, why, why_bytes) : -ENOMEM;
+    int rc = settings ? read_settings(settings, path, dir, door, why, why_bytes) : -ENOMEM;
     if (rc == 0)
         rc = embedded_sentinel_with(settings, ret_embedded, why, why_bytes);
     free(settings);

@@ -7,9 +7,10 @@
 
 struct embedded_sentinel;
 
-/* Reads the settings at `path`, and starts. Where they name none, the sentinel has the program's `password`, and the
- * folder `sentinel` in the program's `dir`; either may be "". Negative with a sentence in `why`. */
-int embedded_sentinel_new(const char *path, const char *dir, const char *password,
+/* Reads the settings at `path`, and starts. Where they name none, the sentinel has the password, the users and the TLS
+ * of the program's `door`, and the folder `sentinel` in its `dir`, which may be "".
+ * Negative with a sentence in `why`. */
+int embedded_sentinel_new(const char *path, const char *dir, const struct door_settings *door,
                           struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes);
 
 /* The same with settings that the program has made, which are copied. */

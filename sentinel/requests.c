@@ -3,7 +3,6 @@
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/member_address.h"
-#include "kvcore/rpc/password.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>
@@ -118,12 +117,7 @@ static void on_hello(struct caller *caller, const struct message *message)
 {
     const struct kv_request *request = &message->request;
     const struct watching *watching;
-    bool has_password = request->options & KV_OPT_PASSWORD;
-    caller->authenticated |= has_password && password_matches(caller->sentinel->settings->password, request->value);
-    if (!caller->authenticated) {
-        send_error(caller, message->id, KV_NOAUTH,
-                   has_password ? "hello: the password is wrong" : "hello: a password is required");
-    } else if (request->options & KV_OPT_MONITOR && names_cluster(caller->sentinel, request->after)) {
+    if (request->options & KV_OPT_MONITOR && names_cluster(caller->sentinel, request->after)) {
         name_entrance(caller, message->id);
     } else if (request->options & KV_OPT_MONITOR) {
         if ((watching = find_or_refuse(caller, message->id, request->after)))
@@ -312,14 +306,14 @@ static void dispatch(struct caller *caller, const struct message *message)
 void requests_on_message(struct conn *conn, const struct message *message)
 {
     struct caller *caller = conn->owner;
-    if (message->type == MESSAGE_RESPONSE)
+    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
         conn_close(conn, -EPROTO);
-    else if (message->type == MESSAGE_NOTIFICATION)
+    else if (!door_passes(&caller->visitor, message) || message->type == MESSAGE_NOTIFICATION)
         return;
     else if (message->error)
         send_error(caller, message->id, message->error, message->text);
-    else if (!caller->authenticated && message->request.op != KV_OP_HELLO)
-        send_error(caller, message->id, KV_NOAUTH, "this sentinel has a password: send it by hello first");
+    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !door_trusts(&caller->visitor))
+        send_error(caller, message->id, -EACCES, "a sentinel tells users where the primary is; all else needs admin=/");
     else
         dispatch(caller, message);
 }

@@ -43,6 +43,8 @@ static void finish_if_closed(struct sentinel *sentinel)
 {
     if (!sentinel->closing || sentinel->open || sentinel->listeners.open)
         return;
+    door_free(sentinel->door);
+    tls_free(sentinel->login.tls);
     conn_hub_close(&sentinel->hub);
     buf_close(&sentinel->addresses);
     buf_close(&sentinel->rows);
@@ -101,7 +103,7 @@ static void on_caller_closed(struct conn *conn, int error)
     struct caller *caller = conn->owner;
     struct sentinel *sentinel = caller->sentinel;
     struct pending *pending;
-    (void)error;
+    door_leave(&caller->visitor, error);
     LIST_FOREACH(pending, &caller->pendings, list)
         pending->caller = NULL;
     LIST_REMOVE(caller, list);
@@ -121,13 +123,16 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
         return -ENOMEM;
     }
     caller->sentinel = sentinel;
-    caller->authenticated = !sentinel->settings->password[0];
     LIST_INSERT_HEAD(&sentinel->callers, caller, list);
     sentinel->open++;
     sentinel->caller_count++;
     int rc = uv_accept(listener, &caller->conn.stream);
     if (rc == 0)
-        rc = sentinel->caller_count > CONNECTIONS_DEFAULT ? KV_BUSY : conn_start(&caller->conn);
+        door_enter(sentinel->door, &caller->visitor, &caller->conn);
+    if (rc == 0 && sentinel->caller_count > CONNECTIONS_DEFAULT && !door_make_room(sentinel->door, &caller->visitor))
+        rc = KV_BUSY;
+    if (rc == 0)
+        rc = conn_start(&caller->conn);
     if (rc == 0) /* a caller that was cut off makes a new connection, and never closes this one */
         rc = uv_tcp_keepalive(&caller->conn.tcp, 1, KEEPALIVE_S);
     if (rc < 0)
@@ -144,16 +149,21 @@ static int listen_everywhere(struct sentinel *sentinel, char *why, size_t why_by
         const struct address *address = &sentinel->settings->listen[i];
         rc = listeners_add_tcp(&sentinel->listeners, address, &port, why, why_bytes);
         if (rc == 0)
-            rc = buf_printf(&sentinel->addresses, strchr(address->host, ':') ? " kv://[%s]:%d" : " kv://%s:%d",
-                            address->host, port);
+            rc = buf_printf(&sentinel->addresses, strchr(address->host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
+                            door_settings_scheme(&sentinel->settings->door), address->host, port);
     }
     return rc;
 }
 
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, char *why, size_t why_bytes)
 {
+    static const struct door_events door_events = {.what = "sentinel"};
     const struct settings *settings = sentinel->settings;
     int rc = getrandom(&sentinel->id, sizeof sentinel->id, 0) == sizeof sentinel->id ? 0 : -EIO;
+    if (rc == 0)
+        rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
+    if (rc == 0)
+        rc = door_guard(sentinel->door, &settings->door, why, why_bytes);
     if (rc == 0)
         rc = listen_everywhere(sentinel, why, why_bytes);
     if (rc == 0)
@@ -175,7 +185,9 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
     int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
-    rc = peers_open(&sentinel->peers, loop, "kvsentinel", settings->password);
+    rc = door_settings_login(&settings->door, &sentinel->login, why, why_bytes);
+    if (rc == 0)
+        rc = peers_open(&sentinel->peers, loop, "kvsentinel", &sentinel->login);
     if (rc < 0)
         goto err_hub;
     sentinel->loop = loop;
@@ -193,6 +205,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
     return rc;
 
 err_hub:
+    tls_free(sentinel->login.tls);
     conn_hub_close(&sentinel->hub);
 err_memory:
     free(sentinel);

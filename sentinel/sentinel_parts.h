@@ -2,6 +2,7 @@
 #ifndef KV_SENTINEL_SENTINEL_PARTS_H
 #define KV_SENTINEL_SENTINEL_PARTS_H
 
+#include "kvcore/access/door.h"
 #include "kvcore/base/clock.h"
 #include "kvcore/client/peers.h"
 #include "kvcore/rpc/listeners.h"
@@ -41,7 +42,7 @@ struct pending {
 struct caller {
     struct conn conn;
     struct sentinel *sentinel;
-    bool authenticated;
+    struct visitor visitor;
     LIST_HEAD(, pending) pendings;
     LIST_ENTRY(caller) list;
 };
@@ -51,7 +52,9 @@ struct sentinel {
     const struct settings *settings;
     uint64_t id; /* of this run */
     struct registers *registers;
+    struct login login; /* at nodes and other sentinels */
     struct peers peers;
+    struct door *door;
     struct listeners listeners;
     struct buf addresses;
     struct conn_hub hub;

@@ -1,11 +1,9 @@
 #include "sentinel/settings.h"
 
 #include "kvcore/base/config_words.h"
-#include "kvcore/base/credential.h"
 #include "kvcore/base/duration.h"
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/member_address.h"
-#include "kvcore/rpc/password.h"
 #include "kvcore/rpc/register_value.h"
 
 #include <stdarg.h>
@@ -92,14 +90,18 @@ static int set_dir(struct settings *settings, const char *text, struct why why)
 
 static int read_password(struct settings *settings, const char *path, struct why why)
 {
-    char passed[PATH_MAX];
-    return password_read(credential_path(path, passed), settings->password, sizeof settings->password, why.text,
-                         why.bytes);
+    return door_settings_read_password(&settings->door, path, why.text, why.bytes);
+}
+
+static int set_users(struct settings *settings, const char *path, struct why why)
+{
+    return door_settings_set_users(&settings->door, path, why.text, why.bytes);
 }
 
 static int set_password(struct settings *settings, const char *text, struct why why)
 {
-    return config_words_text(settings->password, sizeof settings->password, "password", text, why.text, why.bytes);
+    return config_words_text(settings->door.password, sizeof settings->door.password, "password", text, why.text,
+                             why.bytes);
 }
 
 static int add_sentinel(struct settings *settings, const char *text, struct why why)
@@ -207,6 +209,7 @@ static const struct {
     {{.word = "dir"}, set_dir},
     {{.word = "password-file"}, read_password},
     {{.word = "password"}, set_password},
+    {{.word = "users-file"}, set_users},
     {{.word = "sentinels", .is_list = true}, add_sentinel},
     {{.word = "etcd", .is_list = true}, add_etcd},
     {{.word = "etcd-prefix"}, set_etcd_prefix},
@@ -249,6 +252,9 @@ static const struct config_hint hints[] = {
 
 static int take(void *settings, const char *word, const char *text, char *why, size_t why_bytes)
 {
+    const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_MEMBERS);
+    if (tls_word)
+        return tls_settings_set(&((struct settings *)settings)->door.tls, tls_word, text, why, why_bytes);
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (strcmp(words[i].word.word, word) == 0)
             return words[i].set(settings, text, (struct why){why, why_bytes});
@@ -260,6 +266,7 @@ int settings_read(struct settings *settings, const char *path, char *why, size_t
     struct config_syntax syntax = {.manual = "kvsentinel.conf(5)", .section = "monitor", .hints = hints, .take = take};
     for (; syntax.word_count < sizeof words / sizeof words[0]; syntax.word_count++)
         syntax.words[syntax.word_count] = words[syntax.word_count].word;
+    tls_words_add(&syntax, TLS_FOR_MEMBERS);
     int rc = config_words_read(&syntax, path, settings, why, why_bytes);
     if (rc == 0 && !settings->listen_count)
         rc = add_listen(settings, "127.0.0.1:27400", (struct why){why, why_bytes});
@@ -270,16 +277,14 @@ int settings_read(struct settings *settings, const char *path, char *why, size_t
 
 static int check_password(const struct settings *settings, struct why why)
 {
-    for (unsigned i = 0; i < settings->listen_count && !settings->password[0]; i++) {
-        if (address_is_loopback(settings->listen[i].host))
-            continue;
-        wrong(why,
-              "refuses to listen on %s:%d without a password: whoever reaches that address could choose the primary; "
-              "write password-file = FILE, with the password of the nodes",
-              settings->listen[i].host, settings->listen[i].port);
-        return -EACCES;
-    }
-    return 0;
+    const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
+    if (!exposed)
+        return door_settings_check(&settings->door, false, why.text, why.bytes);
+    wrong(why,
+          "refuses to listen on %s:%d without a password: whoever reaches that address could choose the primary; "
+          "write password-file = FILE, with the password of the nodes",
+          exposed->host, exposed->port);
+    return -EACCES;
 }
 
 static int check_monitor(const struct settings *settings, unsigned index, struct why why)

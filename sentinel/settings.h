@@ -12,6 +12,7 @@
 #ifndef KV_SENTINEL_SETTINGS_H
 #define KV_SENTINEL_SETTINGS_H
 
+#include "kvcore/access/door_settings.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/roster.h"
@@ -39,7 +40,7 @@ struct settings {
     struct address listen[SETTINGS_LISTEN_MAX];
     unsigned listen_count;
     char dir[4096];                                   /* for the built-in registers; "": none */
-    char password[256];                               /* of the sentinels and of the nodes; "": none */
+    struct door_settings door;                        /* the password is that of the nodes, too */
     struct sentinel_list sentinels;                   /* this one among them */
     char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; with any, etcd keeps the registers */
     unsigned etcd_count;

@@ -28,7 +28,7 @@ setup_kvfs() {
     T=$BATS_TEST_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
     # Whoever runs the tests may have a store of their own.
-    unset KV_STORE SERVER_PID
+    unset KV_STORE SERVER_PID KV_USER KV_TLS_CA_CERT_FILE KV_TLS_CERT_FILE KV_TLS_KEY_FILE
 }
 
 # wait_until COMMAND...: until it succeeds, for WAIT_S (default 30) seconds; fails when it never did.
@@ -81,7 +81,7 @@ server_is_ready() {
 }
 
 # tcp_address: of the server that start_server started with --listen HOST:0.
-tcp_address() { grep -oE 'kv://[^ ]+' "$T/server.out"; }
+tcp_address() { grep -oE 'kvs?://[^ ]+' "$T/server.out"; }
 
 # ignores PROCESS SIGNAL: it would not notice that signal.
 ignores() {

@@ -77,10 +77,17 @@
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 
 /* Users (kvcore/access/users.h) */
-#define USERS_MAX       65536
-#define USER_NAME_BYTES 64  /* with its end */
-#define USER_HASH_BYTES 384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
-#define USER_GRANTS_MAX 256 /* rights of one user */
+#define USERS_MAX            65536
+#define USER_NAME_BYTES      64  /* with its end */
+#define USER_HASH_BYTES      384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
+#define USER_GRANTS_MAX      256 /* rights of one user */
+#define USERS_FILE_BYTES_MAX (64u << 20)
+#define PASSWORD_BYTES       256 /* with its end */
+
+/* Connections that have not logged in (kvcore/access/door.h) */
+#define STRANGER_MS           10000
+#define STRANGER_MESSAGES_MAX 16
+#define STRANGER_BYTES_MAX    8192 /* one message */
 
 /* Locks (kvcore/base/locks.h) */
 #define LOCKS_MAX   (1u << 20) /* held by all sessions together */

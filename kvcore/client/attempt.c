@@ -136,7 +136,7 @@ static void blame(struct client_node *node, int code, bool refused, const char *
 static void address_failed(struct uplink *uplink, struct client_node *node, int status)
 {
     uplink->forbidden = uplink->address.kind == ADDRESS_UNIX && status == -EACCES;
-    blame(node, -ECONNREFUSED, false, uv_strerror(status));
+    blame(node, -ECONNREFUSED, false, status == KV_TLS ? error_text(status) : uv_strerror(status));
 }
 
 /* One of the node's connections is gone: the attempt fails with the last. */
@@ -169,7 +169,8 @@ void attempt_renew(struct uplink *uplink, struct client_node *node)
 void attempt_too_slow(struct uplink *uplink, struct client_node *node)
 {
     static const char *const waited_for[] = {"no answer to the connection request",
-                                             "connected, but no answer to our hello"};
+                                             "connected, but no answer to our hello",
+                                             "connected, but no answer in the TLS handshake"};
     const char *what = "no answer from the name service";
     char why[128];
     const struct line *line;
@@ -177,7 +178,7 @@ void attempt_too_slow(struct uplink *uplink, struct client_node *node)
         what = waited_for[0];
     TAILQ_FOREACH(line, &uplink->lines, list)
         if (line->node == node && line->state != LINE_CONNECTING)
-            what = waited_for[1];
+            what = waited_for[uplink->address.is_secure && !conn_is_secure(&line->conn) ? 2 : 1];
     snprintf(why, sizeof why, "%s within %d s", what, CLIENT_CONNECT_MS / 1000);
     blame(node, -ETIMEDOUT, false, why);
     attempt_cancel(uplink, node, -ETIMEDOUT);
@@ -205,7 +206,7 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
     line->hello_sent_ms = clock_mono_ms(clock_system());
     line->hello = (struct hello){
         .name = uplink->name,
-        .password = uplink->address.password,
+        .login = &uplink->address.login,
         .from_replica = from_replica,
         .wants_session = with_session,
         .wants_lease = with_session && uplink->wants_lease,
@@ -214,8 +215,8 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
         .shard = is_first ? uplink->tunnel : 0,
     };
     if (line->node->is_sentinel)
-        line->hello = (struct hello){
-            .name = uplink->name, .password = uplink->address.password, .monitor = uplink->address.monitor};
+        line->hello =
+            (struct hello){.name = uplink->name, .login = &uplink->address.login, .monitor = uplink->address.monitor};
     int rc = hello_encode(&line->conn.out, &line->hello);
     if (rc == 0)
         conn_flush_soon(&line->conn);
@@ -251,6 +252,8 @@ static void on_connect(uv_connect_t *connect, int status)
         return;
     if (status == 0 && node->at.host[0])
         watch_peer(&line->conn.tcp);
+    if (status == 0)
+        status = conn_use_tls(&line->conn, uplink->address.login.tls, node->at.host);
     if (status == 0)
         status = conn_start(&line->conn);
     if (status == 0)

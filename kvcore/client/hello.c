@@ -13,10 +13,8 @@ int hello_encode(struct buf *out, const struct hello *hello)
         request.options |= KV_OPT_CLIENT;
         request.name = bytes_of(hello->name);
     }
-    if (hello->password[0]) {
-        request.options |= KV_OPT_PASSWORD;
-        request.value = bytes_of(hello->password);
-    }
+    if (hello->login)
+        login_into_hello(hello->login, &request);
     if (hello->monitor) {
         request.options |= KV_OPT_MONITOR;
         request.after = bytes_of(hello->monitor);

@@ -5,17 +5,18 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/client/affinity.h"
+#include "kvcore/rpc/login.h"
 #include "kvcore/rpc/message.h"
 
 /* Message ids of the uplink's own requests. No request of the client has one below 65536 (pending.h). */
 enum { HELLO_ID, PING_ID };
 
 struct hello {
-    const char *name;     /* NULL: none */
-    const char *password; /* "": none */
-    const char *monitor;  /* to a sentinel: the name of the shard; else NULL */
-    bool from_replica;    /* the client only reads, and does so from a replica, too */
-    bool wants_session;   /* one that outlives the connection */
+    const char *name;          /* NULL: none */
+    const struct login *login; /* NULL: none */
+    const char *monitor;       /* to a sentinel: the name of the shard; else NULL */
+    bool from_replica;         /* the client only reads, and does so from a replica, too */
+    bool wants_session;        /* one that outlives the connection */
     bool wants_lease;
     uint64_t session; /* the session to resume; 0: a new one */
     bool by_proxy;    /* the node must not take the client for one on its own host: the proxy may end, not the client */

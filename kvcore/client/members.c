@@ -273,7 +273,8 @@ static void describe(const struct client *client, const struct map_shard *entry,
     else if (map->cluster)
         snprintf(ret_text, text_bytes, "shard %u (%.*s)", entry->number, (int)primary.len, primary.data);
     else
-        snprintf(ret_text, text_bytes, "kv://%.*s", (int)primary.len, primary.data);
+        snprintf(ret_text, text_bytes, "%s://%.*s", client->address.is_secure ? "kvs" : "kv", (int)primary.len,
+                 primary.data);
 }
 
 /* Locks move between shards to the session of the same key. That is the seed's, if the seed has one. */
@@ -300,7 +301,7 @@ static int open_shard(void *user, struct router_shard *shard, const struct map_s
                                             .session = router_map(client->router)->cluster ? session_key(client) : 0,
                                             .tunnel = client->by_proxy ? entry->number : 0,
                                             .is_choosy = true};
-    int rc = client->by_proxy ? 0 : address_of_members(entry->addresses, client->address.password, &address);
+    int rc = client->by_proxy ? 0 : address_of_members(entry->addresses, &client->address.login, &address);
     if (rc == 0)
         rc = member_new(client, &address, options, &member);
     if (rc < 0)

@@ -147,7 +147,7 @@ static void on_welcome(struct peer *peer, const struct message *message)
 {
     struct welcome welcome;
     hello_decode(peer->peers->hub.decoder, message, true, &welcome);
-    if (welcome.error == KV_NOAUTH || welcome.error == -EPROTO)
+    if (welcome.error == KV_NOAUTH || welcome.error == KV_TLS || welcome.error == -EPROTO)
         end(peer, welcome.error, welcome.why);
 }
 
@@ -178,8 +178,9 @@ static void on_close(struct conn *conn, int error)
     struct dial *dial = conn->owner;
     struct peer *peer = dial->peer;
     LIST_REMOVE(dial, list);
-    if (dial == peer->up)
-        end(peer, -ECONNRESET, error ? error_text(error) : "it has closed the connection");
+    const char *why = conn_why(conn, error);
+    if (dial == peer->up || error == KV_TLS)
+        end(peer, error == KV_TLS ? error : -ECONNRESET, why ? why : "it has closed the connection");
     else if (LIST_EMPTY(&peer->dials))
         end(peer, -ECONNREFUSED, uv_strerror(error));
     free(dial);
@@ -193,7 +194,9 @@ static void on_connect(uv_connect_t *connect, int status)
     struct dial *dial = connect->data, *other;
     struct peer *peer = dial->peer;
     if (status == 0)
-        status = peer->up || peer->ended ? -ECANCELED : conn_start(&dial->conn);
+        status = peer->up || peer->ended ? -ECANCELED : conn_use_tls(&dial->conn, peer->peers->login.tls, peer->host);
+    if (status == 0)
+        status = conn_start(&dial->conn);
     if (status == 0)
         status = buf_append(&dial->conn.out, peer->early.data, peer->early.len);
     if (status < 0) {
@@ -272,7 +275,7 @@ static void begin(struct peer *peer)
 
 static int peer_new(struct peers *peers, const char *address, struct peer **ret_peer)
 {
-    const struct hello hello = {.name = peers->name, .password = peers->password ? peers->password : ""};
+    const struct hello hello = {.name = peers->name, .login = &peers->login};
     struct address parsed;
     char why[ERROR_TEXT_BYTES];
     if (strlen(address) >= MEMBER_ADDRESS_BYTES || !address[0] ||
@@ -300,9 +303,11 @@ static int peer_new(struct peers *peers, const char *address, struct peer **ret_
 
 /* --- public ------------------------------------------------------------------------------------------------------- */
 
-int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const char *password)
+int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const struct login *login)
 {
-    *peers = (struct peers){.loop = loop, .name = name, .password = password};
+    *peers = (struct peers){.loop = loop, .name = name};
+    if (login)
+        peers->login = *login;
     TAILQ_INIT(&peers->list);
     return conn_hub_init(&peers->hub, loop);
 }

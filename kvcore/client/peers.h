@@ -10,6 +10,7 @@
 #define KV_CLIENT_PEERS_H
 
 #include "kvcore/rpc/conn.h"
+#include "kvcore/rpc/login.h"
 
 #include <sys/queue.h>
 
@@ -17,8 +18,8 @@ enum { PEERS_IDLE_MS = 30000, PEERS_CALLS_MAX = 1024 /* without an answer, on on
 
 struct peers {
     uv_loop_t *loop;
-    const char *name;     /* of this program, for the peers' lists of clients; static */
-    const char *password; /* NULL or "": none; borrowed */
+    const char *name; /* of this program, for the peers' lists of clients; static */
+    struct login login;
     /* The fields below are private. */
     struct conn_hub hub;
     TAILQ_HEAD(, peer) list;
@@ -28,11 +29,11 @@ struct peers {
 };
 
 /* The reply is borrowed for the call. Beside the peer's own errors it may be -ETIMEDOUT, -ECONNREFUSED, -ECONNRESET,
- * -EPROTO, or -ECANCELED after peers_close; each has a text. */
+ * -EPROTO, KV_TLS, or -ECANCELED after peers_close; each has a text. */
 typedef void peers_on_reply(void *user, const struct kv_reply *reply);
 
-/* -ENOMEM. */
-int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const char *password);
+/* The login is copied; NULL: none. -ENOMEM. */
+int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const struct login *login);
 /* Ends all calls. on_closed fires when the loop no longer uses `peers`, perhaps before this returns. */
 void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user);
 

@@ -288,7 +288,7 @@ static void report(struct uplink *uplink)
 /* Asks the node who belongs to its shard by now. */
 static void ask_members(struct uplink *uplink)
 {
-    const struct hello hello = {.password = "", .from_replica = uplink->up->hello.from_replica};
+    const struct hello hello = {.from_replica = uplink->up->hello.from_replica};
     uplink->members_ms = uplink_now_ms(uplink) + CLIENT_MEMBERS_MS;
     if (uplink->asks_members || hello_encode(&uplink->up->conn.out, &hello) < 0)
         return;
@@ -553,13 +553,16 @@ static void on_line_close(struct conn *conn, int error)
     bool nonsense = error == -EPROTO || error == -E2BIG;
     int code = nonsense ? -EPROTO : -ECONNRESET;
     const char *why = "the server closed the connection";
-    if (line->node && error && !nonsense)
+    if (error == KV_TLS || (!error && conn_why(conn, 0)))
+        why = conn_why(conn, error);
+    else if (line->node && error && !nonsense)
         why = uv_strerror(error);
     if (line == uplink->up) {
         snprintf(uplink->why, sizeof uplink->why, "%s", nonsense ? "it sent what is no MessagePack-RPC" : why);
         lost(uplink, code);
     } else if (line->node) {
-        attempt_fail(line, code, nonsense, nonsense ? "what answers there is no kvfs store" : why);
+        attempt_fail(line, error == KV_TLS ? error : code, nonsense || error == KV_TLS,
+                     nonsense ? "what answers there is no kvfs store" : why);
         uplink_settle(uplink);
     }
     free(line);
@@ -574,6 +577,7 @@ int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *a
                  const struct uplink_events *events, void *owner)
 {
     CHECK(address->kind == ADDRESS_TCP || address->kind == ADDRESS_UNIX);
+    CHECK(address->is_secure == (address->login.tls != NULL));
     *uplink = (struct uplink){.loop = loop, .events = events, .owner = owner, .address = *address};
     TAILQ_INIT(&uplink->lines);
     uplink->name = name ? strdup(name) : NULL;

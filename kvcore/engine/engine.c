@@ -98,7 +98,6 @@ static int make_store(struct engine *engine, const struct engine_options *option
     struct store_options store = {
         .memory_bytes_max = memory_open(&engine->memory, options->keeping.memory_bytes_max),
         .eviction = options->keeping.eviction,
-        .needs_login = options->needs_login,
         .root_uid = getuid(),
         .root_gid = getgid(),
         .root_mode = 0755,

@@ -28,7 +28,6 @@
 struct engine_options {
     const char *dir;   /* data directory; NULL: none */
     struct disk *disk; /* for tests: a disk to use instead of `dir`; borrowed */
-    bool needs_login;  /* as in struct store_options */
     const char *mode;  /* for info: "server", "embedded" */
     struct keeping keeping;
     uint32_t lease_ms;      /* term of leases; 0: no leases are granted */

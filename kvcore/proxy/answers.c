@@ -4,22 +4,12 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/rpc/password.h"
 
 #include <unistd.h>
 
 bool answers_admit(struct asker asker, const struct kv_request *hello)
 {
-    struct guest *guest = asker.guest;
-    const struct proxy_settings *settings = guest->proxy->settings;
-    if (!guest->authenticated && hello->options & KV_OPT_PASSWORD)
-        guest->authenticated = password_matches(settings->password, hello->value);
-    if (!guest->authenticated) {
-        guest_refuse(asker, KV_NOAUTH, "hello: %s",
-                     hello->options & KV_OPT_PASSWORD ? "the password is wrong" : "a password is required");
-        return false;
-    }
-    if (settings->ejects && hello->options & (KV_OPT_SHARD | KV_OPT_LEASE | KV_OPT_SESSION)) {
+    if (asker.guest->proxy->settings->ejects && hello->options & (KV_OPT_SHARD | KV_OPT_LEASE | KV_OPT_SESSION)) {
         guest_refuse(asker, -ENOTSUP,
                      "hello: this proxy leaves out nodes that are down (--eject), and they come back with old values; "
                      "so it serves no mounts and no lasting sessions. Use a proxy without --eject");
@@ -61,6 +51,7 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_number(fields, "clients.connections_max", proxy->settings->connections_max);
     fields_number(fields, "clients.accepted", proxy->accepted);
     fields_number(fields, "clients.refused", proxy->refused);
+    door_add_info(proxy->door, fields);
     conn_hub_add_info(&proxy->hub, fields);
 }
 
@@ -90,7 +81,9 @@ void answers_give(struct asker asker, const struct kv_request *request)
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */
     if (request->op == KV_OP_CANCEL)
         forward_withdraw(asker.guest, request->ticket);
-    if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
+    if (request->op == KV_OP_INFO && !door_trusts(&asker.guest->visitor))
+        forward_begin(asker, request); /* the store says what a user may know */
+    else if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
         give_fields(asker, request);
     else if (request->op == KV_OP_KEEP) /* a router would take the ids for held, and remember them for good */
         guest_refuse(asker, -EINVAL, "keep: only a lasting session with leases is asked, and that needs a tunnel");

@@ -100,7 +100,8 @@ void forward_begin(struct asker asker, const struct kv_request *request)
                      kv_op_info(request->op)->name);
         return;
     }
-    struct forward *forward = forward_new(proxy);
+    struct client *client = guest_client(guest);
+    struct forward *forward = client ? forward_new(proxy) : NULL;
     if (!forward) {
         guest_refuse(asker, -ENOMEM, "%s: the proxy has no memory left", kv_op_info(request->op)->name);
         return;
@@ -121,8 +122,7 @@ void forward_begin(struct asker asker, const struct kv_request *request)
         plain.options &= ~(uint64_t)KV_OPT_ROUND;
         request = &plain;
     }
-    struct backend *store = client_backend(guest->own ? guest->own : proxy->pool);
-    const struct kv_reply *reply = backend_submit(store, request, &forward->call);
+    const struct kv_reply *reply = backend_submit(client_backend(client), request, &forward->call);
     if (reply)
         forward_end(forward, reply);
 }

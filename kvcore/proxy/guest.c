@@ -2,7 +2,6 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/triage.h"
-#include "kvcore/rpc/endpoint.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -43,7 +42,36 @@ void guest_refuse(struct asker asker, int code, const char *format, ...)
     guest_answer(asker, &reply);
 }
 
-/* --- a client of its own --- */
+/* --- its client --- */
+
+static int client_for(const struct guest *guest, const struct client_options *options, struct client **ret_client)
+{
+    struct proxy *proxy = guest->proxy;
+    struct address store = proxy->settings->store;
+    store.login = *guest_login(guest);
+    int rc = client_new(proxy->loop, &store, options, ret_client);
+    if (rc == 0)
+        proxy_leave_out(proxy, *ret_client);
+    return rc;
+}
+
+struct client *guest_client(struct guest *guest)
+{
+    if (guest->own || !guest->pool)
+        return guest->own ? guest->own : guest->proxy->pool;
+    if (!guest->pool->client) {
+        struct client_options options = proxy_client_options(guest->proxy);
+        client_for(guest, &options, &guest->pool->client);
+    }
+    return guest->pool->client;
+}
+
+void guest_on_admit(struct visitor *visitor, const struct kv_request *hello)
+{
+    struct guest *guest = (struct guest *)((char *)visitor - offsetof(struct guest, visitor));
+    if (visitor->user && !(guest->pool = pool_join(guest->proxy, visitor->user->name, hello->value)))
+        conn_close(&guest->conn, -ENOMEM);
+}
 
 static void on_own_break(void *user)
 {
@@ -52,25 +80,22 @@ static void on_own_break(void *user)
         return;
     log_warning("closing connection %llu (%s): its connection to the store broke, and its locks and nameless files may "
                 "be lost",
-                (unsigned long long)guest->number, guest->address);
+                (unsigned long long)guest->number, guest->visitor.peer);
     conn_close(&guest->conn, 0);
 }
 
 static int own_begin(struct guest *guest)
 {
     struct proxy *proxy = guest->proxy;
-    char name[sizeof guest->address + 16];
+    char name[sizeof guest->visitor.peer + 16];
     struct client_options options = proxy_client_options(proxy);
-    snprintf(name, sizeof name, "kvproxy for %s", guest->address);
+    snprintf(name, sizeof name, "kvproxy for %s", guest->visitor.peer);
     options.name = name;
     options.on_break = on_own_break;
     options.user = guest;
-    int rc = client_new(proxy->loop, &proxy->settings->store, &options, &guest->own);
-    if (rc < 0)
-        return rc;
-    proxy->own_clients++;
-    proxy_leave_out(proxy, guest->own);
-    return 0;
+    int rc = client_for(guest, &options, &guest->own);
+    proxy->own_clients += rc == 0;
+    return rc;
 }
 
 static void own_end(struct guest *guest)
@@ -131,9 +156,6 @@ static void take(struct asker asker, const struct message *message)
     enum triage triage = triage_of(request);
     if (request->op == KV_OP_HELLO)
         take_hello(asker, message);
-    else if (!asker.guest->authenticated)
-        guest_refuse(asker, KV_NOAUTH, "%s: this proxy has a password: send it by hello first",
-                     kv_op_info(request->op)->name);
     else if (triage == TRIAGE_PASS)
         forward_begin(asker, request);
     else if (triage == TRIAGE_HERE)
@@ -158,6 +180,8 @@ static void on_message(struct conn *conn, const struct message *message)
     guest->proxy->requests++;
     if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
         conn_close(conn, -EPROTO);
+    else if (!door_passes(&guest->visitor, message) || conn->closing)
+        return;
     else if (message->error)
         guest_refuse(asker_of(guest, message), message->error, "%s", message->text);
     else
@@ -185,6 +209,7 @@ static void guest_free(struct guest *guest)
 {
     struct proxy *proxy = guest->proxy;
     own_end(guest);
+    pool_leave(guest->pool);
     LIST_REMOVE(guest, list);
     buf_close(&guest->aside);
     free(guest);
@@ -210,8 +235,10 @@ void guest_go_on(struct guest *guest)
 static void on_close(struct conn *conn, int error)
 {
     struct guest *guest = conn->owner;
-    if (error && error != -ECONNRESET && error != -EPIPE && guest->number)
-        log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)guest->number, guest->address,
+    door_leave(&guest->visitor, error);
+    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_TLS && error != KV_NOAUTH && guest->number &&
+        guest->visitor.is_admitted)
+        log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)guest->number, guest->visitor.peer,
                     error_text(error), error_name(error));
     guest->closed = true;
     guest->proxy->connections--;
@@ -230,7 +257,6 @@ struct guest *guest_new(struct proxy *proxy, bool unix_socket)
         return NULL;
     }
     guest->proxy = proxy;
-    guest->authenticated = !proxy->settings->password[0];
     guest->answer_bytes = FIRST_ANSWER_BYTES;
     LIST_INSERT_HEAD(&proxy->guests, guest, list);
     proxy->connections++;
@@ -239,10 +265,7 @@ struct guest *guest_new(struct proxy *proxy, bool unix_socket)
 
 int guest_start(struct guest *guest, uint64_t number)
 {
-    uv_os_fd_t fd;
     guest->number = number;
-    if (uv_fileno(&guest->conn.handle, &fd) == 0)
-        endpoint_of_peer(fd, guest->address, sizeof guest->address);
     return conn_start(&guest->conn);
 }
 

@@ -18,20 +18,29 @@
 
 #include "kvcore/proxy/proxy.h"
 
+/* One user's client of the store, which that user's guests share. */
+struct pool {
+    LIST_ENTRY(pool) list;
+    struct login login;
+    struct client *client; /* NULL: no request has needed it yet */
+    uint32_t guests;
+    bool is_retired;
+};
+
 struct guest {
     struct conn conn;
+    struct visitor visitor;
     struct proxy *proxy;
     LIST_ENTRY(guest) list;
     uint64_t number;
-    char address[64];
+    struct pool *pool;             /* its user's; NULL: it is no user, and has the proxy's */
     struct client *own;            /* NULL: its requests go through the pool */
     LIST_HEAD(, forward) forwards; /* its requests under way */
     uint64_t window_bytes;         /* what they count */
     uint64_t answer_bytes;         /* what the next answer is expected to take */
     struct buf aside;              /* the message that was put aside, encoded; of a seeker its hello for the node */
-    bool authenticated;
-    bool holds;  /* it has asked for a lock, or for a file without a name */
-    bool closed; /* the connection is; the guest stays until its requests are answered */
+    bool holds;                    /* it has asked for a lock, or for a file without a name */
+    bool closed;                   /* the connection is; the guest stays until its requests are answered */
     /* While it is a seeker: */
     bool seeks;
     TAILQ_ENTRY(guest) seekers;
@@ -51,6 +60,18 @@ struct asker {
 /* NULL: out of memory. The caller accepts on guest->conn.stream, and then starts the guest or closes its connection. */
 struct guest *guest_new(struct proxy *proxy, bool unix_socket);
 int guest_start(struct guest *guest, uint64_t number);
+
+/* For the door. */
+void guest_on_admit(struct visitor *visitor, const struct kv_request *hello);
+
+/* How the guest logs in at the store. */
+static inline const struct login *guest_login(const struct guest *guest)
+{
+    return guest->pool ? &guest->pool->login : &guest->proxy->settings->store.login;
+}
+
+/* The client that carries the guest's requests. NULL: out of memory. */
+struct client *guest_client(struct guest *guest);
 
 /* The proxy closes: so does the guest, without waiting for the store. */
 void guest_dismiss(struct guest *guest);
@@ -77,11 +98,24 @@ void forwards_free_spare(struct proxy *proxy);
 
 /* --- answers.c --- */
 
-/* Checks the password and the options of a hello. False: it has been refused. */
+/* Checks the options of a hello. False: it has been refused. */
 bool answers_admit(struct asker asker, const struct kv_request *hello);
 
 /* Answers a request of TRIAGE_HERE. */
 void answers_give(struct asker asker, const struct kv_request *request);
+
+/* --- pools.c --- */
+
+/* The pool of a user who has logged in with this password. NULL: out of memory. */
+struct pool *pool_join(struct proxy *proxy, const char *user, struct bytes password);
+/* Accepts NULL. */
+void pool_leave(struct pool *pool);
+
+/* The users have changed. */
+void pools_retire(struct proxy *proxy);
+
+/* The proxy closes: ends the requests of all pools. */
+void pools_close(struct proxy *proxy);
 
 /* --- seekers.c --- */
 

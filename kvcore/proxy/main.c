@@ -9,6 +9,7 @@
 #include "kvcore/proxy/proxy.h"
 #include "kvcore/rpc/daemon.h"
 #include "kvcore/rpc/endpoint.h"
+#include "kvcore/tls/tls.h"
 
 #include <argp.h>
 #include <stdio.h>
@@ -64,7 +65,8 @@ static int listen_everywhere(struct daemon *daemon, struct buf *ready, char *why
         const char *host = settings->listen[i].host;
         rc = listeners_add_tcp(&daemon->proxy.listeners, &settings->listen[i], &port, why, why_bytes);
         if (rc == 0)
-            rc = buf_printf(ready, strchr(host, ':') ? " kv://[%s]:%d" : " kv://%s:%d", host, port);
+            rc = buf_printf(ready, strchr(host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
+                            door_settings_scheme(&settings->door), host, port);
     }
     if (rc < 0 || !settings->unix_path[0])
         return rc;
@@ -78,7 +80,10 @@ static int listen_everywhere(struct daemon *daemon, struct buf *ready, char *why
 static int start(struct daemon *daemon, char *why, size_t why_bytes)
 {
     struct buf ready = {0};
-    int rc = proxy_start(&daemon->proxy, &daemon->loop, &daemon->settings);
+    struct address *store = &daemon->settings.store;
+    int rc = store->is_secure ? tls_new(&daemon->settings.door.tls, TLS_CLIENT, &store->login.tls, why, why_bytes) : 0;
+    if (rc == 0)
+        rc = proxy_start(&daemon->proxy, &daemon->loop, &daemon->settings, why, why_bytes);
     if (rc < 0)
         return rc;
     rc = meet_store(daemon, why, why_bytes);
@@ -113,6 +118,7 @@ int main(int argc, char **argv)
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     end_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    tls_free(daemon.settings.store.login.tls);
     int rc = uv_loop_close(&daemon.loop);
     if (started < 0)
         return 1;

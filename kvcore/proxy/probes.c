@@ -38,7 +38,7 @@ static void on_timer(uv_timer_t *timer)
             probe->asks = !backend_submit(client_backend(probe->client), &ping, &probe->ping);
 }
 
-int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const char *password)
+int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const struct login *login)
 {
     CHECK(ring->shard_count <= ADDRESS_NODES_MAX);
     uv_timer_init(loop, &probes->timer);
@@ -51,7 +51,7 @@ int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *
         const struct client_options options = {
             .name = "kvproxy probe", .timeout_ms = PROBE_SILENT_MS, .on_state = on_state, .user = probe};
         *probe = (struct probe){.ping.on_reply = on_pong, .probes = probes, .shard = ring->shards[i].number};
-        int rc = address_of_members(ring->shards[i].addresses, password, &address);
+        int rc = address_of_members(ring->shards[i].addresses, login, &address);
         if (rc == 0)
             rc = client_new(loop, &address, &options, &probe->client);
         if (rc < 0)

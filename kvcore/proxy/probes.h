@@ -29,7 +29,7 @@ struct probes {
 };
 
 /* Probes the nodes of `ring`. After an error (-ENOMEM, libuv's) probes_close is still to be called. */
-int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const char *password);
+int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const struct login *login);
 
 /* Accepts a zeroed struct. It must stay until the loop has ended. */
 void probes_close(struct probes *probes);

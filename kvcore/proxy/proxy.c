@@ -26,7 +26,10 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     if (!guest)
         return -ENOMEM;
     int rc = uv_accept(listener, &guest->conn.stream);
-    if (rc == 0 && proxy->connections + proxy->tunnels.count > proxy->settings->connections_max) {
+    if (rc == 0)
+        door_enter(proxy->door, &guest->visitor, &guest->conn);
+    if (rc == 0 && proxy->connections + proxy->tunnels.count > proxy->settings->connections_max &&
+        !door_make_room(proxy->door, &guest->visitor)) {
         proxy->refused++;
         log_refused(proxy);
         rc = KV_BUSY;
@@ -66,7 +69,11 @@ static void on_change(struct probes *probes)
 {
     struct proxy *proxy = PROXY_OF(probes, probes);
     const struct guest *guest;
+    const struct pool *pool;
     proxy_leave_out(proxy, proxy->pool);
+    LIST_FOREACH(pool, &proxy->pools, list)
+        if (pool->client)
+            proxy_leave_out(proxy, pool->client);
     LIST_FOREACH(guest, &proxy->guests, list)
         if (guest->own)
             proxy_leave_out(proxy, guest->own);
@@ -82,16 +89,32 @@ struct client_options proxy_client_options(const struct proxy *proxy)
                                    .lasting_in_shard = true};
 }
 
-int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings)
+static void on_users(void *proxy, const struct users *users)
 {
-    proxy->loop = proxy->tunnels.loop = loop;
+    (void)users;
+    pools_retire(proxy);
+}
+
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, char *why,
+                size_t why_bytes)
+{
+    static const struct door_events door_events = {.on_admit = guest_on_admit, .on_users = on_users, .what = "proxy"};
+    proxy->loop = loop;
     proxy->settings = settings;
     struct client_options options = proxy_client_options(proxy);
     options.on_state = on_state;
     int rc = conn_hub_init(&proxy->hub, loop);
     if (rc == 0)
+        rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);
+    if (rc == 0)
+        rc = door_new(loop, &door_events, proxy, &proxy->door);
+    if (rc == 0)
+        rc = door_guard(proxy->door, &settings->door, why, why_bytes);
+    if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {
+        door_free(proxy->door);
+        tunnels_end(&proxy->tunnels);
         conn_hub_close(&proxy->hub);
         return rc;
     }
@@ -106,7 +129,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
         .store = &settings->store, .backend = client_backend(proxy->pool), .on_news = on_news, .on_lost = on_lost};
     scouts_start(&proxy->scouts, loop);
     proxy->probes.on_change = on_change;
-    rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), settings->store.password) : 0;
+    rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), &settings->store.login) : 0;
     if (rc < 0)
         proxy_stop(proxy);
     return rc;
@@ -117,6 +140,7 @@ void proxy_guest_left(struct proxy *proxy)
     if (!proxy->closing || !LIST_EMPTY(&proxy->guests))
         return;
     forwards_free_spare(proxy);
+    door_free(proxy->door);
     conn_hub_close(&proxy->hub);
 }
 
@@ -126,15 +150,16 @@ static void on_stop_timer(uv_timer_t *timer)
     struct guest *guest;
     if (proxy->passing && uv_now(proxy->loop) < proxy->stop_by_ms)
         return;
-    proxy->closing = true;
     LIST_FOREACH(guest, &proxy->guests, list)
         guest_dismiss(guest);
-    tunnels_close(&proxy->tunnels, 0);
+    pools_close(proxy);
+    tunnels_end(&proxy->tunnels);
     scouts_close(&proxy->scouts);
     probes_close(&proxy->probes);
     client_free(proxy->pool, NULL, NULL);
     uv_close((uv_handle_t *)&proxy->seek_timer, NULL);
     uv_close((uv_handle_t *)&proxy->stop_timer, NULL);
+    proxy->closing = true;
     proxy_guest_left(proxy);
 }
 

@@ -1,6 +1,7 @@
 /* kvproxy: a server for clients that know of one node only, and a client of all nodes of a store.
  *
  *   thin clients ===> guests ---+--- the pool: one client of the store, a connection to each shard ---> shards
+ *                               +--- a pool for each user -------------------------------------------->
  *                               +--- a guest's own client, once it locks, holds or watches ----------->
  *   mounts =========> tunnels: one for each mount and shard, byte for byte ---------------------------->
  *
@@ -16,6 +17,7 @@
 #ifndef KV_PROXY_PROXY_H
 #define KV_PROXY_PROXY_H
 
+#include "kvcore/access/door.h"
 #include "kvcore/client/client.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/scouts.h"
@@ -33,6 +35,8 @@ struct proxy {
     uv_loop_t *loop;
     const struct proxy_settings *settings;
     struct conn_hub hub;
+    struct door *door;
+    LIST_HEAD(, pool) pools; /* of users */
     struct scouts scouts;
     struct probes probes; /* with --eject */
     LIST_HEAD(, guest) guests;
@@ -54,8 +58,10 @@ struct proxy {
 };
 
 /* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed,
- * and both must stay until the loop has ended. After an error (-ENOMEM, libuv's) the proxy closes by itself. */
-int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings);
+ * and both must stay until the loop has ended. After an error, perhaps with a sentence in `why`, the proxy closes by
+ * itself. */
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, char *why,
+                size_t why_bytes);
 
 /* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */
 void proxy_stop(struct proxy *proxy);

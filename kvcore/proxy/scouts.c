@@ -56,7 +56,7 @@ static bool is_single(const struct scouts *scouts) { return !scouts->map->cluste
 static int address_of(const struct scouts *scouts, const struct map_shard *shard, struct address *ret_address)
 {
     if (!is_single(scouts))
-        return address_of_members(shard->addresses, scouts->store->password, ret_address);
+        return address_of_members(shard->addresses, &scouts->store->login, ret_address);
     *ret_address = *scouts->store;
     return 0;
 }
@@ -195,7 +195,8 @@ static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
     const struct conn *conn = uplink_conn(&scout->uplink);
     int bytes = sizeof ret_end->socket;
     ret_end->path = conn->handle.type == UV_TCP ? NULL : scout->scouts->store->path;
-    return ret_end->path || uv_tcp_getpeername(&conn->tcp, (struct sockaddr *)&ret_end->socket, &bytes) == 0;
+    return ret_end->path || (uplink_node(&scout->uplink, &ret_end->node) &&
+                             uv_tcp_getpeername(&conn->tcp, (struct sockaddr *)&ret_end->socket, &bytes) == 0);
 }
 
 bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, char *why, size_t why_bytes)

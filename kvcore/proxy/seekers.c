@@ -9,15 +9,13 @@ static_assert(SEEK_MS < CLIENT_CONNECT_MS, "the client hears the reason before i
 
 static void on_seek_timer(uv_timer_t *timer) { seekers_review(timer->data); }
 
-/* The node gets the store's password instead of the proxy's. It is not told the client's host: it would count on a
- * client there to notice at once when the connection breaks, which behind a proxy it need not. */
+/* The node gets the store's password instead of the proxy's, or the user's. It is not told the client's host: it would
+ * count on a client there to notice at once when the connection breaks, which behind a proxy it need not. */
 static int encode_hello(struct buf *out, struct asker asker, const struct kv_request *hello)
 {
     struct kv_request passed = *hello;
-    passed.options &= ~(uint64_t)(KV_OPT_PASSWORD | KV_OPT_HOST);
-    passed.value = bytes_of(asker.guest->proxy->settings->store.password);
-    if (passed.value.len)
-        passed.options |= KV_OPT_PASSWORD;
+    passed.options &= ~(uint64_t)KV_OPT_HOST;
+    login_into_hello(guest_login(asker.guest), &passed);
     return encode_request(out, asker.id, &passed);
 }
 
@@ -53,9 +51,7 @@ static void review(struct guest *guest)
     char why[ERROR_TEXT_BYTES];
     if (scouts_find(&proxy->scouts, guest->shard, &end, why, sizeof why)) {
         seeker_end(guest);
-        int fd = conn_hand_over(&guest->conn, &guest->aside);
-        if (fd >= 0)
-            tunnel_open(&proxy->tunnels, fd, guest->conn.handle.type != UV_TCP, guest->shard, &end, &guest->aside);
+        tunnel_open(&proxy->tunnels, &guest->conn, guest->shard, &end, &guest->aside);
     } else if (uv_now(proxy->loop) >= guest->seek_until_ms) {
         seeker_end(guest);
         buf_close(&guest->aside);

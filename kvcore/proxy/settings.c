@@ -6,6 +6,7 @@
 #include "kvcore/base/duration.h"
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/password.h"
+#include "kvcore/tls/options.h"
 
 #include <argp.h>
 #include <stdarg.h>
@@ -13,7 +14,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { KEY_UNIX = 256, KEY_PASSWORD, KEY_STORE_PASSWORD, KEY_EJECT, KEY_TIMEOUT, KEY_CONNECTIONS, KEY_LOG_LEVEL };
+enum {
+    KEY_UNIX = 256,
+    KEY_PASSWORD,
+    KEY_STORE_PASSWORD,
+    KEY_USERS,
+    KEY_EJECT,
+    KEY_TIMEOUT,
+    KEY_CONNECTIONS,
+    KEY_LOG_LEVEL
+};
 
 /* All but the last two are words of the file, too. */
 static const struct argp_option options[] = {
@@ -22,6 +32,7 @@ static const struct argp_option options[] = {
     {"unix", KEY_UNIX, "PATH", 0, "listen on a Unix socket; alone, no TCP port is opened", 0},
     {"password-file", KEY_PASSWORD, "FILE", 0, "clients must give the password in FILE's first line", 0},
     {"store-password-file", KEY_STORE_PASSWORD, "FILE", 0, "the store's password, if it is another one", 0},
+    {"users-file", KEY_USERS, "FILE", 0, "the store's users, who then have their own rights through the proxy", 0},
     {"eject", KEY_EJECT, NULL, 0, "for caches at kv+hash://: leave out a node while it is down; refuses mounts", 0},
     {"timeout", KEY_TIMEOUT, "TIME", 0, "how long a request waits for the store (2s, 500ms; default 30s)", 0},
     {"max-connections", KEY_CONNECTIONS, "N", 0, "how many clients at once (default 16384)", 0},
@@ -33,7 +44,7 @@ static const struct argp_option options[] = {
 
 struct reading {
     struct proxy_settings *settings;
-    char store_password[256];
+    char store_password[PASSWORD_BYTES];
     bool has_store;
     bool in_file; /* the first pass over the command line, in which only --config counts */
     bool listen_given;
@@ -114,8 +125,9 @@ static int set(struct reading *reading, int key, const char *text, char *why, si
     case KEY_UNIX:
         return config_words_path(settings->unix_path, sizeof settings->unix_path, "unix", text, why, why_bytes);
     case KEY_PASSWORD:
-        return password_read(credential_path(text, passed), settings->password, sizeof settings->password, why,
-                             why_bytes);
+        return door_settings_read_password(&settings->door, text, why, why_bytes);
+    case KEY_USERS:
+        return door_settings_set_users(&settings->door, text, why, why_bytes);
     case KEY_STORE_PASSWORD:
         return password_read(credential_path(text, passed), reading->store_password, sizeof reading->store_password,
                              why, why_bytes);
@@ -133,7 +145,10 @@ static int set(struct reading *reading, int key, const char *text, char *why, si
 
 static int take_word(void *reading, const char *word, const char *text, char *why, size_t why_bytes)
 {
+    const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_SERVERS);
     const struct argp_option *option = options;
+    if (tls_word)
+        return tls_settings_set(&((struct reading *)reading)->settings->door.tls, tls_word, text, why, why_bytes);
     while (option->key != 'c' && strcmp(option->name, word) != 0)
         option++;
     return set(reading, option->key == 'c' ? ARGP_KEY_ARG : option->key, text, why, why_bytes);
@@ -145,6 +160,7 @@ static int read_file(struct reading *reading, const char *path, char *why, size_
         .manual = "kvproxy(8)", .take = take_word, .words = {{.word = "store"}}, .word_count = 1};
     for (const struct argp_option *option = options; option->key != 'c'; option++)
         syntax.words[syntax.word_count++] = (struct config_word){.word = option->name, .is_list = option->key == 'l'};
+    tls_words_add(&syntax, TLS_FOR_SERVERS);
     return config_words_read(&syntax, path, reading, why, why_bytes);
 }
 
@@ -158,6 +174,8 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     struct reading *reading = state->input;
     char why[ERROR_TEXT_BYTES];
     int rc = 0;
+    if (key == ARGP_KEY_INIT)
+        state->child_inputs[0] = reading->in_file ? NULL : &reading->settings->door.tls;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
     if (key != 'c' && !is_setting(key))
@@ -183,6 +201,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
 static void check(const struct reading *reading)
 {
     const struct proxy_settings *settings = reading->settings;
+    char why[ERROR_TEXT_BYTES];
     if (!reading->has_store) {
         fprintf(stderr, "kvproxy: which store? Name it, as in `kvproxy kv://a.example.org`, or by `store` in the "
                         "configuration file\n");
@@ -195,26 +214,31 @@ static void check(const struct reading *reading)
                 settings->store.text);
         exit(2);
     }
-    for (unsigned i = 0; i < settings->listen_count && !settings->password[0]; i++) {
-        if (address_is_loopback(settings->listen[i].host))
-            continue;
+    if (door_settings_check(&settings->door, settings->store.is_secure, why, sizeof why) < 0) {
+        fprintf(stderr, "kvproxy: %s\n", why);
+        exit(1);
+    }
+    const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
+    if (exposed) {
         fprintf(stderr,
                 "kvproxy: refuses to listen on %s:%d without a password: whoever reaches that address could read and "
-                "change everything; give --password-file, or listen on 127.0.0.1\n",
-                settings->listen[i].host, settings->listen[i].port);
+                "change everything; give --password-file, require clients' certificates, or listen on 127.0.0.1\n",
+                exposed->host, exposed->port);
         exit(1);
     }
 }
 
 void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_settings)
 {
-    static const struct argp argp = {
+    struct tls_options tls;
+    const struct argp argp = {
         .options = options,
+        .children = tls_options_init(&tls, TLS_FOR_SERVERS),
         .parser = parse_option,
         .args_doc = "STORE",
         .doc = "Lets clients use a kvfs store of many nodes as if it were one.\v"
                "STORE is kv://HOST[:PORT][,...] for a shard or a cluster, kv+sentinel://HOST[,...]/NAME, "
-               "kv+hash://HOST[:PORT][,...] for independent nodes, or kv+unix://PATH. "
+               "kv+hash://HOST[:PORT][,...] for independent nodes, or kv+unix://PATH; with TLS kvs:// and so on. "
                "The proxy stays in the foreground and stops on SIGTERM. See kvproxy(8)."};
     struct reading reading = {.settings = ret_settings, .in_file = true};
     char why[ERROR_TEXT_BYTES];
@@ -229,6 +253,6 @@ void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_setti
     if (ret_settings->listen_count == 0 && !ret_settings->unix_path[0])
         CHECK(add_listen(ret_settings, "127.0.0.1", why, sizeof why) == 0);
     check(&reading);
-    const char *password = reading.store_password[0] ? reading.store_password : ret_settings->password;
+    const char *password = reading.store_password[0] ? reading.store_password : ret_settings->door.password;
     CHECK(address_set_password(&ret_settings->store, password) == 0);
 }

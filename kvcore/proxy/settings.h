@@ -3,6 +3,7 @@
 #ifndef KV_PROXY_SETTINGS_H
 #define KV_PROXY_SETTINGS_H
 
+#include "kvcore/access/door_settings.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/address.h"
 
@@ -13,11 +14,11 @@
 enum { PROXY_LISTEN_MAX = 16 };
 
 struct proxy_settings {
-    struct address store; /* with the store's password */
+    struct address store; /* with the store's password; main adds its TLS */
     struct address listen[PROXY_LISTEN_MAX];
     unsigned listen_count;
-    char unix_path[4096]; /* "": none */
-    char password[256];   /* what clients have to give; "": none */
+    char unix_path[4096];      /* "": none */
+    struct door_settings door; /* towards clients; its authority and certificate also serve towards a kvs:// store */
     uint32_t connections_max;
     uint32_t timeout_ms;
     bool ejects;

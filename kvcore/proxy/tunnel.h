@@ -1,4 +1,5 @@
-/* Tunnels: each joins a client's connection to one of its own at a node, and passes bytes on without reading them.
+/* Tunnels: each joins a client's connection to one of its own at a node, and passes bytes on without reading them. Each
+ * side has its own TLS, or none.
  *
  * A side is not read from while the other has yet to take what was read last. So a tunnel holds at most one read in
  * each direction, and an idle one no buffer. When either side ends, both are closed.
@@ -6,31 +7,38 @@
 #ifndef KV_PROXY_TUNNEL_H
 #define KV_PROXY_TUNNEL_H
 
-#include "kvcore/base/buf.h"
+#include "kvcore/rpc/address.h"
+#include "kvcore/rpc/conn.h"
 
 #include <sys/queue.h>
-#include <uv.h>
-
-enum { TUNNEL_READ_BYTES = 256 << 10 };
 
 /* Where a node listens. */
 struct tunnel_end {
     struct sockaddr_storage socket;
-    const char *path; /* of a Unix socket, borrowed; NULL: `socket` counts */
+    const char *path;         /* of a Unix socket, borrowed; NULL: `socket` counts */
+    struct address_node node; /* the name of `socket`, for which the node's certificate must be */
 };
 
-/* Zeroed, with `loop` set: there are none. */
 struct tunnels {
-    uv_loop_t *loop;
+    struct tls *tls; /* towards the nodes; borrowed; NULL: plaintext */
     uint32_t count;
     uint64_t opened, bytes; /* so far */
+    /* The fields below are private. */
+    struct conn_hub hub;
     LIST_HEAD(, tunnel) list;
-    char read_buffer[TUNNEL_READ_BYTES];
+    uint32_t unfreed; /* tunnels, also those that are closing */
+    bool ending;
 };
 
-/* Joins the client's socket `fd` to the primary of `shard` at `end`, which gets the bytes of `first` before all else.
- * Takes `fd` and `first`, also if it fails: the client then sees its connection end. */
-void tunnel_open(struct tunnels *tunnels, int fd, bool unix_socket, uint32_t shard, const struct tunnel_end *end,
+/* -ENOMEM, or libuv's error. */
+int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls);
+
+/* Closes all. The struct must stay until the loop has ended. */
+void tunnels_end(struct tunnels *tunnels);
+
+/* Takes over a client's held connection (conn_hand_over), and joins it to the primary of `shard` at `end`. That gets the
+ * bytes of `first` before all else. Takes `first`, and closes `client`, also if it fails. */
+void tunnel_open(struct tunnels *tunnels, struct conn *client, uint32_t shard, const struct tunnel_end *end,
                  struct buf *first);
 
 /* Closes the tunnels to a shard; 0: to all. Returns how many these were. */

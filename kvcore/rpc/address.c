@@ -164,10 +164,34 @@ static int add_node(struct address *address, const char *host, int port, struct 
     return 0;
 }
 
+static const struct scheme {
+    const char *text;
+    bool is_secure, by_sentinels, by_hash;
+} schemes[] = {
+    {"kv://", false, false, false},
+    {"kv+sentinel://", false, true, false},
+    {"kv+hash://", false, false, true},
+    {"kvs://", true, false, false},
+    {"kvs+sentinel://", true, true, false},
+    {"kvs+hash://", true, false, true},
+    {0},
+};
+
+/* The scheme for TCP with which the text begins, of which the last `omitted` characters may lack. NULL: none. */
+static const struct scheme *scheme_at(const char *text, size_t omitted)
+{
+    for (const struct scheme *scheme = schemes; scheme->text; scheme++)
+        if (strncasecmp(text, scheme->text, strlen(scheme->text) - omitted) == 0)
+            return scheme;
+    return NULL;
+}
+
 static const char *scheme_of(const struct address *address)
 {
-    return address->by_sentinels ? "kv+sentinel://" : address->by_hash ? "kv+hash://" : "kv://";
+    return schemes[3 * address->is_secure + (address->by_sentinels ? 1 : address->by_hash ? 2 : 0)].text;
 }
+
+bool address_is_tcp(const char *text) { return scheme_at(text, 0); }
 
 /* Parses one HOST[:PORT] of a list and appends it to the address's text. */
 static int parse_node(const char *text, size_t len, bool listed, struct address *address, struct why why)
@@ -201,8 +225,9 @@ static int parse_nodes(const char *text, size_t len, struct address *address, st
     for (int rc; (comma = memchr(text, ',', (size_t)(end - text))); text = comma + 1)
         if ((rc = parse_node(text, (size_t)(comma - text), listed, address, why)) < 0)
             return rc;
-    if (listed && strncasecmp(text, "kv://", 5) == 0)
-        return wrong(why, "'kv://' stands once, before the first node: kv://HOST:PORT,HOST:PORT");
+    if (listed && scheme_at(text, 0))
+        return wrong(why, "'%s' stands once, before the first node: %sHOST:PORT,HOST:PORT", scheme_at(text, 0)->text,
+                     scheme_of(address));
     return parse_node(text, (size_t)(end - text), listed, address, why);
 }
 
@@ -222,15 +247,30 @@ static int parse_monitor(const char **text, struct address *address, struct why 
     return 0;
 }
 
-/* [:PASSWORD@]NODES[/NAME][/DIRECTORY], with NAME for sentinels only */
+/* Parses "[USER][:PASSWORD]@", if it is there, and moves *text behind it. Messages repeat none of it. */
+static int parse_login(const char **text, struct login *login, struct why why)
+{
+    const char *start = *text, *colon = start + strcspn(start, ":"), *slash = strchrnul(start, '/');
+    const char *at = colon == start ? strrchr(start, '@') : memrchr(start, '@', (size_t)(slash - start));
+    bool has_port = *colon && strchr("/,", colon[1 + strspn(colon + 1, "0123456789")]);
+    if (!at && start[0] != '[' && colon < slash && !has_port && strchr(slash, '@'))
+        return wrong(why, "a '/' in a user's password is written %%2F");
+    if (!at)
+        return 0;
+    colon = colon < at ? colon : at;
+    if (!copy_decoded(login->user, sizeof login->user, start, (size_t)(colon - start)))
+        return wrong(why, "the user's name has a byte 0, or more than %zu bytes", sizeof login->user - 1);
+    if (colon < at && !copy_decoded(login->password, sizeof login->password, colon + 1, (size_t)(at - colon - 1)))
+        return wrong(why, "the password has a byte 0, or more than %zu bytes", sizeof login->password - 1);
+    *text = at + 1;
+    return 0;
+}
+
+/* [LOGIN@]NODES[/NAME][/DIRECTORY], with NAME for sentinels only */
 static int parse_tcp(const char *rest, struct address *address, struct why why)
 {
-    const char *at = rest[0] == ':' ? strrchr(rest, '@') : NULL; /* a password may contain '@', a host cannot */
-    if (!at && memchr(rest, '@', strcspn(rest, "/")))
-        return wrong(why, "there are no user names here: a password is written %s:PASSWORD@HOST", scheme_of(address));
-    if (at && !copy_decoded(address->password, sizeof address->password, rest + 1, (size_t)(at - rest - 1)))
-        return wrong(why, "the password has a byte 0, or more than %zu bytes", sizeof address->password - 1);
-    rest = at ? at + 1 : rest;
+    if (parse_login(&rest, &address->login, why) < 0)
+        return -EINVAL;
     const char *directory = strchrnul(rest, '/');
     int rc = parse_nodes(rest, (size_t)(directory - rest), address, why);
     if (rc == 0 && address->by_sentinels)
@@ -272,15 +312,16 @@ static int check_slashes(const char *text, struct why why)
     const char *rest = text + strcspn(text, ":") + 1;
     if (strncmp(text, "kv+unix:", 8) == 0 && strncmp(rest, "//", 2) != 0)
         return wrong(why, "a Unix socket is written kv+unix://%.256s", *rest ? rest : "PATH");
-    if (strncmp(text, "kv+sentinel:", 12) == 0 && strncmp(rest, "//", 2) != 0)
-        return wrong(why, "sentinels are written kv+sentinel://HOST,HOST,HOST/NAME");
-    if (strncmp(text, "kv+hash:", 8) == 0 && strncmp(rest, "//", 2) != 0)
-        return wrong(why, "independent nodes are written kv+hash://HOST:PORT,HOST:PORT");
-    if (strncmp(text, "kv:", 3) != 0 || strncmp(rest, "//", 2) == 0)
+    const struct scheme *scheme = text[0] == 'k' ? scheme_at(text, 2) : NULL;
+    if (!scheme || strncmp(rest, "//", 2) == 0)
         return 0;
+    if (scheme->by_sentinels)
+        return wrong(why, "sentinels are written %sHOST,HOST,HOST/NAME", scheme->text);
+    if (scheme->by_hash)
+        return wrong(why, "independent nodes are written %sHOST:PORT,HOST:PORT", scheme->text);
     const char *at = strrchr(rest, '@');
     const char *host = at ? at + 1 : rest + strspn(rest, "/");
-    return wrong(why, "a server is written kv://%s%.256s", at ? ":PASSWORD@" : "", *host ? host : "HOST");
+    return wrong(why, "a server is written %s%s%.256s", scheme->text, at ? ":PASSWORD@" : "", *host ? host : "HOST");
 }
 
 static int parse(const char *text, struct address *address, struct why why)
@@ -295,15 +336,18 @@ static int parse(const char *text, struct address *address, struct why why)
         return parse_path(ADDRESS_DIRECTORY, text, text, address, why);
     int scheme_len = (int)(mark - text);
     const char *rest = mark + 3;
-    address->by_sentinels = scheme_len == 11 && strncasecmp(text, "kv+sentinel", 11) == 0;
-    address->by_hash = scheme_len == 7 && strncasecmp(text, "kv+hash", 7) == 0;
-    if (address->by_sentinels || address->by_hash || (scheme_len == 2 && strncasecmp(text, "kv", 2) == 0))
+    const struct scheme *scheme = scheme_at(text, 0);
+    if (scheme) {
+        address->is_secure = scheme->is_secure;
+        address->by_sentinels = scheme->by_sentinels;
+        address->by_hash = scheme->by_hash;
         return parse_tcp(rest, address, why);
+    }
     if (scheme_len == 7 && strncasecmp(text, "kv+unix", 7) == 0)
         return parse_path(ADDRESS_UNIX, rest, text, address, why);
     return wrong(why,
                  "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+hash://, kv+unix:// or a "
-                 "directory are",
+                 "directory are; with TLS the first three begin with kvs",
                  scheme_len < 32 ? scheme_len : 32, text);
 }
 
@@ -329,14 +373,16 @@ int address_parse_nameless(const char *text, struct address *ret_address, char *
     return rc;
 }
 
-int address_of_members(const char *members, const char *password, struct address *ret_address)
+int address_of_members(const char *members, const struct login *login, struct address *ret_address)
 {
     char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
-    snprintf(text, sizeof text, "kv://%s", members);
+    snprintf(text, sizeof text, "%s://%s", login->tls ? "kvs" : "kv", members);
     for (char *space = text; (space = strchr(space, ' '));)
         *space = ',';
     int rc = address_parse(text, ret_address, why, sizeof why);
-    return rc < 0 ? rc : address_set_password(ret_address, password);
+    if (rc == 0)
+        ret_address->login = *login;
+    return rc;
 }
 
 size_t address_store_len(const struct address *address)
@@ -348,9 +394,25 @@ size_t address_store_len(const struct address *address)
 
 int address_set_password(struct address *address, const char *password)
 {
-    if (address->password[0])
-        return 0;
-    return copy(address->password, sizeof address->password, password, strlen(password)) ? 0 : -EINVAL;
+    struct login *login = &address->login;
+    return login->password[0] || copy(login->password, sizeof login->password, password, strlen(password)) ? 0
+                                                                                                           : -EINVAL;
+}
+
+int address_set_user(struct address *address, const char *user)
+{
+    struct login *login = &address->login;
+    return login->user[0] || copy(login->user, sizeof login->user, user, strlen(user)) ? 0 : -EINVAL;
+}
+
+void address_make_secure(struct address *address)
+{
+    char text[sizeof address->text];
+    if (address->is_secure)
+        return;
+    address->is_secure = true;
+    snprintf(text, sizeof text, "kvs%.4090s", address->text + 2);
+    memcpy(address->text, text, sizeof text);
 }
 
 /* Is the one directory the other, or above it? "" is the root. */

@@ -1,30 +1,32 @@
 /* The address of a store: the text a user gives after -s, to kvfs or in a configuration file.
  *
- *   kv://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
+ *   kv://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
  *                                   TCP; an IPv6 address in brackets; the port defaults to 7400; several hosts are
  *                                   nodes of one shard, of which any may be the primary; DIRECTORY: use only that
  *                                   directory of the store
- *   kv+sentinel://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
+ *   kv+sentinel://[LOGIN@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
  *                                   TCP, too; the hosts are sentinels, which watch the shard under NAME; the port
  *                                   defaults to 27400
- *   kv+hash://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
+ *   kv+hash://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
  *                                   TCP, too; the hosts are independent nodes, over which the client spreads the
  *                                   keys (kvcore/client/ring.h)
+ *   kvs://, kvs+sentinel://, kvs+hash://
+ *                                   the same with TLS
  *   kv+unix://PATH                  a Unix socket
  *   anything without "://"          a directory: the embedded store's data; but not "kv:..." and the like,
  *                                   which lack their slashes
  *   other schemes                   refused by name
  *
- * An address that leads to a node of a cluster names the whole cluster.
+ * LOGIN is :PASSWORD, USER or USER:PASSWORD. An address that leads to a node of a cluster names the whole cluster.
  *
  * As in other URLs (RFC 3986) the scheme may be in upper case, and %XX stands for a byte of the password or the
- * directory. A '%' without two hexadecimal digits behind it stands for itself. A password may contain '/' and '@': the
- * last '@' ends the password.
+ * directory. A '%' without two hexadecimal digits behind it stands for itself. The last '@' ends the password, which
+ * may contain '/' unless there is a user.
  */
 #ifndef KV_RPC_ADDRESS_H
 #define KV_RPC_ADDRESS_H
 
-#include "kvcore/base/limits.h"
+#include "kvcore/rpc/login.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -50,8 +52,9 @@ struct address {
     char monitor[REGISTER_NAME_BYTES]; /* with by_sentinels: the shard's name */
     /* The path of the Unix socket or data directory. For TCP: the key of DIRECTORY, "" for the whole store. */
     char path[4096];
-    char password[256];
-    char text[4096]; /* the address as given, without the password: for messages */
+    bool is_secure; /* TCP: with TLS; nobody may connect before login.tls is set */
+    struct login login;
+    char text[4096]; /* the address as given, without the login: for messages */
 };
 
 /* Parses a store's address. 0, or -EINVAL with a sentence in ret_why (size why_bytes). */
@@ -61,13 +64,22 @@ int address_parse(const char *text, struct address *ret_address, char *ret_why, 
 int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
 
 /* The address of a shard's members: HOST:PORT of each, separated by spaces. 0 or -EINVAL. */
-int address_of_members(const char *members, const char *password, struct address *ret_address);
+int address_of_members(const char *members, const struct login *login, struct address *ret_address);
 
 /* The length of the address's text without /DIRECTORY. For TCP. */
 size_t address_store_len(const struct address *address);
 
 /* Sets the password unless the address contains one. -EINVAL: the password is too long. */
 int address_set_password(struct address *address, const char *password);
+
+/* Sets the user unless the address contains one. -EINVAL: the name is too long. */
+int address_set_user(struct address *address, const char *user);
+
+/* Makes a TCP address one with TLS, as if it had been written kvs://. */
+void address_make_secure(struct address *address);
+
+/* Does the text begin with one of the schemes for TCP? */
+bool address_is_tcp(const char *text);
 
 /* May the two addresses name one store, or one of them a directory in the other? They do if they share a node, or
  * a sentinel and the name: other members of a shard are not known here. */

@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 enum { SPARE_BYTES_MAX = 2 << 20 }; /* an answer of 1 MiB, the most that a mount asks for, fits into a reused buffer */
 
@@ -41,7 +42,7 @@ int conn_hub_init(struct conn_hub *hub, uv_loop_t *loop)
         .loop = loop, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT, .output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT};
     hub->decoder = decoder_new();
     hub->ahead = ahead_new();
-    hub->read_buffer = malloc(CONN_READ_BYTES);
+    hub->read_buffer = malloc(2 * CONN_READ_BYTES);
     hub->flusher = malloc(sizeof *hub->flusher);
     int rc = -ENOMEM;
     if (!hub->decoder || !hub->ahead || !hub->read_buffer || !hub->flusher)
@@ -50,6 +51,7 @@ int conn_hub_init(struct conn_hub *hub, uv_loop_t *loop)
     if (rc < 0)
         goto err;
     hub->flusher->data = hub;
+    hub->wire_buffer = hub->read_buffer + CONN_READ_BYTES;
     signal(SIGPIPE, SIG_IGN);
     return 0;
 
@@ -81,6 +83,7 @@ void conn_hub_close(struct conn_hub *hub)
     ahead_free(hub->ahead);
     decoder_free(hub->decoder);
     buf_close(&hub->spare);
+    buf_close(&hub->spare_wire);
     *hub = (struct conn_hub){0};
 }
 
@@ -110,7 +113,7 @@ int conn_start(struct conn *conn)
     int rc = conn_read_start(conn);
     if (rc < 0)
         return rc;
-    if (conn->out.len)
+    if (conn_has_output(conn))
         conn_flush_soon(conn);
     return 0;
 }
@@ -213,43 +216,60 @@ void conn_hub_cork(struct conn_hub *hub, bool corked)
         uv_idle_start(hub->flusher, on_flusher);
 }
 
-/* Keeps one sent buffer of common size in the hub for reuse, and frees any other. */
-static void recycle(struct conn_hub *hub, struct buf *buf)
+void conn_recycle(struct buf *spare, struct buf *buf)
 {
-    if (!hub->spare.data && buf->capacity <= SPARE_BYTES_MAX) {
-        hub->spare = (struct buf){.data = buf->data, .capacity = buf->capacity};
+    if (!spare->data && buf->capacity <= SPARE_BYTES_MAX) {
+        *spare = (struct buf){.data = buf->data, .capacity = buf->capacity};
         *buf = (struct buf){0};
     } else {
         buf_close(buf);
     }
 }
 
+bool conn_has_output(const struct conn *conn) { return conn->writing || conn_output_bytes(conn); }
+
 static void on_written(uv_write_t *write, int status)
 {
     struct conn *conn = write->data;
     conn->writing = false;
-    recycle(conn->hub, &conn->sending);
-    if (conn->closing)
+    if (conn->closing) {
+        buf_close(&conn->sending);
         return;
+    }
+    conn_recycle(conn->link ? &conn->hub->spare_wire : &conn->hub->spare, &conn->sending);
     if (status < 0) {
         conn_close(conn, status);
         return;
     }
-    conn_flush(conn);
+    conn_flush_waiting(conn);
 }
 
-/* Lets libuv send the rest of `out`, of which the socket has taken `sent` bytes. */
-static int send_rest(struct conn *conn, size_t sent)
+void conn_flush_waiting(struct conn *conn)
 {
-    conn->sending = conn->out;
-    conn->out = (struct buf){0};
-    uv_buf_t rest = uv_buf_init(conn->sending.data + sent, (unsigned)(conn->sending.len - sent));
+    conn_flush(conn);
+    if (conn->handler->on_drained && !conn->closing && !conn_has_output(conn))
+        conn->handler->on_drained(conn);
+}
+
+int conn_send(struct conn *conn, struct buf *bytes)
+{
+    uv_buf_t rest = uv_buf_init(bytes->data, (unsigned)bytes->len);
+    int sent = uv_try_write(&conn->stream, &rest, 1);
+    if (sent < 0 && sent != UV_EAGAIN)
+        return sent;
+    conn->hub->writes++;
+    conn->hub->bytes_out += bytes->len;
+    if (sent >= 0 && (size_t)sent == bytes->len)
+        return 0;
+    if (sent > 0)
+        rest = uv_buf_init(rest.base + sent, (unsigned)rest.len - (unsigned)sent);
     int rc = uv_write(&conn->write, &conn->stream, &rest, 1, on_written);
     if (rc < 0)
-        buf_close(&conn->sending);
-    else
-        conn->writing = true;
-    return rc;
+        return rc;
+    conn->writing = true;
+    conn->sending = *bytes;
+    *bytes = (struct buf){0};
+    return 0;
 }
 
 static int send_out(struct conn *conn)
@@ -257,17 +277,32 @@ static int send_out(struct conn *conn)
     CHECK(!conn->hub->gathers || conn->apart);
     if (conn->out.len > CONN_OUTPUT_BYTES_MAX)
         return KV_BUSY;
-    uv_buf_t all = uv_buf_init(conn->out.data, (unsigned)conn->out.len);
-    int sent = uv_try_write(&conn->stream, &all, 1);
-    if (sent < 0 && sent != UV_EAGAIN)
-        return sent;
-    conn->hub->writes++;
-    conn->hub->bytes_out += conn->out.len;
-    if (sent >= 0 && (size_t)sent == conn->out.len) {
-        recycle(conn->hub, &conn->out);
-        return 0;
+    if (conn->link) {
+        conn->sealing = conn->out;
+        conn->out = (struct buf){0};
+        return conn_tls_send(conn);
     }
-    return send_rest(conn, sent < 0 ? 0 : (size_t)sent);
+    int rc = conn_send(conn, &conn->out);
+    if (rc == 0 && !conn->writing)
+        conn_recycle(&conn->hub->spare, &conn->out);
+    return rc;
+}
+
+/* Sends what may leave now. */
+static int send_due(struct conn *conn, bool is_held_back)
+{
+    int rc = conn->link && !conn->writing ? conn_tls_send(conn) : 0;
+    if (rc < 0)
+        return rc;
+    if (conn->writing || (conn->link && !conn->link->established))
+        return conn->out.len > CONN_OUTPUT_BYTES_MAX ? KV_BUSY : 0;
+    if (conn->out.len > 0 && !is_held_back)
+        return send_out(conn);
+    if (conn->out.len > 0)
+        dirty_add(conn);
+    else if (conn->out.data)
+        conn_recycle(&conn->hub->spare, &conn->out);
+    return 0;
 }
 
 /* Brings hub->output_bytes, the sum over all connections, up to date. */
@@ -283,7 +318,6 @@ void conn_flush(struct conn *conn)
     dirty_remove(conn);
     if (conn->closing || !conn->started)
         return;
-    int rc = 0;
     bool gathers = conn->hub->gathers && !conn->apart;
     if (gathers && conn->out.len > CONN_OUTPUT_PAUSE_BYTES) {
         settle(conn->hub); /* one connection has a full buffer: end the gathering now */
@@ -291,14 +325,7 @@ void conn_flush(struct conn *conn)
         if (conn->closing)
             return;
     }
-    if (conn->writing)
-        rc = conn->out.len > CONN_OUTPUT_BYTES_MAX ? KV_BUSY : 0;
-    else if (conn->out.len > 0 && (is_corked(conn) || gathers))
-        dirty_add(conn);
-    else if (conn->out.len > 0)
-        rc = send_out(conn);
-    else if (conn->out.data)
-        recycle(conn->hub, &conn->out);
+    int rc = send_due(conn, is_corked(conn) || gathers);
     count_output(conn);
     if (rc == 0 && conn->hub->output_bytes > conn->hub->output_bytes_max)
         rc = KV_BUSY;
@@ -328,27 +355,49 @@ void conn_hold(struct conn *conn, bool held)
 
 /* --- end --- */
 
-int conn_hand_over(struct conn *conn, struct buf *unread)
+static int open_copy(const struct conn *conn, struct conn *heir)
 {
     uv_os_fd_t fd;
-    CHECK(conn->held && !conn->in_batch);
+    int rc = uv_fileno(&conn->handle, &fd);
+    if (rc < 0)
+        return rc;
+    int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+    if (copy < 0)
+        return -errno;
+    rc = heir->handle.type == UV_TCP ? uv_tcp_open(&heir->tcp, copy) : uv_pipe_open(&heir->pipe, copy);
+    if (rc < 0)
+        close(copy);
+    return rc;
+}
+
+int conn_hand_over(struct conn *conn, struct conn *heir, struct buf *unread)
+{
+    CHECK(conn->held && !conn->in_batch && heir->handle.type == conn->handle.type);
     conn_flush(conn);
-    int rc = conn->closing ? -ECONNRESET : conn_output_bytes(conn) ? KV_BUSY : uv_fileno(&conn->handle, &fd);
+    int rc = conn->closing ? -ECONNRESET : conn_has_output(conn) ? KV_BUSY : 0;
     if (rc == 0)
         rc = buf_append(unread, conn->in.data, conn->in.len);
-    if (rc == 0 && (rc = fcntl(fd, F_DUPFD_CLOEXEC, 0)) < 0)
-        rc = -errno;
-    conn_close(conn, rc < 0 ? rc : 0);
+    if (rc == 0)
+        rc = open_copy(conn, heir);
+    if (rc == 0) {
+        heir->link = conn->link;
+        conn->link = NULL;
+    }
+    conn_close(conn, rc);
     return rc;
 }
 
 static void on_closed(uv_handle_t *handle)
 {
     struct conn *conn = handle->data;
+    struct tls_link *link = conn->link;
     CHECK(!conn->writing && !conn->dirty_link);
     conn_input_release(conn);
     buf_close(&conn->out);
-    conn->handler->on_close(conn, conn->error); /* last: the owner may free it */
+    buf_close(&conn->sealing);
+    conn->handler->on_close(conn, conn->error); /* the owner may free it */
+    if (link)
+        link->ops->free(link);
 }
 
 void conn_close(struct conn *conn, int error)
@@ -360,6 +409,8 @@ void conn_close(struct conn *conn, int error)
     if (conn->closing)
         return;
     dirty_remove(conn);
+    if (conn->link)
+        conn_tls_end(conn, error);
     conn->closing = true;
     conn->error = error;
     count_output(conn);

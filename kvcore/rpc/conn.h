@@ -24,6 +24,8 @@
  * LIMITS. The incomplete messages of all connections of a hub together take at most input_bytes_max, the answers that
  * wait to be sent at most output_bytes_max. The connection that would exceed a limit is closed with KV_BUSY. The owner
  * logs why a connection ended.
+ * TLS lies between all that and the socket (conn_tls.c). `out` waits until the handshake is over. A server tells by the
+ * first byte whether its client speaks TLS, so one port serves both kinds.
  *
  * Life: conn_init -> conn_start -> on_message* -> on_close exactly once, after which the owner may free the connection.
  */
@@ -32,6 +34,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/tls/link.h"
 
 #include <uv.h>
 
@@ -55,7 +58,9 @@ struct conn_hub {
     void *owner; /* for before_flush */
     /* The fields below are private. */
     char *read_buffer;        /* CONN_READ_BYTES */
+    char *wire_buffer;        /* as many, for what is still encrypted */
     struct buf spare;         /* an empty output buffer, for the next connection that answers */
+    struct buf spare_wire;    /* the same for what is encrypted */
     struct conn_ahead *ahead; /* an array of CONN_AHEAD */
     struct conn *dirty;       /* list of connections to flush before the loop waits */
     struct conn *dirty_apart; /* the same for those that are apart */
@@ -85,6 +90,10 @@ void conn_hub_close(struct conn_hub *hub);
 struct conn_handler {
     /* Handles one message, borrowed for the call. May append to conn->out; may call conn_close. */
     void (*on_message)(struct conn *conn, const struct message *message);
+    /* In place of on_message: takes the bytes as they come, without looking for messages in them. */
+    void (*on_bytes)(struct conn *conn, struct bytes bytes);
+    /* Output that had to wait, for the socket or the handshake, has left, and no more waits. May be NULL. */
+    void (*on_drained)(struct conn *conn);
     /* Announces a message that will be handled after `steps_left` others (3, 2, 1). May be NULL. Must change
      * nothing. */
     void (*on_ahead)(struct conn *conn, const struct message *message, unsigned steps_left);
@@ -115,7 +124,13 @@ struct conn {
      * connection is handled. */
     bool apart;
     uint64_t parked_bytes; /* answers held back by the owner; they count as output that waits to be sent */
+    /* A longer message closes the connection with -E2BIG, and no more is read at a time. 0: MESSAGE_BYTES_MAX. */
+    uint32_t message_bytes_max;
     /* The fields below are private. */
+    struct tls_link *link; /* NULL: plaintext */
+    struct tls *offered;   /* while `sniffs`; NULL: a client with TLS is turned away */
+    struct buf sealing;    /* output that may leave, and is encrypted up to sealed_bytes */
+    size_t sealed_bytes;
     struct buf in; /* the beginning of an incomplete message; while paused also whole messages */
     struct frame_scan scan;
     struct buf sending; /* the bytes that uv_write is sending */
@@ -124,12 +139,29 @@ struct conn {
     uint64_t owed_bytes;                   /* this connection's part of hub->output_bytes */
     int error;
     bool started, reading, paused, held, writing, closing, in_batch;
+    bool sniffs;    /* the first byte is still to come */
+    bool has_ended; /* the peer has ended TLS behind what waits in `in` */
 };
 
 /* Prepares a zeroed conn and its libuv handle, TCP or Unix socket. The caller then accepts or connects on conn->stream,
  * and calls conn_start, which sets TCP_NODELAY. -ENOMEM and libuv's errors. */
 int conn_init(struct conn *conn, struct conn_hub *hub, bool unix_socket, const struct conn_handler *handler,
               void *owner);
+
+/* Before conn_start, for a client: the connection has TLS, and the server's certificate must be for `host`. Does nothing
+ * if `tls` is NULL. -ENOMEM, -EINVAL, KV_TLS; the caller must still close the connection. */
+int conn_use_tls(struct conn *conn, struct tls *tls, const char *host);
+
+/* Before conn_start, for a server: the client may begin with a handshake. `tls` is borrowed until the connection is
+ * closed. If it is NULL, such a client is told so, and the connection closed with KV_TLS. */
+static inline void conn_offer_tls(struct conn *conn, struct tls *tls)
+{
+    conn->sniffs = true;
+    conn->offered = tls;
+}
+
+/* Is a handshake over? */
+static inline bool conn_is_secure(const struct conn *conn) { return conn->link && conn->link->established; }
 
 /* Begins to read. After an error the caller must still close the connection. */
 int conn_start(struct conn *conn);
@@ -154,10 +186,19 @@ void conn_flush_soon(struct conn *conn);
 /* While a connection is held, no further message from it is handled; its output leaves as always. */
 void conn_hold(struct conn *conn, bool held);
 
-/* Gives up a held connection without ending it. Returns a new descriptor of its socket, and appends to `unread` what
- * has come and was not handled. on_close follows, also after an error: KV_BUSY: output still waits for the peer;
- * -ECONNRESET; -ENOMEM; -EMFILE. Not while a message from this connection is handled. */
-int conn_hand_over(struct conn *conn, struct buf *unread);
+/* Handles a message that the owner had put aside, as a batch of its own. Not while another message is handled. */
+void conn_handle(struct conn *conn, const struct message *message);
+
+/* Does output wait to be sent? */
+bool conn_has_output(const struct conn *conn);
+
+/* Lets `heir`, which is initialised and not started, go on with the socket and the TLS of a held connection. Appends to
+ * `unread` what has come and was not handled. The on_close of `conn` follows, also after an error: KV_BUSY: output still
+ * waits for the peer; -ECONNRESET; -ENOMEM; -EMFILE. Not while a message from this connection is handled. */
+int conn_hand_over(struct conn *conn, struct conn *heir, struct buf *unread);
+
+/* In on_close: its error, for people. NULL: the connection was simply closed. */
+const char *conn_why(const struct conn *conn, int error);
 
 /* Closes the connection; on_close follows after this call. May be called more than once: the first error counts. With
  * error 0, first flushes as much of `out` as the socket takes now. */

@@ -2,6 +2,9 @@
  *
  * Between two reads one of these is true: `in` is empty; or `in` begins with an incomplete message (scan.need >
  * in.len); or the connection is paused and `in` may hold anything.
+ *
+ * With TLS the socket is read into the hub's wire buffer, and the link decrypts to where the socket would have been read
+ * to. Nothing stays in the link but the beginning of a record: what a paused connection cannot handle goes to `in`.
  */
 #include "kvcore/rpc/conn_parts.h"
 
@@ -201,33 +204,129 @@ static size_t handle_batch(struct conn *conn, const char *data, size_t len)
     return taken;
 }
 
+void conn_handle(struct conn *conn, const struct message *message)
+{
+    conn->handler->on_message(conn, message);
+    if (conn->handler->on_batch_end)
+        conn->handler->on_batch_end(conn);
+    conn_flush_soon(conn);
+}
+
 static void take(struct conn *conn, const char *data, size_t len)
 {
+    if (conn->handler->on_bytes) {
+        conn->handler->on_bytes(conn, bytes_make(data, len));
+        conn_input_release(conn);
+        return;
+    }
     size_t taken = handle_batch(conn, data, len);
     if (conn->closing)
         return;
-    int rc = keep_rest(conn, data, len, taken);
+    bool is_too_long = conn->message_bytes_max && !conn->paused && conn->scan.need > conn->message_bytes_max;
+    int rc = is_too_long ? -E2BIG : keep_rest(conn, data, len, taken);
     if (rc < 0)
         conn_close(conn, rc);
 }
+
+/* Where the next bytes of plaintext go. */
+static uv_buf_t room_begin(struct conn *conn)
+{
+    struct buf *in = &conn->in;
+    if (reads_in_place(conn))
+        return uv_buf_init(in->data + in->len, (unsigned)(in->capacity - in->len));
+    if (in->len)
+        memcpy(conn->hub->read_buffer, in->data, in->len);
+    return uv_buf_init(conn->hub->read_buffer + in->len, (unsigned)(CONN_READ_BYTES - in->len));
+}
+
+/* `count` bytes have been put there. */
+static void room_end(struct conn *conn, size_t count)
+{
+    if (reads_in_place(conn)) {
+        conn->in.len += count;
+        take(conn, conn->in.data, conn->in.len);
+    } else {
+        take(conn, conn->hub->read_buffer, conn->in.len + count);
+    }
+}
+
+/* --- TLS --- */
+
+/* Decrypts until the room is full. Returns the number of bytes; *ret_status is the result of the last read. */
+static size_t decrypt(struct tls_link *link, uv_buf_t room, int *ret_status)
+{
+    size_t count = 0;
+    CHECK(room.len > 0);
+    while (count < room.len && (*ret_status = link->ops->read(link, room.base + count, room.len - count)) > 0)
+        count += (size_t)*ret_status;
+    return count;
+}
+
+static void take_encrypted(struct conn *conn, struct bytes wire)
+{
+    struct tls_link *link = conn->link;
+    bool was_established = link->established;
+    int status = 1;
+    link->received = wire;
+    while (status > 0 && goes_on(conn)) {
+        size_t count = decrypt(link, room_begin(conn), &status);
+        if (count)
+            room_end(conn, count);
+    }
+    while (status > 0 && !conn->closing) {
+        size_t count = decrypt(link, uv_buf_init(conn->hub->read_buffer, CONN_READ_BYTES), &status);
+        int rc = count ? input_append(conn, conn->hub->read_buffer, count) : 0;
+        status = rc < 0 ? rc : status;
+    }
+    link->received = (struct bytes){0};
+    if (status == -EPIPE && conn->paused)
+        conn->has_ended = true;
+    else if (status < 0)
+        conn_close(conn, status == -EPIPE ? 0 : status);
+    else if (!conn->closing)
+        conn_tls_answer(conn, link->established && !was_established);
+}
+
+/* OpenSSL takes any MessagePack for a sign that there is no TLS here. Silence might be a server that is full. */
+static void say_no_tls(struct conn *conn)
+{
+    struct buf answer = {0};
+    if (encode_reply(&answer, 0, &(struct kv_reply){.error = KV_TLS}) == 0)
+        uv_try_write(&conn->stream, &(uv_buf_t){answer.data, answer.len}, 1);
+    buf_close(&answer);
+}
+
+/* The client's first bytes are in the wire buffer. */
+static void take_first(struct conn *conn, struct bytes first)
+{
+    int rc = 0;
+    conn->sniffs = false;
+    if (first.data[0] != TLS_FIRST_BYTE) {
+        memcpy(room_begin(conn).base, first.data, first.len);
+        room_end(conn, first.len);
+    } else if (!conn->offered) {
+        say_no_tls(conn);
+        rc = KV_TLS;
+    } else if ((rc = conn->offered->link_new(conn->offered, NULL, &conn->link)) == 0) {
+        take_encrypted(conn, first);
+    }
+    if (rc < 0)
+        conn_close(conn, rc);
+}
+
+/* --- the socket --- */
 
 static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *ret_buf)
 {
     (void)suggested;
     struct conn *conn = handle->data;
-    struct buf *in = &conn->in;
-    if (reads_in_place(conn)) {
-        *ret_buf = uv_buf_init(in->data + in->len, (unsigned)(in->capacity - in->len));
-        return;
-    }
-    if (in->len)
-        memcpy(conn->hub->read_buffer, in->data, in->len);
-    *ret_buf = uv_buf_init(conn->hub->read_buffer + in->len, (unsigned)(CONN_READ_BYTES - in->len));
+    *ret_buf = conn->link || conn->sniffs ? uv_buf_init(conn->hub->wire_buffer, CONN_READ_BYTES) : room_begin(conn);
+    if (conn->message_bytes_max && ret_buf->len > conn->message_bytes_max)
+        ret_buf->len = conn->message_bytes_max;
 }
 
 static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
 {
-    (void)buf;
     struct conn *conn = stream->data;
     if (count == 0) /* EAGAIN */
         return;
@@ -237,12 +336,12 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     }
     conn->hub->reads++;
     conn->hub->bytes_in += (uint64_t)count;
-    if (reads_in_place(conn)) {
-        conn->in.len += (size_t)count;
-        take(conn, conn->in.data, conn->in.len);
-    } else {
-        take(conn, conn->hub->read_buffer, conn->in.len + (size_t)count);
-    }
+    if (conn->link)
+        take_encrypted(conn, bytes_make(buf->base, (size_t)count));
+    else if (conn->sniffs)
+        take_first(conn, bytes_make(buf->base, (size_t)count));
+    else
+        room_end(conn, (size_t)count);
 }
 
 int conn_read_start(struct conn *conn)
@@ -267,6 +366,6 @@ void conn_resume(struct conn *conn)
     if (conn->in.len)
         take(conn, conn->in.data, conn->in.len);
     int rc = conn_read_start(conn);
-    if (rc < 0)
+    if (rc < 0 || (conn->has_ended && !conn->paused))
         conn_close(conn, rc);
 }

@@ -31,7 +31,9 @@ static const char *fault_of(const char *text, const struct address *address)
         return "nodes reach each other by TCP: HOST:PORT";
     if (address->by_sentinels)
         return "name a node, not its sentinels: HOST:PORT";
-    if (address->password[0])
+    if (address->is_secure)
+        return "write HOST:PORT: the tls-* settings of who calls a node decide on TLS";
+    if (address->login.password[0] || address->login.user[0])
         return "the address takes no password: all members of a shard have the same one";
     if (address->other_count)
         return "one member is enough, since it names the others";

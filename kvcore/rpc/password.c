@@ -3,51 +3,42 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/text.h"
 
-#include <stdio.h>
-
 enum { LINE_BYTES = 4096 };
 
-/* Returns the first line without its line end. NULL: the file is empty (errno is 0) or cannot be read (errno says
- * why). */
-static char *read_line(const char *path, char *line)
+int password_read_stream(FILE *file, const char *name, char *ret_password, size_t password_bytes, char *why,
+                         size_t why_bytes)
 {
-    FILE *file = fopen(path, "re");
-    errno = file ? 0 : errno;
-    char *got = file ? fgets(line, LINE_BYTES, file) : NULL;
-    int error = errno;
-    if (file)
-        fclose(file);
-    errno = error;
-    if (got)
-        got[strcspn(got, "\r\n")] = '\0';
-    return got;
+    char line[LINE_BYTES] = "";
+    if (!fgets(line, sizeof line, file) && ferror(file)) {
+        int rc = -errno;
+        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
+        return rc;
+    }
+    line[strcspn(line, "\r\n")] = '\0';
+    const char *password = line + text_mark_len(bytes_of(line));
+    bool is_valid = password[0] && !text_is_utf16(bytes_of(password)) && strlen(password) < password_bytes;
+    if (is_valid)
+        memcpy(ret_password, password, strlen(password) + 1);
+    else if (!password[0])
+        snprintf(why, why_bytes, "%s: there is no password in its first line", name);
+    else if (text_is_utf16(bytes_of(password)))
+        snprintf(why, why_bytes, "%s: it is in UTF-16; save it as UTF-8", name);
+    else
+        snprintf(why, why_bytes, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
+    return is_valid ? 0 : -EINVAL;
 }
 
 int password_read(const char *path, char *ret_password, size_t password_bytes, char *why, size_t why_bytes)
 {
-    char line[LINE_BYTES];
-    const char *password = read_line(path, line);
-    int rc = password || !errno ? -EINVAL : -errno;
-    if (rc != -EINVAL) {
-        snprintf(why, why_bytes, "password file %s: %s", path, strerror(-rc));
-        return rc;
-    }
-    if (password)
-        password += text_mark_len(bytes_of(password));
-    if (!password || !password[0]) {
-        snprintf(why, why_bytes, "password file %s: there is no password in its first line", path);
-        return rc;
-    }
-    if (text_is_utf16(bytes_of(password))) {
-        snprintf(why, why_bytes, "password file %s: it is in UTF-16; save it as UTF-8", path);
-        return rc;
-    }
-    if (strlen(password) >= password_bytes) {
-        snprintf(why, why_bytes, "password file %s: the password is longer than %zu bytes", path, password_bytes - 1);
-        return rc;
-    }
-    memcpy(ret_password, password, strlen(password) + 1);
-    return 0;
+    char name[LINE_BYTES];
+    snprintf(name, sizeof name, "password file %s", path);
+    FILE *file = fopen(path, "re");
+    int rc = file ? password_read_stream(file, name, ret_password, password_bytes, why, why_bytes) : -errno;
+    if (file)
+        fclose(file);
+    else
+        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
+    return rc;
 }
 
 bool password_matches(const char *password, struct bytes given)

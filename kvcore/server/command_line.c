@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/tls/options.h"
 
 #include <argp.h>
 #include <stdio.h>
@@ -54,6 +55,8 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         argp_error(state, "unexpected argument '%s'", arg);
         return ARGP_ERR_UNKNOWN;
     }
+    if (key == ARGP_KEY_INIT)
+        state->child_inputs[0] = line->reading_file ? NULL : &line->config->door.tls;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
     if (key != 'c' && !setting)
@@ -87,7 +90,9 @@ static void make_options(struct argp_option *options)
 void command_line_read(int argc, char **argv, struct config *config)
 {
     struct argp_option options[OPTIONS_MAX];
+    struct tls_options tls;
     const struct argp argp = {.options = options,
+                              .children = tls_options_init(&tls, TLS_FOR_MEMBERS),
                               .parser = parse_option,
                               .doc = "A kvfs store node: keeps keys in memory and serves them by MessagePack-RPC.\v"
                                      "It stays in the foreground and stops on SIGTERM. See kvcored(8)."};

@@ -2,10 +2,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/config_words.h"
-#include "kvcore/base/credential.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/size.h"
-#include "kvcore/rpc/password.h"
 #include "kvcore/rpc/standing.h"
 
 #include <stdio.h>
@@ -165,13 +163,17 @@ static int set_log_level(struct config *config, const char *text, char *why, siz
 
 static int read_password(struct config *config, const char *path, char *why, size_t why_bytes)
 {
-    char passed[PATH_MAX];
-    return password_read(credential_path(path, passed), config->password, sizeof config->password, why, why_bytes);
+    return door_settings_read_password(&config->door, path, why, why_bytes);
+}
+
+static int set_users(struct config *config, const char *path, char *why, size_t why_bytes)
+{
+    return door_settings_set_users(&config->door, path, why, why_bytes);
 }
 
 static int set_password(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    return config_words_text(config->password, sizeof config->password, "password", text, why, why_bytes);
+    return config_words_text(config->door.password, sizeof config->door.password, "password", text, why, why_bytes);
 }
 
 #define KEEPING_SETTER(name, word)                                                                                     \
@@ -195,6 +197,7 @@ const struct config_setting config_settings[] = {
     {"unix", 0, "PATH", "listen on a Unix socket; alone, no TCP port is opened", set_unix},
     {"password-file", 0, "FILE", "clients must give the password in FILE's first line", read_password},
     {"password", 0, NULL, NULL, set_password}, /* not on the command line, where others could see it */
+    {"users-file", 0, "FILE", "users with passwords and rights of their own; see kv passwd", set_users},
     {"maxmemory", 0, "SIZE", "past it writes fail with ENOSPC (512mb, 4gb; default: 2/3 of what there is)", set_memory},
     {"maxmemory-policy", 0, "POLICY",
      "or files are given up instead: noeviction (default), allkeys-lru, allkeys-lfu, volatile-ttl", set_eviction},
@@ -232,7 +235,10 @@ const struct config_setting config_settings[] = {
 
 int config_set(struct config *config, const char *word, const char *text, char *why, size_t why_bytes)
 {
+    const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_MEMBERS);
     const struct config_setting *setting = config_settings;
+    if (tls_word)
+        return tls_settings_set(&config->door.tls, tls_word, text, why, why_bytes);
     while (setting->word && strcmp(setting->word, word) != 0)
         setting++;
     if (setting->word)
@@ -254,21 +260,20 @@ int config_read(struct config *config, const char *path, char *why, size_t why_b
         syntax.words[syntax.word_count++] =
             (struct config_word){.word = setting->word, .is_list = setting->set == add_listen};
     }
+    tls_words_add(&syntax, TLS_FOR_MEMBERS);
     return config_words_read(&syntax, path, config, why, why_bytes);
 }
 
 static int check_password(const struct config *config, char *why, size_t why_bytes)
 {
-    for (unsigned i = 0; i < config->listen_count && !config->password[0]; i++) {
-        if (address_is_loopback(config->listen[i].host))
-            continue;
-        snprintf(why, why_bytes,
-                 "refuses to listen on %s:%d without a password: whoever reaches that address could read and change "
-                 "everything; give --password-file, or listen on 127.0.0.1",
-                 config->listen[i].host, config->listen[i].port);
-        return -EACCES;
-    }
-    return 0;
+    const struct address *exposed = door_settings_exposed(&config->door, config->listen, config->listen_count);
+    if (!exposed)
+        return 0;
+    snprintf(why, why_bytes,
+             "refuses to listen on %s:%d without a password: whoever reaches that address could read and change "
+             "everything; give --password-file, require clients' certificates, or listen on 127.0.0.1",
+             exposed->host, exposed->port);
+    return -EACCES;
 }
 
 /* Members of a shard pass on their logs. */
@@ -316,7 +321,9 @@ static int check_reachable(const struct config *config, char *why, size_t why_by
 
 int config_check(const struct config *config, char *why, size_t why_bytes)
 {
-    int rc = check_password(config, why, why_bytes);
+    int rc = door_settings_check(&config->door, false, why, why_bytes);
+    if (rc == 0)
+        rc = check_password(config, why, why_bytes);
     if (rc == 0 && config->min_in_sync > 1)
         rc = check_log(config, "min-in-sync", why, why_bytes);
     if (rc == 0 && config->replica_of[0])

@@ -3,13 +3,14 @@
  *
  *   listen = {"127.0.0.1:7400"}   dir = "/var/lib/kvfs"   maxmemory = "4gb"   ...
  *
- * Both know the same words, those of one table: config_settings.
+ * Both know the same words, those of two tables: config_settings and tls_words.
  *
  * An unknown word is an error, so that a mistyped one is not an option silently left at its default.
  */
 #ifndef KV_SERVER_CONFIG_H
 #define KV_SERVER_CONFIG_H
 
+#include "kvcore/access/door_settings.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/keeping.h"
 #include "kvcore/rpc/address.h"
@@ -24,7 +25,7 @@ struct config {
     unsigned listen_count;
     char unix_path[4096]; /* "": none */
     char dir[4096];       /* "": none */
-    char password[256];   /* "": none */
+    struct door_settings door;
     uint32_t connections_max;
     struct keeping keeping;
     uint32_t lease_ms;

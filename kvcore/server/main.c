@@ -31,7 +31,8 @@ struct daemon {
     int port;                /* the first on which the server listens */
     struct end_signals signals;
     struct duty *duty;
-    struct buf ready; /* the addresses that the server listens on, until they are logged */
+    struct login login; /* at other nodes and sentinels */
+    struct buf ready;   /* the addresses that the server listens on, until they are logged */
     bool stopping;
     int exit_code;
 };
@@ -98,7 +99,8 @@ static int listen_everywhere(struct daemon *daemon, const struct config *config,
         rc = server_listen_tcp(daemon->server, &config->listen[i], &port, why, why_bytes);
         daemon->port = daemon->port ? daemon->port : port;
         if (rc == 0)
-            rc = buf_printf(ready, strchr(host, ':') ? " kv://[%s]:%d" : " kv://%s:%d", host, port);
+            rc = buf_printf(ready, strchr(host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
+                            door_settings_scheme(&config->door), host, port);
     }
     if (rc == 0 && config->unix_path[0]) {
         rc = server_listen_unix(daemon->server, config->unix_path, why, why_bytes);
@@ -145,7 +147,7 @@ static int open_duty(struct daemon *daemon, const struct config *config, char *w
 {
     const struct duty_options options = {.settings = config->sentinel,
                                          .dir = config->dir,
-                                         .password = config->password,
+                                         .door = &config->door,
                                          .listen = config->listen,
                                          .listen_count = config->listen_count,
                                          .port = daemon->port,
@@ -196,7 +198,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
     const struct membership_options options = {.replica_of = config->replica_of,
                                                .is_sub = config->sub_replica,
                                                .announce = config->announce,
-                                               .password = config->password,
+                                               .login = daemon->login,
                                                .min_in_sync = config->min_in_sync,
                                                .priority = config->priority,
                                                .times = {SHARD_LEASE_MS, SHARD_SILENT_MS}};
@@ -210,7 +212,6 @@ static int open_membership(struct daemon *daemon, const struct config *config)
 static int start(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
-                                    .needs_login = config->password[0],
                                     .mode = "server",
                                     .keeping = config->keeping,
                                     .lease_ms = config->lease_ms,
@@ -218,9 +219,12 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
                                     .member =
                                         config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
                                     .history_bytes = config->history_bytes};
-    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT, config->password};
+    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
+    int rc = door_settings_login(&config->door, &daemon->login, why, why_bytes);
+    if (rc < 0)
+        return rc;
     tell_directory(engine.dir);
-    int rc = engine_open(&daemon->engine, &daemon->loop, &engine, why, why_bytes);
+    rc = engine_open(&daemon->engine, &daemon->loop, &engine, why, why_bytes);
     if (rc < 0)
         return rc;
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
@@ -228,7 +232,9 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
         engine_close(&daemon->engine, on_engine_closed, daemon);
         return rc;
     }
-    rc = open_membership(daemon, config);
+    rc = server_guard(daemon->server, &config->door, why, why_bytes);
+    if (rc == 0)
+        rc = open_membership(daemon, config);
     if (rc < 0) {
         server_free(daemon->server, on_membership_closed, daemon);
         return rc;
@@ -261,6 +267,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     duty_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
+    tls_free(daemon.login.tls);
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)
         return 1;

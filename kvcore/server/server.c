@@ -1,13 +1,12 @@
 #include "kvcore/server/server.h"
 
+#include "kvcore/access/door.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/listeners.h"
-#include "kvcore/rpc/password.h"
 #include "kvcore/server/outbox.h"
 #include "kvcore/server/parked.h"
 
@@ -23,6 +22,7 @@ enum {
 /* One connection. */
 struct peer {
     struct conn conn;
+    struct visitor visitor;
     struct session *session; /* `own`, or a lasting session; NULL: the store has forgotten the connection */
     struct session own;
     struct outbox outbox;
@@ -42,6 +42,7 @@ struct server {
     uint64_t placed;        /* placement.changes when the parked requests last ran */
     struct store_sink sink; /* notices that they may go on */
     struct listeners listeners;
+    struct door *door;
     struct peer *peers;
     uint32_t peer_count;
     uint64_t accepted, refused;
@@ -65,6 +66,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
     fields_number(fields, "clients.refused", server->refused);
+    door_add_info(server->door, fields);
     conn_hub_add_info(&server->hub, fields);
 }
 
@@ -118,6 +120,29 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
         uv_idle_start(&server->late_answers, on_late_answers);
 }
 
+static void on_admit(struct visitor *visitor, const struct kv_request *hello)
+{
+    struct peer *peer = (struct peer *)((char *)visitor - offsetof(struct peer, visitor));
+    if (hello)
+        store_session_login(peer->server->store, peer->session, visitor->user);
+}
+
+static void on_users(void *owner, const struct users *users)
+{
+    struct server *server = owner;
+    store_use_users(server->store, users);
+    if (!server->closing)
+        uv_idle_start(&server->late_answers, on_late_answers);
+}
+
+static const struct door_events door_events = {.on_admit = on_admit, .on_users = on_users, .what = "node"};
+
+int server_guard(struct server *server, const struct door_settings *settings, char *why, size_t why_bytes)
+{
+    server->store->options.needs_login = settings->password[0];
+    return door_guard(server->door, settings, why, why_bytes);
+}
+
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
 static void on_listener_closed(struct listeners *listeners);
 
@@ -127,7 +152,10 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     if (!server)
         return -ENOMEM;
     int rc = conn_hub_init(&server->hub, loop);
+    if (rc == 0)
+        rc = door_new(loop, &door_events, server, &server->door);
     if (rc < 0) {
+        conn_hub_close(&server->hub);
         free(server);
         return rc;
     }
@@ -171,6 +199,8 @@ static void finish_if_closed(struct server *server)
     store_remove_info_source(server->store, &server->info);
     store_remove_sink(server->store, &server->sink);
     parked_close(&server->parked);
+    store_use_users(server->store, NULL);
+    door_free(server->door);
     conn_hub_close(&server->hub);
     free(server);
     if (on_closed)
@@ -458,15 +488,6 @@ static void unpark(struct server *server)
     }
 }
 
-static void log_in(struct peer *peer, const struct message *message)
-{
-    const char *password = peer->server->options.password;
-    const struct kv_request *request = &message->request;
-    if (message->error == 0 && request->op == KV_OP_HELLO && request->options & KV_OPT_PASSWORD && password &&
-        password_matches(password, request->value))
-        store_session_login(peer->server->store, peer->session, NULL);
-}
-
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
@@ -478,8 +499,8 @@ static void on_message(struct conn *conn, const struct message *message)
     peer->session->heard_ms = clock_mono_ms(server->store->options.clock);
     if (peer->session->member.joined)
         coherence_heard(server->store->coherence, &peer->session->member);
-    if (!peer->session->authenticated)
-        log_in(peer, message);
+    if (!door_passes(&peer->visitor, message))
+        return;
     if (is_for_service(peer, message)) {
         pass_on(peer, message);
         return;
@@ -568,13 +589,13 @@ static void session_timer_start(struct server *server)
 static void on_ahead(struct conn *conn, const struct message *message, unsigned steps_left)
 {
     const struct peer *peer = conn->owner;
-    if (message->type != MESSAGE_RESPONSE && message->error == 0)
+    if (message->type != MESSAGE_RESPONSE && message->error == 0 && peer->visitor.is_admitted)
         store_fetch(peer->server->store, &message->request, steps_left);
 }
 
 static void log_closed(const struct session *session, int error)
 {
-    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY)
+    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_BUSY && error != KV_TLS && error != KV_NOAUTH)
         log_warning("connection of session %llu%s%s closed: %s (%s)", (unsigned long long)session->id,
                     session->client[0] ? " " : "", session->client, error_text(error), error_name(error));
 }
@@ -614,8 +635,10 @@ static void on_peer_closed(struct conn *conn, int error)
     struct server *server = peer->server;
     if (server->service)
         server->service->on_close(server->service, conn);
+    door_leave(&peer->visitor, error);
     if (peer->session) {
-        log_closed(peer->session, error);
+        if (peer->visitor.is_admitted)
+            log_closed(peer->session, error);
         peer_leave(peer);
         after_leaving(server);
     }
@@ -676,16 +699,17 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     if (!peer)
         return -ENOMEM;
     int rc = uv_accept(listener, &peer->conn.stream);
-    if (rc == 0 && server->peer_count > server->options.connections_max) {
+    if (rc == 0)
+        door_enter(server->door, &peer->visitor, &peer->conn);
+    if (rc == 0 && server->peer_count > server->options.connections_max &&
+        !door_make_room(server->door, &peer->visitor)) {
         server->refused++;
         log_refused(server);
         rc = KV_BUSY;
     }
     if (rc == 0) {
         server->accepted++;
-        uv_os_fd_t fd;
-        if (uv_fileno(&peer->conn.handle, &fd) == 0)
-            endpoint_of_peer(fd, peer->own.address, sizeof peer->own.address);
+        snprintf(peer->own.address, sizeof peer->own.address, "%.47s", peer->visitor.peer);
         rc = conn_start(&peer->conn);
     }
     if (rc < 0)

@@ -7,6 +7,7 @@
 #ifndef KV_SERVER_SERVER_H
 #define KV_SERVER_SERVER_H
 
+#include "kvcore/access/door_settings.h"
 #include "kvcore/engine/journal.h"
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/conn.h"
@@ -18,11 +19,13 @@ struct server;
 struct server_options {
     uint32_t connections_max;
     uint64_t input_bytes_max; /* incomplete requests of all connections together */
-    const char *password;     /* NULL or "": none; borrowed */
 };
 
 /* -ENOMEM. The store is borrowed and must outlive the server. */
 int server_new(uv_loop_t *loop, struct store *store, const struct server_options *options, struct server **ret_server);
+
+/* Lets in only whom the settings do; until then it lets in everybody. Negative with a sentence in `why`. */
+int server_guard(struct server *server, const struct door_settings *settings, char *why, size_t why_bytes);
 
 /* Makes answers wait for the disk as the store requires. The journal is borrowed until the server is freed. */
 void server_use_journal(struct server *server, struct journal *journal);

@@ -227,9 +227,10 @@ static void on_close(struct conn *conn, int error)
     bool nonsense = error == -EPROTO || error == -E2BIG;
     client->state = CLIENT_GONE;
     give_up(bench, nonsense ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
-            nonsense ? "what answers there is no kvfs store"
-            : error  ? uv_strerror(error)
-                     : "the server closed a connection");
+            nonsense          ? "what answers there is no kvfs store"
+            : error == KV_TLS ? conn_why(conn, error)
+            : error           ? uv_strerror(error)
+                              : "the server closed a connection");
 }
 
 static const struct conn_handler handler = {
@@ -238,15 +239,14 @@ static const struct conn_handler handler = {
 static int greet(struct bench_client *client)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_CLIENT, .name = bytes_of("kv bench")};
-    const char *password = client->bench->options.address.password;
-    if (password[0]) {
-        hello.options |= KV_OPT_PASSWORD;
-        hello.value = bytes_of(password);
-    }
+    const struct address *address = &client->bench->options.address;
+    login_into_hello(&address->login, &hello);
     if (client->bench->options.replica)
         hello.options |= KV_OPT_REPLICA;
     client->state = CLIENT_GREETING;
-    int rc = conn_start(&client->conn);
+    int rc = conn_use_tls(&client->conn, address->login.tls, address->host);
+    if (rc == 0)
+        rc = conn_start(&client->conn);
     if (rc == 0)
         rc = encode_request(&client->conn.out, 0, &hello);
     conn_flush(&client->conn);

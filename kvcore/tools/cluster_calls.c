@@ -11,8 +11,8 @@
 void cluster_init(struct cluster *cluster, struct tool *tool)
 {
     *cluster = (struct cluster){.tool = tool, .done = json_array()};
-    CHECK(peers_open(&cluster->peers, tool->loop, "kv", tool->address.password) == 0);
-    CHECK(peers_open(&cluster->strangers, tool->loop, "kv", NULL) == 0);
+    CHECK(peers_open(&cluster->peers, tool->loop, "kv", &tool->address.login) == 0);
+    CHECK(peers_open(&cluster->strangers, tool->loop, "kv", &(struct login){.tls = tool->address.login.tls}) == 0);
     uv_timer_init(tool->loop, &cluster->timer);
     cluster->timer.data = cluster;
 }
@@ -218,7 +218,7 @@ int cluster_look(struct cluster *cluster, const char *address, struct node_view 
 int cluster_asks_password(struct cluster *cluster, const char *address, bool *ret_asks)
 {
     const struct kv_request request = {.op = KV_OP_SLOT_MAP};
-    int rc = cluster->tool->address.password[0]
+    int rc = cluster->tool->address.login.password[0]
                  ? call(cluster, &cluster->strangers, address, &request, CLUSTER_ASK_MS)->error
                  : 0;
     if (rc < 0 && rc != KV_NOAUTH)
@@ -228,7 +228,10 @@ int cluster_asks_password(struct cluster *cluster, const char *address, bool *re
 }
 
 /* Will asking again change nothing? */
-static bool is_refusal(int rc) { return rc == KV_NOAUTH || rc == -EPROTO || rc == -ENOTSUP; }
+static bool is_refusal(int rc)
+{
+    return rc == KV_NOAUTH || rc == KV_TLS || rc == -EACCES || rc == -EPROTO || rc == -ENOTSUP;
+}
 
 /* A member that has left its shard serves too, by itself. So a node in a cluster goes before one in none. */
 static int find_once(struct cluster *cluster, const char *addresses, struct node_view *ret_view)

@@ -121,8 +121,8 @@ static int verb_create(struct cluster *cluster, const struct line *line)
         for (uint32_t i = 0; i < cluster->home.sentinels.count; i++)
             CHECK(buf_printf(&store, "%s%s", i ? "," : "", cluster->home.sentinels.addresses[i]) == 0);
         cluster_say(cluster,
-                    "the cluster is ready: name any of its nodes as the store, or kv+sentinel://%.*s/" CLUSTER_REGISTER,
-                    (int)store.len, store.data);
+                    "the cluster is ready: name any of its nodes as the store, or %s+sentinel://%.*s/" CLUSTER_REGISTER,
+                    cluster->tool->address.is_secure ? "kvs" : "kv", (int)store.len, store.data);
         buf_close(&store);
     }
     return rc;

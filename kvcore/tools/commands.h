@@ -41,5 +41,16 @@ command_run run_cluster;
 command_run run_snapshot, run_sync;
 /* bench_main.c */
 command_run run_bench;
+/* cmd_users.c */
+command_run run_passwd, run_whoami;
+
+/* These two are in secure.c, or in `kv` itself in elsewhere.c. */
+
+/* Loads the certificates for tool->address. EXIT_OK, or another exit code after a message. */
+struct tls_settings;
+int secure_begin(struct tool *tool, const struct tls_settings *settings);
+
+/* Does another program run this command, and find the store for it? */
+bool runs_elsewhere(const struct command *command);
 
 #endif

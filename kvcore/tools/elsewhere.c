@@ -1,8 +1,8 @@
-/* In kv itself, the commands import, export, dump and load run another program, kv-copy. That is the same kv, linked
- * with cmd_copy.c instead of this file.
+/* In kv itself, the commands import, export, dump and load run another program, kv-copy; so does every command over TLS.
+ * That is the same kv, linked with cmd_copy.c and secure.c instead of this file.
  *
- * Only these commands need libarchive, which loads ten other libraries. Loading them took longer than everything else
- * in `kv get`, which scripts call in loops.
+ * Only these need libarchive, which loads ten other libraries, or OpenSSL. Loading either takes as long as everything
+ * else in `kv get`, which scripts call in loops.
  */
 #include "kvcore/tools/commands.h"
 
@@ -39,3 +39,15 @@ int run_export(struct tool *tool, int argc, char **argv) { return run_import(too
 int run_dump(struct tool *tool, int argc, char **argv) { return run_import(tool, argc, argv); }
 
 int run_load(struct tool *tool, int argc, char **argv) { return run_import(tool, argc, argv); }
+
+bool runs_elsewhere(const struct command *command)
+{
+    command_run *run = command->run;
+    return run == run_import || run == run_export || run == run_dump || run == run_load;
+}
+
+int secure_begin(struct tool *tool, const struct tls_settings *settings)
+{
+    (void)settings;
+    return run_copy(tool);
+}

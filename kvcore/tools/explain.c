@@ -138,7 +138,9 @@ const char *explain_next(enum kv_op op, const char *key, int code)
 {
     switch (code) {
     case KV_NOAUTH:
-        return "give the password with --password-file, $KV_PASSWORD or in the address";
+        return "give the password with --password-file, $KV_PASSWORD or in the address; a user's name with --user";
+    case -EACCES:
+        return "kv whoami shows what this user may do";
     case KV_READONLY:
         return "only the primary takes changes: leave out --replica";
     case KV_LOADING:

@@ -8,9 +8,10 @@
 #include "kvcore/base/duration.h"
 #include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
-#include "kvcore/rpc/password.h"
+#include "kvcore/tls/link.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
+#include "kvcore/tools/finding.h"
 #include "kvcore/tools/output.h"
 
 #include <locale.h>
@@ -18,8 +19,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
-
-#define DEFAULT_STORE "kv://127.0.0.1:7400"
 
 #define VALUE_HELP                                                                                                     \
     "Without VALUE, or when it is '-', the value is read from standard input. A script writes -- before KEY: behind\n" \
@@ -156,6 +155,12 @@ static const struct command commands[] = {
      "  --all             at the primaries of all shards, not only at the node that -s names\n"
      "  --kill SESSION    end it: it loses all that, and its connection\n",
      run_clients},
+    {"whoami", "", "Show as which user this connects, and with which rights", NULL, run_whoami},
+    {"passwd", "[-f FILE] [USER [RIGHT=PREFIX...]]", "Make the hash of a password, or a user's line",
+     "It asks for the password, or reads it from standard input, and needs no store. A RIGHT is read, write or admin:\n"
+     "kv passwd alice read=config write=jobs\n\n"
+     "  -f, --file FILE    put the line into this users file; without rights the user keeps those that are there\n",
+     run_passwd},
     {"locks", "[KEY]", "Show who has locks on files, and who waits for one",
      "A LENGTH of 0 means: to the end of the file. PID is the process on the host of the client.\n", run_locks},
     {"replicas", "", "Show the members of a node's shard, and how far each is",
@@ -258,24 +263,30 @@ static void print_help(FILE *out)
     fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n\nCommands:\n");
     for (int i = 0; i < COMMANDS; i++)
         fprintf(out, "  %-9s %s\n", commands[i].name, commands[i].summary);
-    fprintf(
-        out,
-        "\nOptions:\n"
-        "  -s, --store STORE        kv://[:PASSWORD@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
-        "                           kv+unix://PATH, or the data directory of a running kvfs or kvcored;\n"
-        "                           else $KV_STORE, else " DEFAULT_STORE "\n"
-        "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
-        "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
-        "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
-        "                           whatever the server's level\n"
-        "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
-        "      --json               print JSON\n"
-        "  -h, --help               show this\n"
-        "  -V, --version            show the version\n"
-        "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
-        "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
-        "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n",
-        DEFAULT_TIMEOUT_MS / 1000);
+    fprintf(out,
+            "\nOptions:\n"
+            "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
+            "                           kv+unix://PATH, or the data directory of a running kvfs or kvcored;\n"
+            "                           else $KV_STORE, else " DEFAULT_STORE "\n"
+            "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
+            "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
+            "      --user NAME          that password is this user's; else $KV_USER\n"
+            "      --tls                connect with TLS, as with kvs:// for kv://; so does each of these:\n"
+            "      --tls-ca-cert-file FILE   who signs servers' certificates; else $KV_TLS_CA_CERT_FILE, else the "
+            "system's\n"
+            "      --tls-cert-file FILE      this client's certificate; else $KV_TLS_CERT_FILE\n"
+            "      --tls-key-file FILE       its key; else $KV_TLS_KEY_FILE\n"
+            "      --tls-protocols VERSIONS  TLSv1.3 (default), or TLSv1.2+TLSv1.3\n"
+            "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
+            "                           whatever the server's level\n"
+            "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
+            "      --json               print JSON\n"
+            "  -h, --help               show this\n"
+            "  -V, --version            show the version\n"
+            "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
+            "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
+            "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n",
+            DEFAULT_TIMEOUT_MS / 1000);
 }
 
 static int run_help(struct tool *tool, int argc, char **argv)
@@ -295,22 +306,32 @@ static int run_help(struct tool *tool, int argc, char **argv)
 
 /* --- global options ----------------------------------------------------------------------------------------------- */
 
-enum { OPTION_TIMEOUT = 256, OPTION_PASSWORD_FILE, OPTION_JSON, OPTION_DURABILITY, OPTION_REPLICA };
+enum {
+    OPTION_TIMEOUT = 256,
+    OPTION_PASSWORD_FILE,
+    OPTION_JSON,
+    OPTION_DURABILITY,
+    OPTION_REPLICA,
+    OPTION_USER,
+    OPTION_TLS,
+    OPTION_TLS_WORD,
+};
 
 static const struct option options[] = {{"store", required_argument, NULL, 's'},
                                         {"timeout", required_argument, NULL, OPTION_TIMEOUT},
                                         {"password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
+                                        {"user", required_argument, NULL, OPTION_USER},
+                                        {"tls", no_argument, NULL, OPTION_TLS},
+                                        {"tls-cert-file", required_argument, NULL, OPTION_TLS_WORD},
+                                        {"tls-key-file", required_argument, NULL, OPTION_TLS_WORD},
+                                        {"tls-ca-cert-file", required_argument, NULL, OPTION_TLS_WORD},
+                                        {"tls-protocols", required_argument, NULL, OPTION_TLS_WORD},
                                         {"durability", required_argument, NULL, OPTION_DURABILITY},
                                         {"replica", no_argument, NULL, OPTION_REPLICA},
                                         {"json", no_argument, NULL, OPTION_JSON},
                                         {"help", no_argument, NULL, 'h'},
                                         {"version", no_argument, NULL, 'V'},
                                         {0}};
-
-struct given {
-    const char *store;
-    const char *password_file;
-};
 
 static int usage_fail(const char *what, const char *which)
 {
@@ -333,13 +354,21 @@ static int timeout_parse(struct tool *tool, const char *text)
     return EXIT_OK;
 }
 
+static int tls_parse(struct given *given, const char *word, const char *text)
+{
+    char why[ERROR_TEXT_BYTES];
+    if (tls_settings_set(&given->tls, tls_word_find(word, TLS_FOR_CLIENTS), text, why, sizeof why) == 0)
+        return EXIT_OK;
+    return usage_fail(why, "");
+}
+
 /* Parses the options before the command. -1: the command is at argv[optind]; else the program ends with this exit
  * code. */
 static int options_parse(struct tool *tool, int argc, char **argv, struct given *given)
 {
     const char *word = argv[optind]; /* getopt stays at this argument until all its letters are read */
     opterr = 0;
-    for (int option; (option = getopt_long(argc, argv, "+:s:hV", options, NULL)) != -1; word = argv[optind])
+    for (int option, at = 0; (option = getopt_long(argc, argv, "+:s:hV", options, &at)) != -1; word = argv[optind])
         switch (option) {
         case 's':
             given->store = optarg;
@@ -350,6 +379,16 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct given 
             break;
         case OPTION_PASSWORD_FILE:
             given->password_file = optarg;
+            break;
+        case OPTION_USER:
+            given->user = optarg;
+            break;
+        case OPTION_TLS:
+            given->wants_tls = true;
+            break;
+        case OPTION_TLS_WORD:
+            if (tls_parse(given, options[at].name, optarg) != EXIT_OK)
+                return EXIT_USAGE;
             break;
         case OPTION_REPLICA:
             tool->replica = true;
@@ -374,53 +413,26 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct given 
     return -1;
 }
 
-static int password_from(struct tool *tool, const char *path)
-{
-    char why[ERROR_TEXT_BYTES];
-    if (password_read(path, tool->address.password, sizeof tool->address.password, why, sizeof why) == 0)
-        return EXIT_OK;
-    tool_complain(tool, "%s", why);
-    return EXIT_FAILED;
-}
-
-/* A password in the address takes precedence, since it was given for this store. */
-static int password_find(struct tool *tool, const char *file)
-{
-    const char *from_environment = getenv("KV_PASSWORD");
-    if (tool->address.password[0])
-        return EXIT_OK;
-    if (file)
-        return password_from(tool, file);
-    if (!from_environment)
-        return EXIT_OK;
-    if (address_set_password(&tool->address, from_environment) == 0)
-        return EXIT_OK;
-    tool_complain(tool, "$KV_PASSWORD is longer than %zu bytes", sizeof tool->address.password - 1);
-    return EXIT_FAILED;
-}
-
-static int store_find(struct tool *tool, const struct given *given)
-{
-    const char *store = given->store ? given->store : getenv("KV_STORE");
-    const char *source = given->store ? "-s" : store ? "$KV_STORE" : TOOL_SOURCE_DEFAULT;
-    int exit_code = tool_locate(tool, store ? store : DEFAULT_STORE, source);
-    return exit_code ? exit_code : password_find(tool, given->password_file);
-}
-
 /* --- main ------------------------------------------------------------------------------------------------------- */
 
-static int command_start(struct tool *tool, const struct given *given, int argc, char **argv)
+static bool needs_store(const struct command *command)
+{
+    return command->run != run_help && command->run != run_passwd && !runs_elsewhere(command);
+}
+
+static int command_start(struct tool *tool, struct given *given, int argc, char **argv)
 {
     tool->command = command_find(argv[0]);
     if (!tool->command)
         return usage_fail("there is no command ", argv[0]);
-    if (tool->command->run != run_help) {
-        int exit_code = store_find(tool, given);
+    if (needs_store(tool->command)) {
+        int exit_code = finding_store(tool, given);
         if (exit_code)
             return exit_code;
     }
     int exit_code = tool->command->run(tool, argc, argv);
     tool_close(tool);
+    tls_free(tool->address.login.tls);
     return exit_code;
 }
 
@@ -428,7 +440,7 @@ int main(int argc, char **argv)
 {
     static uv_loop_t loop;
     static struct tool tool = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
-    struct given given = {0};
+    static struct given given;
     tool.argv = argv;
     standard_open();
     setlocale(LC_TIME, "");

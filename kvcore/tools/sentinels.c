@@ -12,7 +12,7 @@
 #define SCHEME         "kv+sentinel://"
 #define LOCAL_SENTINEL "127.0.0.1:27400"
 
-/* `list`: addresses with commas, and perhaps spaces, between them. The password stays. */
+/* `list`: addresses with commas, and perhaps spaces, between them. The login stays. */
 static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name)
 {
     struct address address;
@@ -26,7 +26,9 @@ static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name
         tool_complain(tool, "%s names its sentinels as %s: %s", tool->address.text, text, why);
         return EXIT_FAILED;
     }
-    memcpy(address.password, tool->address.password, sizeof address.password);
+    address.login = tool->address.login;
+    if (address.login.tls)
+        address_make_secure(&address);
     tool_disconnect(tool);
     tool->address = address;
     tool->directory[0] = '\0';

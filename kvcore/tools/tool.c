@@ -76,6 +76,7 @@ static bool concerns_node(enum kv_op op)
     switch (op) {
     case KV_OP_INFO:
     case KV_OP_PING:
+    case KV_OP_WHOAMI:
     case KV_OP_CLIENTS:
     case KV_OP_KILL:
     case KV_OP_SNAPSHOT:

@@ -74,8 +74,7 @@ void node_sim_stop(struct node_sim *node)
 
 int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
 {
-    const struct server_options server = {
-        .connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT, .password = "secret"};
+    const struct server_options server = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     const struct engine_options options = {.disk = node->disk,
                                            .mode = "server",
                                            .keeping = node->keeping,

@@ -102,11 +102,18 @@ static void operations_about_the_shard_are_the_services(void **state)
     assert_int_equal(ask_member(&f.member), -ENOTSUP);
 }
 
+static void require_password(void)
+{
+    static const struct door_settings settings = {.password = "secret"};
+    char why[ERROR_TEXT_BYTES];
+    assert_int_equal(server_guard(f.node.server, &settings, why, sizeof why), 0);
+}
+
 static void the_service_hears_nobody_without_the_password(void **state)
 {
     (void)state;
     struct client_sim stranger;
-    f.node.engine.store.options.needs_login = true;
+    require_password();
     client_sim_open(&stranger, &f.node);
     assert_int_equal(ask_member(&stranger), KV_NOAUTH);
     assert_int_equal(f.members.messages, 0);
@@ -546,8 +553,8 @@ static void a_replica_names_the_primary_to_clients(void **state)
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_PING}), 0);
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_INFO}), 0);
     assert_int_equal(ask_member(&f.client), 0);
-    f.node.engine.store.options.needs_login = true; /* a stranger is told nothing */
     client_sim_close(&f.client);
+    require_password(); /* a stranger is told nothing */
     client_sim_open(&f.client, &f.node);
     assert_int_equal(ask(&f.client, request_get("a")), KV_NOAUTH);
     assert_int_equal(ask(&f.client, hello), KV_NOAUTH);

@@ -43,7 +43,7 @@ static void stores_are_told_apart_by_their_scheme(void **state)
         assert_string_equal(address.host, cases[i].host);
         assert_int_equal(address.port, cases[i].port);
         assert_string_equal(address.path, cases[i].path);
-        assert_string_equal(address.password, "");
+        assert_string_equal(address.login.password, "");
         assert_string_equal(address.text, cases[i].text);
     }
 }
@@ -52,7 +52,7 @@ static void the_password_is_kept_out_of_the_text(void **state)
 {
     (void)state;
     assert_int_equal(address_parse("kv://:p@ss/:wo@host:1234", &address, why, sizeof why), 0);
-    assert_string_equal(address.password, "p@ss/:wo");
+    assert_string_equal(address.login.password, "p@ss/:wo");
     assert_string_equal(address.host, "host");
     assert_int_equal(address.port, 1234);
     assert_string_equal(address.text, "kv://host:1234");
@@ -81,7 +81,7 @@ static void an_address_is_taken_as_other_urls_are(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         assert_int_equal(address_parse(cases[i].text, &address, why, sizeof why), 0);
         assert_int_equal(address.kind, ADDRESS_TCP);
-        assert_string_equal(address.password, cases[i].password);
+        assert_string_equal(address.login.password, cases[i].password);
         assert_string_equal(address.host, cases[i].host);
         assert_int_equal(address.port, cases[i].port);
         assert_string_equal(address.path, cases[i].directory);
@@ -89,6 +89,35 @@ static void an_address_is_taken_as_other_urls_are(void **state)
     }
     assert_int_equal(address_parse("KV+Unix://Kv.sock", &address, why, sizeof why), 0);
     assert_string_equal(address.path, "Kv.sock");
+}
+
+static void a_user_and_tls_are_part_of_the_address(void **state)
+{
+    (void)state;
+    static const struct {
+        const char *given, *user, *password, *text;
+        bool is_secure;
+    } cases[] = {
+        {"kv://alice@host", "alice", "", "kv://host", false},
+        {"kvs://alice:p:w@d@host:1/dir", "alice", "p:w@d", "kvs://host:1/dir", true},
+        {"KVS://al@example.org:p%2Fw@[::1]", "al@example.org", "p/w", "kvs://[::1]", true},
+        {"kvs+sentinel://:pw@a,b/cache", "", "pw", "kvs+sentinel://a,b/cache", true},
+        {"kvs+hash://bob:pw@a,b", "bob", "pw", "kvs+hash://a,b", true},
+        {"kv://host:7400/mail/al@example.org", "", "", "kv://host:7400/mail/al@example.org", false},
+        {"kv://a:1,b/x@y", "", "", "kv://a:1,b/x@y", false},
+        {"kv://[fe80::a]/x@y", "", "", "kv://[fe80::a]/x@y", false},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        assert_int_equal(address_parse(cases[i].given, &address, why, sizeof why), 0);
+        assert_string_equal(address.login.user, cases[i].user);
+        assert_string_equal(address.login.password, cases[i].password);
+        assert_string_equal(address.text, cases[i].text);
+        assert_int_equal(address.is_secure, cases[i].is_secure);
+    }
+    assert_int_equal(address_parse("kv+sentinel://a,b/cache/dir", &address, why, sizeof why), 0);
+    address_make_secure(&address);
+    assert_string_equal(address.text, "kvs+sentinel://a,b/cache/dir");
+    assert_int_equal(address_store_len(&address), strlen("kvs+sentinel://a,b/cache"));
 }
 
 static void a_wrong_store_is_refused_with_the_reason(void **state)
@@ -135,11 +164,12 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
         {"kv://[::1]7400", "'7400' behind the bracket: only :PORT may follow it"},
         {"kv://[host]", "'host' is not a host name or address"},
         {"kv://[]:1", "'' is not a host name or address"},
-        {"kv://user:pw@host", "there are no user names here: a password is written kv://:PASSWORD@HOST"},
+        {"kv://user:p/w@host", "a '/' in a user's password is written %2F"},
+        {"kvs:host", "a server is written kvs://host"},
         {"redis://host", "stores of the kind 'redis://' are not known here; kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory are"},
+                         "kv+unix:// or a directory are; with TLS the first three begin with kvs"},
         {"kv+other://h", "stores of the kind 'kv+other://' are not known here; kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory are"},
+                         "kv+unix:// or a directory are; with TLS the first three begin with kvs"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
@@ -161,7 +191,7 @@ static void an_address_may_name_several_nodes(void **state)
     assert_int_equal(address_parse("kv://:a,b@w@a,b:7401,[::1]:7402,[fe80::1%25eth0]/x,y", &address, why, sizeof why),
                      0);
     assert_int_equal(address.kind, ADDRESS_TCP);
-    assert_string_equal(address.password, "a,b@w");
+    assert_string_equal(address.login.password, "a,b@w");
     assert_string_equal(address.host, "a");
     assert_int_equal(address.port, 7400);
     assert_int_equal(address.other_count, 3);
@@ -310,6 +340,7 @@ int main(void)
         cmocka_unit_test(sentinels_are_named_with_a_shard),
         cmocka_unit_test(the_password_is_kept_out_of_the_text),
         cmocka_unit_test(an_address_is_taken_as_other_urls_are),
+        cmocka_unit_test(a_user_and_tls_are_part_of_the_address),
         cmocka_unit_test(a_wrong_store_is_refused_with_the_reason),
         cmocka_unit_test(an_address_may_name_several_nodes),
         cmocka_unit_test(a_node_that_is_named_twice_counts_once),

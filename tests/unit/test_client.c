@@ -43,7 +43,7 @@ static void hello_with_name_and_password_goes_first(void **state)
     struct fixture *f = *state;
     struct call call;
     struct address address = peer_address(&f->peer);
-    strcpy(address.password, "sesame");
+    strcpy(address.login.password, "sesame");
     client_begin(f, &address, 0, false);
     call_start(f, &call, KV_OP_GET, 1);
     run_until(f, f->peer.count == 1);

@@ -48,7 +48,7 @@ static void every_word_is_understood(void **state)
     assert_string_equal(config.listen[1].host, "::1");
     assert_int_equal(config.listen[1].port, 7402);
     assert_string_equal(config.unix_path, "/tmp/x.sock");
-    assert_string_equal(config.password, "p w");
+    assert_string_equal(config.door.password, "p w");
     assert_int_equal(config.keeping.memory_bytes_max, 2ull << 30);
     assert_int_equal(config.connections_max, 5);
     assert_int_equal(config.log_level, LOG_LEVEL_DEBUG);
@@ -148,7 +148,7 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
         struct config config;
         if (read_text(&config, cases[i].text) < 0)
             fail_msg("\"%s\" of: %s", why, cases[i].text);
-        assert_string_equal(config.password, cases[i].password);
+        assert_string_equal(config.door.password, cases[i].password);
     }
     struct config config;
     assert_int_equal(read_text(&config, "listen = { 127.0.0.1:1 ,[::1]:2}\nlisten += localhost:3"), 0);
@@ -309,7 +309,7 @@ static void a_node_open_to_other_machines_needs_a_password(void **state)
         config_init(&config);
         assert_int_equal(config_set(&config, "listen", cases[i].listen, why, sizeof why), 0);
         assert_int_equal(config_check(&config, why, sizeof why), cases[i].allowed ? 0 : -EACCES);
-        strcpy(config.password, "x");
+        strcpy(config.door.password, "x");
         assert_int_equal(config_check(&config, why, sizeof why), 0);
     }
 }

@@ -94,7 +94,7 @@ static void password_is_not_in_the_text_that_mount_shows(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://:geheim@host /mnt"), 0);
-    assert_string_equal(options.store.password, "geheim");
+    assert_string_equal(options.store.login.password, "geheim");
     assert_null(strstr(options.store.text, "geheim"));
 }
 

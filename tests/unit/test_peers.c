@@ -95,7 +95,7 @@ static int setup(void **state)
     uv_loop_init(&f.loop);
     peer_start(&f.peer, &f.loop);
     use_host("127.0.0.1");
-    return peers_open(&f.peers, &f.loop, "test", "secret");
+    return peers_open(&f.peers, &f.loop, "test", &(struct login){.password = "secret"});
 }
 
 static int teardown(void **state)

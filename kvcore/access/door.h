@@ -1,0 +1,95 @@
+/* The door of a node, a sentinel or a proxy: it decides who comes in, and keeps those outside from doing harm.
+ *
+ *       ┌──────────── neither a password nor TLS is needed ────────────┐
+ *       │                                                              v
+ *   accepted ──> STRANGER ──hello──> on trial ──right──────────────> ADMITTED ──the user is removed, ──> closed
+ *                  │   ^────wrong──────┘                                        or has a new hash
+ *                  └── over a limit ──> closed
+ *
+ * A STRANGER has STRANGER_MS, STRANGER_MESSAGES_MAX messages and STRANGER_BYTES_MAX for each. When the server is full,
+ * an address with many strangers gives way to one with fewer.
+ *
+ * A USER'S PASSWORD is checked by crypt(3) in libuv's pool, one at a time, since the disk needs the other threads. One
+ * that was right is known by a keyed digest from then on, so a script's many short connections do not wait. A name that
+ * is nobody's takes as long, and gets the same answer. Wrong passwords are slowed down (throttle.h).
+ *
+ * The connection is held while its `hello` waits. Afterwards the door gives that message to the connection's handler
+ * again, so a server treats every `hello` alike.
+ */
+#ifndef KV_ACCESS_DOOR_H
+#define KV_ACCESS_DOOR_H
+
+#include "kvcore/access/door_settings.h"
+#include "kvcore/access/users.h"
+#include "kvcore/rpc/conn.h"
+
+#include <sys/queue.h>
+
+struct door;
+
+/* One connection. It is part of the server's own struct, zeroed. */
+struct visitor {
+    bool is_admitted;
+    const struct user *user; /* NULL: it may do everything. Another after each on_users */
+    char peer[56];           /* where it is, for people (endpoint_of_peer) */
+    /* The fields below are private. */
+    bool is_listed, needs_tls;
+    uint8_t messages;
+    struct conn *conn;
+    struct door *door;
+    TAILQ_ENTRY(visitor) list; /* of the strangers, oldest first; or of the admitted users */
+    uint64_t address;          /* a keyed hash, without the port */
+    uint64_t until_ms;
+    struct trial *trial; /* its `hello` that waits; NULL: none does */
+};
+
+struct door_events {
+    /* The visitor has come in, with this `hello`, which the connection's handler gets next; NULL: it needed none. May be
+     * NULL. */
+    void (*on_admit)(struct visitor *visitor, const struct kv_request *hello);
+    /* There is a new table of users. The one before is freed after the call. May be NULL. */
+    void (*on_users)(void *owner, const struct users *users);
+    const char *what; /* the server is, in answers: "node" */
+};
+
+/* A door that lets everybody in. -ENOMEM. */
+int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, struct door **ret_door);
+
+/* From now on the door goes by these settings, which are copied; once for a door. Loads the certificate and the users.
+ * Negative with a sentence in `why`. */
+int door_guard(struct door *door, const struct door_settings *settings, char *why, size_t why_bytes);
+
+/* After the last door_leave. The loop must turn until the door's handles have closed. Accepts NULL. */
+void door_free(struct door *door);
+
+/* NULL: there are none. */
+const struct users *door_users(const struct door *door);
+
+/* A connection has been accepted, and is yet to be started. */
+void door_enter(struct door *door, struct visitor *visitor, struct conn *conn);
+
+/* The server is full. Closes a stranger's connection in favour of this newcomer, if that is fair. False: it is not. */
+bool door_make_room(struct door *door, const struct visitor *newcomer);
+
+/* The connection is closed, with this error. Also for one that has not entered. Call it in on_close. */
+void door_leave(struct visitor *visitor, int error);
+
+bool door_examine(struct visitor *visitor, const struct message *message);
+
+/* Is the message for the server? If not, the door has answered it or will. Not for responses. */
+static inline bool door_passes(struct visitor *visitor, const struct message *message)
+{
+    bool is_hello = !message->error && message->request.op == KV_OP_HELLO;
+    return (visitor->is_admitted && !is_hello) || door_examine(visitor, message);
+}
+
+/* May an admitted visitor do all that the password allows? */
+static inline bool door_trusts(const struct visitor *visitor)
+{
+    return !visitor->user || rights_is_admin(&visitor->user->rights);
+}
+
+/* Adds its counters to the section `clients` of `info`. */
+void door_add_info(const struct door *door, struct kv_fields *fields);
+
+#endif

@@ -1,0 +1,178 @@
+#include "kvcore/access/users_file.h"
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/file_stamp.h"
+#include "kvcore/base/log.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+enum { LOOK_MS = 1000, SETTLE_MS = 200 };
+
+struct users_file {
+    char path[PATH_MAX];
+    struct users *users;
+    struct buf text;                             /* of `users` */
+    struct file_stamp stamp;                     /* when the file was last read */
+    bool is_unsettled;                           /* it had no line end then */
+    char complaint[PATH_MAX + ERROR_TEXT_BYTES]; /* the last one in the log; "": the file is fine */
+    users_file_on_change *on_change;
+    void *owner;
+    uv_fs_event_t watch;
+    uv_timer_t timer;
+    unsigned open; /* handles */
+};
+
+/* Does not wait for the writer of a pipe. */
+static int read_text(const char *path, struct buf *text, char *why, size_t why_bytes)
+{
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    int rc = fd < 0 ? -errno : lseek(fd, 0, SEEK_SET) < 0 ? -ESPIPE : buf_read_all(text, fd, USERS_FILE_BYTES_MAX);
+    if (fd >= 0)
+        close(fd);
+    if (rc < 0)
+        snprintf(why, why_bytes, "users file %s: %s", path,
+                 rc == -ESPIPE ? "a pipe cannot be read again; name a file" : strerror(-rc));
+    return rc;
+}
+
+static int parse(const char *path, const struct buf *text, struct users **ret_users, char *why, size_t why_bytes)
+{
+    char reason[ERROR_TEXT_BYTES] = "out of memory";
+    int rc = users_parse(buf_bytes(text), ret_users, reason, sizeof reason);
+    if (rc < 0)
+        snprintf(why, why_bytes, "users file %s: %s", path, reason);
+    return rc;
+}
+
+/* Takes the text, if it is a table. */
+static int adopt(struct users_file *file, struct buf *text, char *why, size_t why_bytes)
+{
+    struct users *before = file->users;
+    int rc = parse(file->path, text, &file->users, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    buf_close(&file->text);
+    file->text = *text;
+    *text = (struct buf){0};
+    size_t count = users_count(file->users);
+    log_info("%s has changed: there %s %zu user%s", file->path, count == 1 ? "is" : "are", count,
+             count == 1 ? "" : "s");
+    file->on_change(file->owner, file->users);
+    users_free(before);
+    return 0;
+}
+
+static void on_timer(uv_timer_t *timer);
+
+static void read_again(struct users_file *file, bool is_settled)
+{
+    struct buf text = {0};
+    char why[sizeof file->complaint] = "";
+    int rc = read_text(file->path, &text, why, sizeof why);
+    bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
+    file->is_unsettled = !is_settled && (rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n')));
+    if (file->is_unsettled) {
+        uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
+    } else {
+        rc = differs ? adopt(file, &text, why, sizeof why) : rc;
+        if (rc < 0 && strcmp(why, file->complaint) != 0)
+            log_error("%s; the users stay as they were", why);
+        memcpy(file->complaint, why, sizeof why);
+    }
+    buf_close(&text);
+}
+
+void users_file_look(struct users_file *file)
+{
+    if (file_stamp_renew(&file->stamp, file->path))
+        read_again(file, false);
+}
+
+/* After an error the file is tried again, too: the reason may have been a lack of descriptors. */
+static void on_timer(uv_timer_t *timer)
+{
+    struct users_file *file = timer->data;
+    if (file_stamp_renew(&file->stamp, file->path))
+        read_again(file, false);
+    else if (file->is_unsettled || file->complaint[0])
+        read_again(file, true);
+}
+
+/* Two changes within one tick of the file system's clock may leave the same stamp. */
+static void on_event(uv_fs_event_t *watch, const char *name, int events, int status)
+{
+    struct users_file *file = watch->data;
+    const char *slash = strrchr(file->path, '/');
+    (void)events;
+    if (status < 0 || !name || strcmp(name, slash ? slash + 1 : file->path) != 0)
+        return;
+    file_stamp_renew(&file->stamp, file->path);
+    read_again(file, false);
+}
+
+static void free_memory(struct users_file *file)
+{
+    users_free(file->users);
+    buf_close(&file->text);
+    free(file);
+}
+
+static void watch(struct users_file *file, uv_loop_t *loop)
+{
+    char folder[PATH_MAX];
+    uv_timer_init(loop, &file->timer);
+    uv_fs_event_init(loop, &file->watch);
+    file->timer.data = file->watch.data = file;
+    file->open = 2;
+    uv_timer_start(&file->timer, on_timer, LOOK_MS, LOOK_MS);
+    int rc = uv_fs_event_start(&file->watch, on_event, dirname(strcpy(folder, file->path)), 0);
+    if (rc < 0)
+        log_warning("changes of %s may take a second to count: inotify: %s", file->path, uv_strerror(rc));
+}
+
+int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
+                   struct users_file **ret_file, char *why, size_t why_bytes)
+{
+    struct users_file *file = calloc(1, sizeof *file);
+    if (!file) {
+        snprintf(why, why_bytes, "users file %s: out of memory", path);
+        return -ENOMEM;
+    }
+    snprintf(file->path, sizeof file->path, "%s", path);
+    file->on_change = on_change;
+    file->owner = owner;
+    file_stamp_renew(&file->stamp, path);
+    int rc = read_text(path, &file->text, why, why_bytes);
+    if (rc == 0)
+        rc = parse(path, &file->text, &file->users, why, why_bytes);
+    if (rc < 0) {
+        free_memory(file);
+        return rc;
+    }
+    watch(file, loop);
+    *ret_file = file;
+    return 0;
+}
+
+static void on_closed(uv_handle_t *handle)
+{
+    struct users_file *file = handle->data;
+    if (--file->open == 0)
+        free_memory(file);
+}
+
+void users_file_free(struct users_file *file)
+{
+    if (!file)
+        return;
+    uv_close((uv_handle_t *)&file->timer, on_closed);
+    uv_close((uv_handle_t *)&file->watch, on_closed);
+}
+
+const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }

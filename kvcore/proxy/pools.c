@@ -1,0 +1,64 @@
+/* The pools of users. A user's requests reach the store under that user's name and password, so the nodes decide on the
+ * rights, and the proxy need not know what a request touches.
+ *
+ * A pool outlives its guests, for the next one. When the users change, every pool is retired: it takes no further
+ * guests, and ends with its last.
+ */
+#include "kvcore/proxy/guest.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+static void pool_free(struct pool *pool)
+{
+    LIST_REMOVE(pool, list);
+    if (pool->client)
+        client_free(pool->client, NULL, NULL);
+    explicit_bzero(pool, sizeof *pool);
+    free(pool);
+}
+
+struct pool *pool_join(struct proxy *proxy, const char *user, struct bytes password)
+{
+    struct pool *pool;
+    LIST_FOREACH(pool, &proxy->pools, list)
+        if (!pool->is_retired && strcmp(pool->login.user, user) == 0)
+            break;
+    if (!pool && (pool = calloc(1, sizeof *pool))) {
+        snprintf(pool->login.user, sizeof pool->login.user, "%s", user);
+        snprintf(pool->login.password, sizeof pool->login.password, "%.*s", (int)password.len, password.data);
+        pool->login.tls = proxy->settings->store.login.tls;
+        LIST_INSERT_HEAD(&proxy->pools, pool, list);
+    }
+    if (pool)
+        pool->guests++;
+    return pool;
+}
+
+void pool_leave(struct pool *pool)
+{
+    if (pool && --pool->guests == 0 && pool->is_retired)
+        pool_free(pool);
+}
+
+void pools_retire(struct proxy *proxy)
+{
+    for (struct pool *pool = LIST_FIRST(&proxy->pools), *next; pool; pool = next) {
+        next = LIST_NEXT(pool, list);
+        pool->is_retired = true;
+        if (!pool->guests)
+            pool_free(pool);
+    }
+}
+
+void pools_close(struct proxy *proxy)
+{
+    pools_retire(proxy);
+    for (struct pool *pool = LIST_FIRST(&proxy->pools), *next; pool; pool = next) {
+        struct client *client = pool->client;
+        next = LIST_NEXT(pool, list);
+        pool->client = NULL;
+        if (client)
+            client_free(client, NULL, NULL); /* may end the pool's last guest, and so the pool */
+    }
+}
