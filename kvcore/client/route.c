@@ -509,7 +509,7 @@ static bool is_to_seek(const struct route *route, const struct kv_reply *reply)
 
 static void taken_back(struct route *route)
 {
-    if (!may_go_elsewhere(route))
+    if (route->is_uncertain)
         route_fail(route, KV_UNCERTAIN, "shard %u has left the cluster: the change may or may not have happened",
                    route->at->number);
     else if (route->pinned)
@@ -592,6 +592,7 @@ void route_take_back(struct route *route, bool anyway)
     if (!anyway && (route->pinned || !may_go_elsewhere(route) || route_destination(route) == route->at))
         return;
     route->taken_back = true;
+    route->is_uncertain = !may_go_elsewhere(route); /* the shard may connect before the backend reports */
     backend_cancel(route->at->backend, &route->leg, KV_MOVED);
 }
 

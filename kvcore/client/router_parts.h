@@ -82,6 +82,7 @@ struct route {
     int ending;          /* not 0: the route was cancelled with this code */
     bool withdrawn;      /* the caller wants it not to be carried out */
     bool taken_back;     /* the router has cancelled the attempt, to make another */
+    bool is_uncertain;   /* with taken_back: it is a change, and the shard may have got it */
     bool rechecked;      /* the map was read again after a refused connection */
     bool is_final;       /* READY: the answer is the router's own, and is not to be judged */
     uint32_t waited_for; /* not 0: the route is ended since this shard is overdue (root_wait_ms) */

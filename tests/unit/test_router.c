@@ -367,6 +367,24 @@ static void only_what_was_never_sent_leaves_a_shard_that_is_gone(void **state)
     assert_true(world.fakes[3].closed);
 }
 
+static void a_change_that_was_never_sent_goes_on_although_its_old_shard_returns(void **state)
+{
+    (void)state;
+    begin(7, false);
+    ask((struct kv_request){.op = KV_OP_GET, .node = key_at(3)});
+    answer(3, KV_OP_GET, OK);
+    take_down(3);
+    struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
+    move_key(key_at(3), 1);
+    router_set_map(world.router, slot_map_next(world.map));
+    assert_int_equal(next_at(3, KV_OP_INCR)->cancelled, KV_MOVED);
+    world.fakes[3].down = false; /* before the backend has reported the cancellation */
+    router_shard_up(world.fakes[3].shard);
+    pass(0);
+    answer(1, KV_OP_INCR, OK);
+    ended(unsent, 0);
+}
+
 static void detours_are_followed_but_not_for_ever(void **state)
 {
     (void)state;
@@ -708,6 +726,7 @@ int main(void)
         TEST(the_deadline_holds_across_redirects_which_slow_down),
         TEST(a_withdrawn_lock_is_not_asked_for_at_the_next_shard),
         TEST(only_what_was_never_sent_leaves_a_shard_that_is_gone),
+        TEST(a_change_that_was_never_sent_goes_on_although_its_old_shard_returns),
         TEST(detours_are_followed_but_not_for_ever),
         TEST(mget_keeps_its_order_when_a_part_is_split_again),
         TEST(mset_across_shards_needs_split_which_no_shard_sees),
