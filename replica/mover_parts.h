@@ -27,6 +27,7 @@ struct move {
     struct exporter *exporter;
     struct errand errand;
     bool is_taken;        /* the target has answered, so it has the map */
+    bool has_expired;     /* RECALLING: the store may still have nodes that have expired */
     struct wait *recalls; /* NULL: none are open */
     bool is_last;         /* the errand is the CARRY_LAST */
     uint64_t frozen_index;

@@ -10,6 +10,7 @@
 enum {
     WALK_BYTES = 32 << 10, /* the target applies so much in a fraction of a millisecond */
     BATCH_BYTES = 4 << 20, /* at most, where changes have piled up; with more the slots do not freeze */
+    EXPIRED_MAX = 512,     /* nodes that are removed in one step */
     RECALLING_TERMS = 3,   /* a mount that is gone costs one term of its leases, and a failover another */
 };
 
@@ -126,6 +127,16 @@ static bool has_transfer(const struct mover *mover, const struct leaving *leavin
     return false;
 }
 
+/* A client may have seen that a node has expired, while its copy lives on by the target's timeline. So the stream has
+ * to remove the node before the freeze. False: more expired nodes may be left. */
+static bool remove_expired(struct store *store)
+{
+    size_t removed = store_expire(store, EXPIRED_MAX);
+    if (removed)
+        store_reap(store, EXPIRED_MAX);
+    return removed < EXPIRED_MAX;
+}
+
 /* What keeps the slots from being frozen now; NULL: nothing. */
 static const char *hindrance(struct mover *mover, const struct leaving *leaving, bool is_walked)
 {
@@ -138,6 +149,8 @@ static const char *hindrance(struct mover *mover, const struct leaving *leaving,
         return "the slots change faster than the target takes them";
     if (has_transfer(mover, leaving))
         return "a file is still being renamed to another shard";
+    if (mover->move.has_expired)
+        return "expired keys are still being removed";
     return store_reaps(mover->store) ? "expired directories are still being removed" : NULL;
 }
 
@@ -231,6 +244,7 @@ void move_step(struct mover *mover)
     }
     if (!move->number || move->step >= MOVE_GIVING)
         return;
+    move->has_expired = move->step == MOVE_RECALLING && !remove_expired(mover->store);
     size_t bytes = move->errand.tag ? 2 * WALK_BYTES : WALK_BYTES; /* the next batch is made while one is under way */
     bool is_walked = export_walk(move->exporter, bytes);
     struct export_progress progress = export_progress(move->exporter);

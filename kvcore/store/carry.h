@@ -73,7 +73,7 @@ struct bytes carry_reason(const struct exec *exec, int error);
 enum { CARRY_SAME_TIME_NS = 100000000 }; /* timelines that differ by less are taken for equal, so expiries stay exact */
 
 /* An expiry of the sender's as a time of this store's timeline. The message's time under way counts as a difference of
- * the timelines, so a late one lets its nodes live longer. */
+ * the timelines, so a late one lets its nodes live longer. What has expired at the sender has expired here. */
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns);
 /* The least lead with which this store's next versions are above the sender's. */
 uint64_t carry_lead(const struct exec *exec, const struct carry *carry);

@@ -18,8 +18,8 @@ int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t
     if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->timeline_ns, carry->timeline_ns, &ahead_ns) ||
         (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
         __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
-        return expires_ns;
-    return own_ns;
+        own_ns = expires_ns;
+    return expires_ns <= carry->timeline_ns && own_ns > exec->timeline_ns ? exec->timeline_ns : own_ns;
 }
 
 uint64_t carry_lead(const struct exec *exec, const struct carry *carry)

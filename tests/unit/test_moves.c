@@ -212,6 +212,24 @@ static void a_time_to_live_stays_although_the_clocks_differ(void **state)
     assert_in_range(pair->reply.integer, 59000, 60000);
 }
 
+/* The copy is under way for so long that the key's time to live ends much later at the target. */
+static void a_key_that_has_expired_at_the_source_does_not_return_at_the_target(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request expire = on_key(KV_OP_EXPIRE, "m");
+    expire.ttl_ms = 300;
+    put(pair, "m", "x");
+    assert_int_equal(ask(pair, expire), 0);
+    begin_move(pair, "m");
+    pair_step(pair);
+    assert_true(pair->sides->tag);
+    pair->now_ms += 500;
+    assert_int_equal(run_at(pair->sides, on_key(KV_OP_GET, "m")), -ENOENT);
+    pair_settle(pair);
+    assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "m")), -ENOENT);
+}
+
 static void nobody_sees_slots_that_are_arriving(void **state)
 {
     struct pair *pair = *state;
@@ -539,6 +557,7 @@ int main(void)
         PAIR_TEST(a_sparse_file_does_not_grow_by_a_move),
         PAIR_TEST(slots_come_back_from_a_shard_whose_ids_began_lower),
         PAIR_TEST(a_time_to_live_stays_although_the_clocks_differ),
+        PAIR_TEST(a_key_that_has_expired_at_the_source_does_not_return_at_the_target),
         PAIR_TEST(nobody_sees_slots_that_are_arriving),
         PAIR_TEST(a_root_is_listed_only_for_who_knows_its_slots),
         PAIR_TEST(a_symlink_to_another_shard_names_the_key),

@@ -239,6 +239,23 @@ static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
 
+static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request set = on_key(KV_OP_SET, "m");
+    set.value = bytes_make(long_value, LONG_BYTES);
+    pair->sides[1].store.timeline.offset_ns = pair->sides->store.timeline.offset_ns - CARRY_SAME_TIME_NS * 9 / 10;
+    move_key(pair, "far");
+    assert_int_equal(ask(pair, set), 0);
+    expire_in(pair, "m", 10);
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
+    pair_step(pair);
+    pair->now_ms += 10;
+    assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_GET, "m")), -ENOENT);
+    pair_settle(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -253,6 +270,7 @@ int main(void)
         PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
         PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
+        PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
