@@ -236,6 +236,15 @@ static void mind_register(struct mover *mover)
     }
 }
 
+/* A process that never sleeps is not woken first either, so on a busy machine its clients would wait for whole time
+ * slices. With the pause the sweep still keeps up with a move. It hurries where slots wait for it, or none are served. */
+static int64_t sweep_pause_ms(const struct mover *mover)
+{
+    const struct placement *placement = mover_placement(mover);
+    bool is_target = placement->move && placement->move->to == placement->number;
+    return is_target || slot_set_count(&placement->owned) == 0 ? 0 : MOVER_POLL_MS;
+}
+
 int64_t mover_step(struct mover *mover, int64_t now_ms)
 {
     struct store *store = mover->store;
@@ -250,6 +259,6 @@ int64_t mover_step(struct mover *mover, int64_t now_ms)
         mover_wake_in(mover, STALLED_POLL_MS);
     mind_register(mover);
     if (!store->cluster.is_swept)
-        mover_wake_in(mover, store_sweep(store, SWEEP_NODES) ? 0 : SWEEP_FULL_MS);
+        mover_wake_in(mover, store_sweep(store, SWEEP_NODES) ? sweep_pause_ms(mover) : SWEEP_FULL_MS);
     return mover->wake_ms;
 }

@@ -546,6 +546,22 @@ static void a_damaged_stream_leaves_a_valid_tree(void **state)
     free(found);
 }
 
+static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    char key[16];
+    for (int i = 0; i < 2000; i++) {
+        snprintf(key, sizeof key, "m/%d", i);
+        put(pair, key, "x");
+    }
+    begin_move(pair, "m");
+    for (int left = 1000; source->store.state.placement.move; pair_step(pair))
+        assert_true(--left);
+    assert_int_equal(mover_step(source->mover, pair->now_ms), 1);
+    assert_false(source->store.cluster.is_swept);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -574,6 +590,7 @@ int main(void)
         PAIR_TEST(the_notes_of_a_snapshot_rebuild_every_stage),
         PAIR_TEST(a_stream_that_names_another_slot_is_refused),
         PAIR_TEST(a_damaged_stream_leaves_a_valid_tree),
+        PAIR_TEST(a_shard_that_serves_pauses_between_the_steps_of_its_sweep),
     };
     return cmocka_run_group_tests_name("moves", tests, NULL, NULL);
 }
