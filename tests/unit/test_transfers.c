@@ -230,6 +230,29 @@ static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **st
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
 
+static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    struct member *mount = &source->peer.member;
+    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
+    struct coherence coherence;
+    assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
+    source->store.coherence = &coherence;
+    assert_int_equal(coherence_join(&coherence, mount), 0);
+    assert_false(waits(pair, stat));
+    assert_true(pair->reply.attr.leased);
+    for (int i = 0; i < 100; i++, pair_step(pair))
+        assert_false(has_sent_last(source));
+    assert_true(waits(pair, stat));
+    coherence_leave(&coherence, mount);
+    for (struct wait *wait; (wait = waits_next_ready(&coherence.waits));)
+        wait_free(wait);
+    pair_settle(pair);
+    source->store.coherence = NULL;
+    coherence_close(&coherence);
+}
+
 static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
 {
     struct pair *pair = *state;
@@ -269,6 +292,7 @@ int main(void)
         PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
         PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
         PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
+        PAIR_TEST(the_last_piece_waits_for_a_cache_that_has_read_meanwhile),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
         PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
     };
