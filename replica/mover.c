@@ -237,7 +237,8 @@ static void mind_register(struct mover *mover)
 }
 
 /* A process that never sleeps is not woken first either, so on a busy machine its clients would wait for whole time
- * slices. With the pause the sweep still keeps up with a move. It hurries where slots wait for it, or none are served. */
+ * slices. With the pause the sweep still keeps up with a move. It hurries where slots wait for it, or the shard
+ * serves none. */
 static int64_t sweep_pause_ms(const struct mover *mover)
 {
     const struct placement *placement = mover_placement(mover);

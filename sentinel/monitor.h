@@ -22,7 +22,7 @@
  *
  * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
  * one roster that names these registers as its home, and that is put into the register (replica/membership_register.c).
- * So it is after `kv cluster add --force` has left a vacant roster there, which the former members' rosters do not pass.
+ * A vacant roster (kvcore/rpc/roster.h) counts as empty, but no earlier roster is taken any more.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
  * has moved itself, a sentinel does: if a member says that it is elsewhere, answers there, and does not where it was.

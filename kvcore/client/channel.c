@@ -11,8 +11,8 @@
 
 enum { RESETS_MAX = 3 }; /* a node that closes so many connections before it answers `hello` will not serve us */
 
-/* So many requests leave at once, although the loop's turn may bring more. Otherwise all that a busy proxy has in flight
- * gathers into one batch, and its clients, the proxy and the node work in turns instead of side by side. */
+/* So many requests leave at once, although the loop's turn may bring more. Otherwise all that a busy proxy has in
+ * flight gathers into one batch, and its clients, the proxy and the node work in turns instead of side by side. */
 enum { GATHERED_MAX = 256 };
 
 static void on_tell(uv_timer_t *timer);

@@ -357,7 +357,7 @@ static bool has_slots(const struct slot_map *map, uint32_t shard)
     return slot_set_count(&slots);
 }
 
-/* Has the map name just the present members. Clients and this tool distrust a single node while a former one answers. */
+/* Has the map name just the present members: clients distrust a single node while a former member answers. */
 static int readdress(struct cluster *cluster, uint32_t shard, const struct node_view *primary)
 {
     char members[CLUSTER_ADDRESSES_BYTES];
