@@ -5,6 +5,7 @@
  *   cluster_moves.c     carries a plan out                 cluster_sentinels.c   starts and ends sentinels in nodes
  *   cluster_plan.h      decides                            cluster_root.c        the root's attributes
  *   cluster_calls.c     asks nodes, and the register       cluster_fence.c       shuts a lost shard's members out
+ *   cluster_inherit.c   gives a lost shard's slots to a new one
  *
  * THE TOOL KEEPS NO STATE. Each step looks at what is so, and does what is missing. So a command that was killed at any
  * point is simply repeated, and a swap of the map needs no answer to the question whose swap has won.
@@ -158,6 +159,11 @@ int cluster_end_sentinels(struct cluster *cluster, const char *addresses);
 /* Sees that no former member serves this shard of the map again, before `heir` joins as it. -EEXIST: one runs, or
  * cannot be shut out. */
 int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir);
+
+/* --- cluster_inherit.c --- */
+
+/* Gives all slots of a lost shard to `heir`, a shard without data, and takes the lost one out of the map. */
+int cluster_inherit(struct cluster *cluster, uint32_t lost, uint32_t heir);
 
 /* --- cluster_root.c --- */
 

@@ -3,8 +3,8 @@
  *
  * A member that sentinels watch serves only after it has read its roster in their register, and is promoted only by a
  * swap of that. So the roster is replaced by a vacant one (roster.h) before the new node joins. The former members keep
- * their data, and wait for ever. Rejected: to give the shard a new number, by which a former primary would remove what
- * may be the last copy of the data.
+ * their data, and wait for ever. A new number for the shard would not do: a former primary would serve until it has
+ * read the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/tools/cluster.h"
@@ -78,8 +78,9 @@ static int check_stopped(struct cluster *cluster, const struct fence *fence)
 static int check_none_away(struct cluster *cluster, const struct fence *fence)
 {
     char address[ROSTER_ADDRESS_BYTES];
+    struct node_view view;
     for (const char *rest = fence->shard->addresses; addresses_next(&rest, address);)
-        if (!is_taken_over(fence, address))
+        if (!is_taken_over(fence, address) && cluster_look(cluster, address, &view) < 0)
             return cluster_fail(
                 cluster, -EEXIST,
                 "%s could come back and serve shard %u a second time, since no sentinels watch it: start "
@@ -101,8 +102,10 @@ static bool may_serve_on(const struct fence *fence)
 static void tell(struct cluster *cluster, const struct fence *fence)
 {
     const struct roster *former = &fence->former;
+    struct node_view view;
     for (uint32_t i = 0; i < former->config.count; i++)
-        if (former->addresses[i][0] && !is_taken_over(fence, former->addresses[i]))
+        if (former->addresses[i][0] && !is_taken_over(fence, former->addresses[i]) &&
+            cluster_look(cluster, former->addresses[i], &view) < 0)
             cluster_say(cluster, "%s is shut out of shard %u: with its old data it will not serve again%s",
                         former->addresses[i], fence->shard->number,
                         former->config.members[i].node == former->config.primary && may_serve_on(fence)

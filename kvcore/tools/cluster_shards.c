@@ -302,18 +302,22 @@ static int await_watch(struct cluster *cluster, uint32_t shard)
 
 /* --- into the map ------------------------------------------------------------------------------------------------- */
 
-/* The shard of the map that has this primary, or one of its addresses; 0: none has. */
-static uint32_t number_in_map(const struct cluster *cluster, const struct node_view *primary)
+/* The first shard behind the number `after` that has an address of this primary's shard; 0: none has. */
+static uint32_t number_by_address(const struct cluster *cluster, const struct node_view *primary, uint32_t after)
 {
     char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
-    if (is_in_map(cluster, primary))
-        return (uint32_t)primary->number;
     list_members(primary, members);
     for (uint32_t i = 0; cluster->map && i < cluster->map->shard_count; i++)
-        for (const char *rest = members; addresses_next(&rest, address);)
+        for (const char *rest = members; cluster->map->shards[i].number > after && addresses_next(&rest, address);)
             if (addresses_have(cluster->map->shards[i].addresses, address))
                 return cluster->map->shards[i].number;
     return 0;
+}
+
+/* The shard of the map that has this primary, or one of its addresses; 0: none has. */
+static uint32_t number_in_map(const struct cluster *cluster, const struct node_view *primary)
+{
+    return is_in_map(cluster, primary) ? (uint32_t)primary->number : number_by_address(cluster, primary, 0);
 }
 
 static struct slot_map *first_map(const struct cluster *cluster)
@@ -379,7 +383,7 @@ static int join_shard(struct cluster *cluster, uint32_t shard, bool is_first)
     struct node_view view;
     int rc;
     while ((rc = cluster_primary(cluster, shard, deadline_ms, &view)) == -ENXIO) {
-        if (has_slots(cluster->map, shard) && !is_first && !cluster->force)
+        if (has_slots(cluster->map, shard) && !is_first)
             return cluster_fail(cluster, -EEXIST,
                                 "%s; start shard %u with its data, or give those up by `kv cluster add --force %s`",
                                 cluster->why, shard, view.address);
@@ -481,9 +485,31 @@ int cluster_create(struct cluster *cluster, const struct map_shard *shards, uint
     return rc < 0 ? rc : admit_all(cluster, shards, count, true);
 }
 
+/* If the node that is named first stands where a shard has lost its data, it joins as a new shard and inherits that
+ * one's slots. Under the old number, other shards would answer its renames by their receipts for the lost shard's. */
+static int replace_lost(struct cluster *cluster, const struct map_shard *named)
+{
+    struct node_view heir;
+    int rc = find_named(cluster, named, &heir);
+    uint32_t lost = rc < 0 ? 0 : number_by_address(cluster, &heir, 0), number = 0;
+    if (!lost || (is_in_map(cluster, &heir) && heir.number <= lost) ||
+        (rc = cluster_primary(cluster, lost, cluster_deadline(cluster), &heir)) != -ENXIO)
+        return rc;
+    rc = cluster_fence(cluster, lost, &heir);
+    while (rc == 0 && !(number = number_by_address(cluster, &heir, lost)))
+        rc = put_into_map(cluster, &heir);
+    if (rc == 0)
+        rc = join_shard(cluster, number, false);
+    if (rc == 0)
+        rc = cluster_inherit(cluster, lost, number);
+    return rc < 0 ? rc : cluster_release(cluster, heir.address);
+}
+
 int cluster_add(struct cluster *cluster, const struct map_shard *shards, uint32_t count)
 {
     int rc = vet_shards(cluster, shards, count, false);
+    for (uint32_t i = 0; rc == 0 && cluster->force && i < count; i++)
+        rc = replace_lost(cluster, &shards[i]);
     for (uint32_t i = 0; rc == 0 && i < count; i++)
         rc = form_shard(cluster, &shards[i]);
     if (rc == 0)

@@ -228,8 +228,9 @@ interrupt() {
 
 @test "a replica that comes back after its shard was given up does not serve" {
     start_cluster 3 1
-    key=$(key_of 2)
+    key=$(key_of 2) other=$(key_of 1)
     kv set "$key" old
+    kv mv "$key" "$other"
     kill_shard 2
     rm -r "$T/n2a"
     start_node n2a
@@ -238,6 +239,10 @@ interrupt() {
     kill_node n2b
     says 0 "$(address_of n2b) is shut out of shard 2" kv cluster add --force "$(address_of n2a)"
     kv set "$key" new
+    kv mv "$key" "$other" # shard 1 has a receipt for the lost shard's rename
+    is new kv get "$other"
+    kv set "$key" new
+    move_key "$other" 4 # which takes the cluster's hash seed
     start_node n2b
     wait_until grep -q 'has given its data up' "$T/n2b.log"
     is new kv get "$key"
@@ -248,17 +253,18 @@ interrupt() {
     if leads n2b; then false; fi
 }
 
-@test "check finds a former member that a person has made a second owner" {
+@test "a lost shard is replaced together with its replica" {
     is_long
     start_cluster 3 1
+    key=$(key_of 2)
     kill_shard 2
-    rm -r "$T/n2a"
-    start_node n2a
-    kv cluster add --force "$(address_of n2a)"
-    start_node n2b
-    wait_until on n2b sentinel release --force
-    wait_until leads n2b
-    wait_until says 1 'fault +.* both serve shard 2' kv cluster check
+    rm -r "$T"/n2[ab]
+    start_shard 2 1
+    interrupt kv cluster add --force "$(members_of 2)"
+    status_is '[.shards[].slot_count] | sort[]' '5461 5461 5462'
+    kv set "$key" value
+    kill_node n2a
+    is value kv get "$key"
 }
 
 @test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
