@@ -116,7 +116,7 @@ static void tell(struct cluster *cluster, const struct fence *fence)
 int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir)
 {
     struct fence fence = {.shard = slot_map_shard(cluster->map, shard), .heir = heir};
-    struct roster held;
+    struct roster held = {0};
     int rc = find_name(cluster, &fence);
     if (rc == 0)
         rc = cluster_swap_roster(cluster, fence.name, NULL, &held);
