@@ -441,7 +441,7 @@ void route_again_later(struct route *route, struct router_shard *shard, const st
 /* Has the backend had no connection since it got the route? */
 static bool is_unsent(const struct route *route) { return route->at && route->ups == route->at->ups; }
 
-static bool may_go_elsewhere(const struct route *route)
+bool route_may_go_elsewhere(const struct route *route)
 {
     return is_unsent(route) || !(kv_op_info(route->request.op)->flags & KV_OP_W);
 }
@@ -589,10 +589,10 @@ void route_take_back(struct route *route, bool anyway)
 {
     if (route->ending || route->taken_back)
         return;
-    if (!anyway && (route->pinned || !may_go_elsewhere(route) || route_destination(route) == route->at))
+    if (!anyway && (route->pinned || !route_may_go_elsewhere(route) || route_destination(route) == route->at))
         return;
     route->taken_back = true;
-    route->is_uncertain = !may_go_elsewhere(route); /* the shard may connect before the backend reports */
+    route->is_uncertain = !route_may_go_elsewhere(route); /* the shard may connect before the backend reports */
     backend_cancel(route->at->backend, &route->leg, KV_MOVED);
 }
 

@@ -4,7 +4,8 @@
  * needed is down: that shard may have other addresses by now, or be gone. It asks one shard at a time, and the next one
  * if there is no answer within FETCH_PATIENCE_MS.
  *
- * A REMOVED SHARD stays connected while it answers, since files without a name remain there.
+ * A REMOVED SHARD stays connected while it answers, since files without a name remain there. If it is down, only
+ * it knows what has become of a change that it was sent, so such a change waits CLIENT_REMOVED_MS for its return.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/client/root.h"
@@ -121,6 +122,7 @@ void router_shard_up(struct router_shard *shard)
     if (shard->down)
         router_wake_soon(shard->router); /* others may be overdue now that one answers */
     shard->down = false;
+    shard->given_up_ms = 0;
     shard->ups++;
     if (shard->router->options.for_mount && shard->number != ROUTER_NO_SHARD && !shard->figures.items)
         all_ask_figures(shard);
@@ -136,6 +138,20 @@ void router_shard_down(struct router_shard *shard)
     root_forget(shard);
 }
 
+/* Has a removed shard that is down still time to return? That time begins with the first call. */
+static bool is_awaited(struct router_shard *shard)
+{
+    int64_t now_ms = router_now_ms(shard->router);
+    if (shard->number == ROUTER_NO_SHARD || !shard->leg_count)
+        return false;
+    if (!shard->given_up_ms)
+        shard->given_up_ms = now_ms + CLIENT_REMOVED_MS;
+    if (now_ms >= shard->given_up_ms)
+        return false;
+    router_wake_by(shard->router, shard->given_up_ms);
+    return true;
+}
+
 /* Requests at a shard that is down go elsewhere if the map says so. A removed shard that is down is closed. */
 static void tend(struct router_shard *shard, bool map_is_new)
 {
@@ -144,14 +160,17 @@ static void tend(struct router_shard *shard, bool map_is_new)
     bool is_over = !shard->in_map && (shard->down || shard->number == ROUTER_NO_SHARD);
     if (!shard->backend || !router->map)
         return;
+    bool may_return = is_over && is_awaited(shard);
     if (is_over || (shard->down && map_is_new))
         TAILQ_FOREACH(route, &shard->legs, queue)
-            route_take_back(route, is_over);
+            if (!may_return || route_may_go_elsewhere(route))
+                route_take_back(route, is_over);
     if (!is_over || shard->leg_count)
         return;
     router_shard_lapsed(shard);
     router->ops->close(router->user, shard->backend);
     shard->backend = NULL;
+    shard->given_up_ms = 0;
     shard->down = false;
 }
 

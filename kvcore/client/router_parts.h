@@ -117,11 +117,12 @@ struct router_shard {
     struct backend *backend; /* NULL: not open */
     uint32_t slots;          /* how many it owns */
     bool in_map;
-    bool down;         /* as last reported */
-    bool silent;       /* it has left a question about the root without an answer, and has one more (route_root.c) */
-    bool fetching;     /* it has been asked for the map */
-    uint32_t ups;      /* connections so far */
-    int64_t lively_ms; /* if it is down or silent: since when */
+    bool down;           /* as last reported */
+    bool silent;         /* it has left a question about the root without an answer, and has one more (route_root.c) */
+    bool fetching;       /* it has been asked for the map */
+    uint32_t ups;        /* connections so far */
+    int64_t lively_ms;   /* if it is down or silent: since when */
+    int64_t given_up_ms; /* if it is removed and down: when its changes end as uncertain; else 0 */
     struct route_list legs;
     size_t leg_count;
     struct kv_attr root;       /* its part of the root, as last told; id 0: none. `leased`: still true */
@@ -235,6 +236,8 @@ void route_again_later(struct route *route, struct router_shard *shard, const st
 /* Ends the route with `code`, as backend_cancel does. */
 void route_end(struct route *route, int code);
 void route_withdraw(struct route *route);
+/* Is it safe to send a SENT route to another shard? It is no change, or its shard has not got it. */
+bool route_may_go_elsewhere(const struct route *route);
 /* Takes a SENT route back from its shard, if it belongs elsewhere by now and that is safe, or else with `anyway`. */
 void route_take_back(struct route *route, bool anyway);
 /* The routes' share of a tick. */

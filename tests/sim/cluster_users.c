@@ -259,7 +259,7 @@ static void take_answer(struct actor *user, struct call *call, const struct kv_r
 static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
-        return universe.result.counts.removed;
+        return universe.result.counts.removed && call->ended_ms - call->begun_ms >= CLIENT_REMOVED_MS;
     if (call->kind == CALL_CHURN)
         return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)

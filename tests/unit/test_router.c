@@ -348,6 +348,14 @@ static void a_withdrawn_lock_is_not_asked_for_at_the_next_shard(void **state)
     assert_queues(0, 0, 0);
 }
 
+static void remove_third_shard(void)
+{
+    for (unsigned slot = 2; slot < SLOTS; slot += SHARDS)
+        world.map->owners[slot] = 1;
+    assert_int_equal(slot_map_remove(world.map, 3), 0);
+    world.map->version++;
+}
+
 static void only_what_was_never_sent_leaves_a_shard_that_is_gone(void **state)
 {
     (void)state;
@@ -355,16 +363,31 @@ static void only_what_was_never_sent_leaves_a_shard_that_is_gone(void **state)
     struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
     take_down(3);
     struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 2});
-    for (unsigned slot = 2; slot < SLOTS; slot += SHARDS)
-        world.map->owners[slot] = 1;
-    assert_int_equal(slot_map_remove(world.map, 3), 0);
-    world.map->version++;
-    pass(1500);
+    remove_third_shard();
+    pass(1500 + CLIENT_REMOVED_MS);
     ended(sent, KV_UNCERTAIN);
     assert_int_equal(next_at(1, KV_OP_INCR)->request.delta, 2);
     answer(1, KV_OP_INCR, OK);
     ended(unsent, 0);
     assert_true(world.fakes[3].closed);
+}
+
+static void a_removed_shard_that_returns_in_time_answers_for_its_change(void **state)
+{
+    (void)state;
+    begin(7, false);
+    struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
+    take_down(3);
+    remove_third_shard();
+    router_set_map(world.router, slot_map_next(world.map));
+    pass(CLIENT_REMOVED_MS - 1);
+    assert_false(sent->done);
+    world.fakes[3].down = false;
+    router_shard_up(world.fakes[3].shard);
+    pass(100);
+    answer(3, KV_OP_INCR, OK);
+    ended(sent, 0);
+    assert_queues(0, 0, 0);
 }
 
 static void a_change_that_was_never_sent_goes_on_although_its_old_shard_returns(void **state)
@@ -726,6 +749,7 @@ int main(void)
         TEST(the_deadline_holds_across_redirects_which_slow_down),
         TEST(a_withdrawn_lock_is_not_asked_for_at_the_next_shard),
         TEST(only_what_was_never_sent_leaves_a_shard_that_is_gone),
+        TEST(a_removed_shard_that_returns_in_time_answers_for_its_change),
         TEST(a_change_that_was_never_sent_goes_on_although_its_old_shard_returns),
         TEST(detours_are_followed_but_not_for_ever),
         TEST(mget_keeps_its_order_when_a_part_is_split_again),
