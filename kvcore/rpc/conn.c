@@ -162,7 +162,7 @@ static bool is_resting(const struct conn *conn)
 static bool may_resume(const struct conn *conn)
 {
     return conn->paused && !conn->closing && !is_corked(conn) && !is_resting(conn) &&
-           conn_output_bytes(conn) <= CONN_OUTPUT_PAUSE_BYTES;
+           (conn->reads_always || conn_output_bytes(conn) <= CONN_OUTPUT_PAUSE_BYTES);
 }
 
 /* Moves a list of dirty connections to hub->due. Those that become dirty later start a new list. */

@@ -1,0 +1,229 @@
+/* What a stranger can do before it has logged in. The first byte chooses:
+ *
+ *   0  any bytes come to a connection at a door with TLS and a password. Nobody gets in without that password.
+ *   1  any bytes come to a client that has begun its handshake. It gets no plaintext.
+ *   2  a real handshake and a message, with changes to what either side sends. What arrives is what was sent.
+ *   3  a real client shows a certificate that is a valid one with changes, or any bytes. Only the valid one is taken.
+ *   4  as 0, but the bytes follow a real handshake, encrypted.
+ */
+#include "kvcore/access/door.h"
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+#include "kvcore/tls/parts.h"
+#include "tests/unit/certificates.h"
+
+#include <openssl/err.h>
+#include <stdlib.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static const struct door_settings door_settings = {.password = "sesame"};
+static struct tls *server, *client;
+static SSL_CTX *forger; /* has the client's key */
+static X509 *genuine;
+static uv_loop_t loop;
+static struct conn_hub hub;
+
+static void set_up(void)
+{
+    char why[2 * PATH_MAX];
+    log_open("fuzz", LOG_LEVEL_NONE);
+    certificates_begin();
+    atexit(certificates_end);
+    struct tls_settings settings = certificates_settings("server", "ca");
+    settings.allows_1_2 = true;
+    CHECK(tls_new(&settings, TLS_SERVER, &server, why, sizeof why) == 0);
+    settings = certificates_settings("client", "ca");
+    CHECK(tls_new(&settings, TLS_CLIENT, &client, why, sizeof why) == 0);
+    CHECK((forger = SSL_CTX_new(TLS_client_method())));
+    CHECK(SSL_CTX_use_certificate_chain_file(forger, settings.cert) == 1);
+    CHECK(SSL_CTX_use_PrivateKey_file(forger, settings.cert, SSL_FILETYPE_PEM) == 1);
+    CHECK((genuine = X509_dup(SSL_CTX_get0_certificate(forger))));
+    CHECK(uv_loop_init(&loop) == 0 && conn_hub_init(&hub, &loop) == 0);
+}
+
+static struct tls_link *link_of(struct tls *tls)
+{
+    struct tls_link *link;
+    CHECK(tls->link_new(tls, tls == client ? "localhost" : NULL, &link) == 0);
+    return link;
+}
+
+static void check_why(const struct tls_link *link, int rc)
+{
+    CHECK(rc == 0 || rc == -EPIPE || (rc == KV_TLS && link->why[0]));
+    for (const char *at = link->why; *at; at++)
+        CHECK(*at >= ' ' && *at <= '~');
+}
+
+/* --- at the door --- */
+
+struct guest {
+    struct conn conn;
+    struct visitor visitor;
+};
+
+static void on_message(struct conn *conn, const struct message *message)
+{
+    struct guest *guest = conn->owner;
+    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
+        conn_close(conn, -EPROTO);
+    else
+        CHECK(door_passes(&guest->visitor, message) <= guest->visitor.is_admitted);
+}
+
+static void on_close(struct conn *conn, int error) { door_leave(&((struct guest *)conn->owner)->visitor, error); }
+
+static void send_all(int fd, struct bytes bytes, size_t step)
+{
+    for (size_t at = 0; at < bytes.len; at += step) {
+        (void)send(fd, bytes.data + at, bytes.len - at < step ? bytes.len - at : step, MSG_NOSIGNAL);
+        uv_run(&loop, UV_RUN_NOWAIT);
+    }
+}
+
+static void shake_and_send(int fd, struct bytes input, size_t step)
+{
+    struct tls_link *link = link_of(client);
+    char wire[8192];
+    for (ssize_t len = 0; !link->established; len = recv(fd, wire, sizeof wire, 0)) {
+        CHECK(len >= 0);
+        link->received = bytes_make(wire, (size_t)len);
+        CHECK(link->ops->read(link, (char[1]){0}, 1) == 0);
+        send_all(fd, buf_bytes(&link->wire), sizeof wire);
+        link->wire.len = 0;
+    }
+    CHECK(!input.len || link->ops->write(link, input) == 0);
+    send_all(fd, buf_bytes(&link->wire), step);
+    link->ops->free(link);
+}
+
+static void knock(struct bytes input, size_t step, bool shakes_hands)
+{
+    static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
+    static const struct door_events events = {.what = "fuzzer"};
+    struct guest guest = {0};
+    struct door *door;
+    int pair[2];
+    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &door_settings, NULL, 0) == 0);
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
+    CHECK(conn_init(&guest.conn, &hub, true, &handler, &guest) == 0 && uv_pipe_open(&guest.conn.pipe, pair[0]) == 0);
+    door_enter(door, &guest.visitor, &guest.conn);
+    conn_offer_tls(&guest.conn, server);
+    CHECK(conn_start(&guest.conn) == 0);
+    if (shakes_hands)
+        shake_and_send(pair[1], input, step);
+    else
+        send_all(pair[1], input, step);
+    CHECK(!guest.visitor.is_admitted || memmem(input.data, input.len, "sesame", 6));
+    CHECK(guest.visitor.is_admitted || hub.input_bytes <= 4 * STRANGER_BYTES_MAX);
+    conn_close(&guest.conn, -ECANCELED);
+    uv_run(&loop, UV_RUN_NOWAIT);
+    door_free(door);
+    uv_run(&loop, UV_RUN_NOWAIT);
+    close(pair[1]);
+}
+
+/* --- links --- */
+
+static void answer_client(struct bytes input, size_t step)
+{
+    struct tls_link *link = link_of(client), stranger = {0};
+    struct buf plain = {0};
+    CHECK(links_pass(&stranger, link, step, &plain) == 0 && buf_append(&stranger.wire, input.data, input.len) == 0);
+    check_why(link, links_pass(&stranger, link, step, &plain));
+    CHECK(!plain.len && !link->established);
+    buf_close(&stranger.wire);
+    link->ops->free(link);
+}
+
+/* Each four bytes are one change: in which flight, where (two bytes), and which bits; no bits: it is cut off there. */
+static void tamper(struct buf *wire, unsigned flight, struct bytes changes)
+{
+    for (const uint8_t *at = (const uint8_t *)changes.data; changes.len >= 4 && wire->len; at += 4, changes.len -= 4) {
+        size_t where = (size_t)(at[1] << 8 | at[2]) % wire->len;
+        if (at[0] % 8 == flight && at[3])
+            wire->data[where] = (char)(wire->data[where] ^ at[3]);
+        else if (at[0] % 8 == flight)
+            wire->len = where;
+    }
+}
+
+/* Takes the client's link. Returns whether the server has got the client's message. */
+static bool talk(struct tls_link *caller, struct bytes changes, size_t step)
+{
+    static const char secret[] = "what nobody else may read or change";
+    struct tls_link *links[2] = {link_of(server), caller};
+    struct buf plain[2] = {{0}};
+    bool has_written[2] = {false, false};
+    int rc[2] = {0, 0};
+    for (unsigned flight = 0; flight < 8; flight++) {
+        unsigned to = 1 - flight % 2;
+        tamper(&links[1 - to]->wire, flight, changes);
+        rc[to] = rc[to] ? rc[to] : links_pass(links[1 - to], links[to], step, &plain[to]);
+        check_why(links[to], rc[to]);
+        if (!rc[to] && links[to]->established && !has_written[to])
+            has_written[to] = links[to]->ops->write(links[to], bytes_of(secret)) == 0;
+    }
+    bool has_arrived = plain[0].len;
+    for (int i = 0; i < 2; i++) {
+        CHECK(!plain[i].len || bytes_equal(buf_bytes(&plain[i]), bytes_of(secret)));
+        buf_close(&plain[i]);
+        links[i]->ops->free(links[i]);
+    }
+    return has_arrived;
+}
+
+static X509 *forge(struct bytes input)
+{
+    unsigned char *valid = NULL;
+    struct buf der = {0};
+    int len = i2d_X509(genuine, &valid);
+    bool is_whole = input.len > 64;
+    CHECK(buf_append(&der, is_whole ? input.data : (char *)valid, is_whole ? input.len : (size_t)len) == 0);
+    for (unsigned flight = 0; !is_whole && flight < 8; flight++)
+        tamper(&der, flight, input);
+    const unsigned char *at = (unsigned char *)der.data;
+    X509 *forged = d2i_X509(NULL, &at, (long)der.len);
+    OPENSSL_free(valid);
+    buf_close(&der);
+    return forged;
+}
+
+static void show_forged(struct bytes input, size_t step)
+{
+    X509 *forged = forge(input);
+    SSL_CTX *context = forged ? SSL_CTX_new(TLS_client_method()) : NULL;
+    struct tls_link *link;
+    bool can_sign = context && SSL_CTX_use_cert_and_key(context, forged, SSL_CTX_get0_privatekey(forger), NULL, 1) == 1;
+    ERR_clear_error();
+    if (can_sign && tls_link_new(context, "localhost", &link) == 0 && talk(link, (struct bytes){0}, step))
+        CHECK(X509_NAME_cmp(X509_get_subject_name(forged), X509_get_subject_name(genuine)) == 0 &&
+              ASN1_TIME_compare(X509_get0_notAfter(forged), X509_get0_notAfter(genuine)) == 0);
+    SSL_CTX_free(context);
+    X509_free(forged);
+    ERR_clear_error();
+}
+
+/* The second byte says in what steps the bytes arrive. */
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    if (!server)
+        set_up();
+    if (size < 2)
+        return 0;
+    struct bytes input = bytes_make((const char *)data + 2, size - 2);
+    size_t step = 7 + 16 * (size_t)data[1];
+    if (data[0] % 5 == 0 || data[0] % 5 == 4)
+        knock(input, step, data[0] % 5);
+    else if (data[0] % 5 == 1)
+        answer_client(input, step);
+    else if (data[0] % 5 == 2)
+        CHECK(talk(link_of(client), input, step) || input.len >= 4);
+    else
+        show_forged(input, step);
+    return 0;
+}
