@@ -4,6 +4,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"
+#include "kvcore/base/credential.h"
 
 #include <curl/curl.h>
 #include <errno.h>
@@ -29,6 +30,7 @@ struct http_socket {
 struct http {
     uv_timer_t timer;
     CURLM *multi; /* NULL: freed */
+    const struct tls_settings *tls;
     struct http_request *requests;
     struct http_socket *sockets;
 };
@@ -189,6 +191,27 @@ static bool add_header(struct http_request *request, const char *header)
     return longer != NULL;
 }
 
+static bool set_file(CURL *easy, CURLoption option, const char *path)
+{
+    char passed[PATH_MAX];
+    return !path[0] || curl_easy_setopt(easy, option, credential_path(path, passed)) == CURLE_OK;
+}
+
+/* libcurl reads the files for each new connection. */
+static bool configure_tls(CURL *easy, const struct tls_settings *tls)
+{
+    bool has_other = tls->client_cert[0];
+    if (tls->ca[0])
+        curl_easy_setopt(easy, CURLOPT_CAPATH, NULL);
+#if LIBCURL_VERSION_NUM >= 0x075700
+    if (tls->ca[0])
+        curl_easy_setopt(easy, CURLOPT_CA_CACHE_TIMEOUT, 0L);
+#endif
+    return set_file(easy, CURLOPT_CAINFO, tls->ca) &&
+           set_file(easy, CURLOPT_SSLCERT, has_other ? tls->client_cert : tls->cert) &&
+           set_file(easy, CURLOPT_SSLKEY, has_other ? tls->client_key : tls->key);
+}
+
 static bool configure(struct http_request *request)
 {
     CURL *easy = request->easy;
@@ -210,7 +233,7 @@ static bool configure(struct http_request *request)
     /* Otherwise cancelling a request blocks until its name has been looked up. */
     curl_easy_setopt(easy, CURLOPT_QUICK_EXIT, 1L);
 #endif
-    return curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
+    return configure_tls(easy, request->http->tls) && curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_URL, post->url) == CURLE_OK;
 }
 
@@ -229,7 +252,7 @@ int http_post(struct http *http, const struct http_post *post, struct http_reque
     return 0;
 }
 
-int http_new(uv_loop_t *loop, struct http **ret_http)
+int http_new(uv_loop_t *loop, const struct tls_settings *tls, struct http **ret_http)
 {
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
         return -ENOMEM;
@@ -241,6 +264,7 @@ int http_new(uv_loop_t *loop, struct http **ret_http)
     }
     uv_timer_init(loop, &http->timer);
     http->timer.data = http;
+    http->tls = tls;
     curl_multi_setopt(http->multi, CURLMOPT_SOCKETFUNCTION, on_socket_wanted);
     curl_multi_setopt(http->multi, CURLMOPT_SOCKETDATA, http);
     curl_multi_setopt(http->multi, CURLMOPT_TIMERFUNCTION, on_timeout_wanted);

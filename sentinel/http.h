@@ -5,6 +5,7 @@
 #define KV_SENTINEL_HTTP_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/tls/settings.h"
 
 #include <uv.h>
 
@@ -23,8 +24,8 @@ struct http_post {
     void *user;
 };
 
-/* -ENOMEM. */
-int http_new(uv_loop_t *loop, struct http **ret_http);
+/* For https:// it takes the authority and the certificate from `tls`, which is borrowed. -ENOMEM. */
+int http_new(uv_loop_t *loop, const struct tls_settings *tls, struct http **ret_http);
 /* All requests must be done or cancelled. The memory goes in the loop's next turn. */
 void http_free(struct http *http);
 
