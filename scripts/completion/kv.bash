@@ -90,21 +90,21 @@ _kv() {
         word=${words[i]}
         case $word in
         --durability) i=$((i + 1)) ;;
-        -s | --store | --password-file) store+=("$word" "${words[++i]}") ;;
+        -s | --store | --password-file | --user | --tls-*-file | --tls-protocols) store+=("$word" "${words[++i]}") ;;
         --timeout) ((++i)) ;;
-        --store=* | --password-file=* | --replica) store+=("$word") ;;
+        --store=* | --password-file=* | --user=* | --tls | --tls-*=* | --replica) store+=("$word") ;;
         -*) ;;
         *) command=$word && break ;;
         esac
     done
     case $prev in
     -s | --store)
-        mapfile -t COMPREPLY < <(compgen -W 'kv:// kv+sentinel:// kv+unix://' -- "$cur" && compgen -d -- "$cur")
+        mapfile -t COMPREPLY < <(compgen -W 'kv:// kvs:// kv+sentinel:// kv+unix://' -- "$cur" && compgen -d -- "$cur")
         compopt -o nospace
         ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'written replicated synced' -- "$cur") ;;
-    --password-file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
-    --timeout | --ttl | --limit | --after | --depth | --if-version | --mode | -m | --since | --count) ;;
+    --password-file | --tls-*-file | --file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
+    --user | --tls-protocols | --timeout | --ttl | --limit | --after | --depth | --if-version | --mode | -m | --since | --count) ;;
     *)
         if [[ $cur == -* ]]; then
             mapfile -t COMPREPLY < <(compgen -W "$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')" -- "$cur")
@@ -116,7 +116,7 @@ _kv() {
             dump | load | check) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
             replicaof) mapfile -t COMPREPLY < <(compgen -W none -- "$cur") ;;
             failover | forget) mapfile -t COMPREPLY < <(compgen -W "$(_kv_replicas)" -- "$cur") ;;
-            replicas | promote) ;;
+            replicas | promote | whoami | passwd) ;;
             sentinel) mapfile -t COMPREPLY < <(compgen -W "$(_kv_sentinel "${words[@]:i+1}")" -- "$cur") ;;
             cluster) _kv_cluster "${words[@]:i+1}" ;;
             *) _kv_keys ;;

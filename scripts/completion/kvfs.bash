@@ -6,7 +6,8 @@ _kvfs() {
         async dirsync remount debug durability=memory durability=written durability=synced persistence=log+snapshots
         persistence=log persistence=snapshots persistence=none save= keep-snapshots= snapshot-at-exit=yes
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru
-        maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl'
+        maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file= tls-cert-file= tls-key-file=
+        tls-protocols='
     if [[ $prev == -o ]]; then
         given=${cur%"${cur##*,}"}
         mapfile -t COMPREPLY < <(compgen -P "$given" -W "$options" -- "${cur##*,}")
@@ -14,7 +15,7 @@ _kvfs() {
     elif [[ $cur == -* ]]; then
         mapfile -t COMPREPLY < <(compgen -W '-o -f -d -h --help -V --version' -- "$cur")
     else
-        mapfile -t COMPREPLY < <(compgen -d -- "$cur" && compgen -W 'kv:// kv+sentinel:// kv+unix://' -- "$cur")
+        mapfile -t COMPREPLY < <(compgen -d -- "$cur" && compgen -W 'kv:// kvs:// kv+sentinel:// kv+unix://' -- "$cur")
         compopt -o filenames
     fi
 }
