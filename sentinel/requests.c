@@ -306,7 +306,7 @@ static void dispatch(struct caller *caller, const struct message *message)
 void requests_on_message(struct conn *conn, const struct message *message)
 {
     struct caller *caller = conn->owner;
-    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
+    if (!message_asks(message))
         conn_close(conn, -EPROTO);
     else if (!door_passes(&caller->visitor, message) || message->type == MESSAGE_NOTIFICATION)
         return;

@@ -178,7 +178,7 @@ static void on_message(struct conn *conn, const struct message *message)
 {
     struct guest *guest = conn->owner;
     guest->proxy->requests++;
-    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
+    if (!message_asks(message))
         conn_close(conn, -EPROTO);
     else if (!door_passes(&guest->visitor, message) || conn->closing)
         return;

@@ -494,9 +494,11 @@ int message_decode(struct decoder *decoder, struct bytes frame, struct message *
         decoder->result = body[1];
     } else if (notification && bytes_equal(method, bytes_of("recall"))) {
         ret_message->is_recall = true;
+        ret_message->request = (struct kv_request){0};
         return read_recall(decoder, &body[1], &ret_message->recall);
     } else if (notification && bytes_equal(method, bytes_of("gone"))) {
         ret_message->is_gone = true;
+        ret_message->request = (struct kv_request){0};
         return read_gone(decoder, &body[1], &ret_message->gone);
     } else {
         read_request(decoder, method, &body[1], ret_message);

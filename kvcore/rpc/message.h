@@ -53,6 +53,12 @@ struct message {
     char text[ERROR_TEXT_BYTES]; /* why the request is invalid */
 };
 
+/* Is it a request or a notification that a client may send, valid or not? Only then does `request` count. */
+static inline bool message_asks(const struct message *message)
+{
+    return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_gone;
+}
+
 /* Decodes one whole message that frame_scan has accepted. 0: *ret_message is filled; an invalid request has its `error`
  * set, and then only type, id, error and text are valid. -EPROTO: not MessagePack-RPC, close the connection. -ENOMEM.
  * The message points into `frame` and the decoder, until the decoder's next use. The result of a response is left to

@@ -492,7 +492,7 @@ static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
     struct server *server = peer->server;
-    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone) {
+    if (!message_asks(message)) {
         conn_close(conn, -EPROTO);
         return;
     }
@@ -589,7 +589,7 @@ static void session_timer_start(struct server *server)
 static void on_ahead(struct conn *conn, const struct message *message, unsigned steps_left)
 {
     const struct peer *peer = conn->owner;
-    if (message->type != MESSAGE_RESPONSE && message->error == 0 && peer->visitor.is_admitted)
+    if (message_asks(message) && message->error == 0 && peer->visitor.is_admitted)
         store_fetch(peer->server->store, &message->request, steps_left);
 }
 

@@ -69,7 +69,7 @@ struct guest {
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct guest *guest = conn->owner;
-    if (message->type == MESSAGE_RESPONSE || message->is_recall || message->is_gone)
+    if (!message_asks(message))
         conn_close(conn, -EPROTO);
     else
         CHECK(door_passes(&guest->visitor, message) <= guest->visitor.is_admitted);

@@ -22,11 +22,21 @@ static void touch_request(const struct kv_request *request)
     touch(request->value);
     touch(request->name);
     touch(request->after);
+    touch(request->user);
     for (size_t i = 0; i < request->node_count; i++) {
         touch(request->nodes[i].name);
         if (request->values)
             touch(request->values[i]);
     }
+}
+
+static void touch_notice(const struct message *message)
+{
+    for (size_t i = 0; message->is_recall && i < message->recall.count; i++)
+        if (kv_change_is_named(&message->recall.changes[i]))
+            touch(message->recall.changes[i].name);
+    if (message->is_gone)
+        touch(bytes_make((const char *)message->gone.ids, message->gone.count * sizeof *message->gone.ids));
 }
 
 /* May the reply be sent again as it is? A map's names can become too long in another division into sections. */
@@ -99,6 +109,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (message.type == MESSAGE_RESPONSE) {
         if (decode_result(decoder, op, options, &reply) == 0 && touch_reply(&reply))
             reply_again(&message, &reply, op, options);
+    } else if (!message_asks(&message)) {
+        touch_notice(&message);
     } else if (message.error == 0) {
         touch_request(&message.request);
         request_again(&message);

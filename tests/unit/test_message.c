@@ -621,8 +621,10 @@ static void a_recall_comes_back_as_it_was_and_what_is_none_is_refused(void **sta
     for (size_t i = 0; i < count; i++)
         assert_int_equal(recall_add(&gathered, &changes[i]), 0);
     assert_int_equal(recall_encode(&out, 42, &gathered, count), 0);
+    memset(&message, 0xff, sizeof message);
     assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
-    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall);
+    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall && !message_asks(&message));
+    assert_null(message.request.node.name.data); /* nothing of an earlier request is left to follow */
     assert_int_equal(message.recall.ticket, 42);
     assert_int_equal(message.recall.count, count);
     for (size_t i = 0; i < count; i++) {
