@@ -196,7 +196,14 @@ struct known_ask known_ask(struct known *known, const struct kv_request *request
 static bool is_refusal(int error)
 {
     return error == -ENOENT || error == -EEXIST || error == -ENOTEMPTY || error == -ENOTDIR || error == -EISDIR ||
-           error == -ENODATA || error == -EINVAL || error == -ESTALE;
+           error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
+}
+
+/* Is the directory leased, and does its listing show all names? Of one with a link count of 1 the user sees a part, and
+ * the other names are EACCES (docs/users.md). */
+static bool is_listable(struct known *known, uint64_t dir)
+{
+    return attr_at(known, dir)->id == dir && attr_at(known, dir)->nlink != 1;
 }
 
 /* Have names that do not exist been asked for repeatedly in this directory? */
@@ -221,7 +228,7 @@ static void name_missed(struct known *known, uint64_t dir)
 static void learn_names(struct known *known, const struct known_ask *ask, const struct kv_reply *reply)
 {
     struct known_dir *dir = dir_find(known, ask->dir);
-    if (!dir && ask->cookie < COOKIE_FIRST && attr_at(known, ask->dir)->id == ask->dir)
+    if (!dir && ask->cookie < COOKIE_FIRST && is_listable(known, ask->dir))
         dir = dir_begin(known, ask->dir, false);
     if (!dir || dir->whole || (ask->cookie >= COOKIE_FIRST && ask->cookie > dir->listed))
         return;
@@ -247,7 +254,7 @@ static void learn_changes(struct known *known, const struct known_ask *ask, cons
         name_gone(known, ask->dir, ask->gone);
     if (ask->made)
         name_made(known, ask->to_dir, ask->made);
-    if (ask->op == KV_OP_MKDIR && now && reply->attr.leased)
+    if (ask->op == KV_OP_MKDIR && now && reply->attr.leased && reply->attr.nlink != 1)
         dir_begin(known, reply->attr.id, true);
 }
 
@@ -278,7 +285,7 @@ bool known_wants_page(struct known *known, struct kv_request *ret_request)
 {
     uint64_t id = known->wanted;
     known->wanted = 0;
-    if (!known->trusted || !id || attr_at(known, id)->id != id) /* the directory must be leased */
+    if (!known->trusted || !id || !is_listable(known, id))
         return false;
     const struct known_dir *dir = dir_find(known, id);
     if (dir && (dir->whole || (dir->names && dir->names->count >= KNOWN_LISTED_MAX)))

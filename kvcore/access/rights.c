@@ -36,6 +36,14 @@ enum right rights_at(const struct rights *rights, struct bytes key)
     return best;
 }
 
+bool rights_write_below(const struct rights *rights, struct bytes dir)
+{
+    for (size_t i = 0; i < rights->count; i++)
+        if (rights->grants[i].right >= RIGHT_WRITE && is_below(rights->grants[i].prefix, dir))
+            return true;
+    return false;
+}
+
 bool rights_is_admin(const struct rights *rights) { return rights_at(rights, (struct bytes){0}) == RIGHT_ADMIN; }
 
 bool rights_equal(const struct rights *a, const struct rights *b)

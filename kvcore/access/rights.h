@@ -36,6 +36,9 @@ const char *right_name(enum right right);
 /* The right for this key. */
 enum right rights_at(const struct rights *rights, struct bytes key);
 
+/* Is there a right to write for a prefix below the directory? */
+bool rights_write_below(const struct rights *rights, struct bytes dir);
+
 /* Is it admin of `/`? */
 bool rights_is_admin(const struct rights *rights);
 

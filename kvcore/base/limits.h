@@ -73,6 +73,7 @@
 #define SESSION_KEPT_MS     3600000    /* how long a disconnected session keeps the answers of its last changes */
 #define SESSION_NEARBY_MS   1000  /* how long after its connection broke a client on this host has dropped its caches */
 #define SESSION_ALONG_MS    10000 /* least time to connect for one from another shard that has no leases */
+#define SESSION_LOST_MAX    (1u << 20) /* nodes that a session remembers to have lost its right for */
 #define COVER_AREAS_MAX     512 /* areas in which a session is known to have leases, or locks; beyond that: anywhere */
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 

@@ -140,10 +140,33 @@ void coherence_end_session(struct coherence *coherence, struct member *member)
     farewells_leave(&coherence->farewells, &member->farewell);
 }
 
+/* Writes the ids that the member may know of. False: no memory. */
+static bool select_visible(const struct member_sight *sight, const struct member *member, const struct buf *ids,
+                           struct buf *visible)
+{
+    uint64_t id;
+    for (size_t at = 0; at < ids->len; at += sizeof id) {
+        memcpy(&id, ids->data + at, sizeof id);
+        if (!sight->hides_node(sight->owner, member, id) && buf_append(visible, &id, sizeof id) < 0)
+            return false;
+    }
+    return true;
+}
+
+/* A question about hidden nodes alone counts as answered, unless the member still owes an earlier answer. */
 static void ask(struct coherence *coherence, struct member *member, const struct farewell *farewell)
 {
-    if (gone_encode(&member->messages, farewell->number, &farewell->ids) < 0)
+    const struct member_sight *sight = &coherence->sight;
+    struct buf visible = {0};
+    const struct buf *ids = sight->hides_node ? &visible : &farewell->ids;
+    bool has_ids = !sight->hides_node || select_visible(sight, member, &farewell->ids, &visible);
+    if (sight->hides_node && has_ids && !ids->len && member->farewell.answered + 1 == farewell->number) {
+        (void)farewells_answered(&coherence->farewells, &member->farewell, farewell->number);
+        return;
+    }
+    if (!has_ids || gone_encode(&member->messages, farewell->number, ids) < 0)
         member->broken = true;
+    buf_close(&visible);
     enqueue(coherence, member);
 }
 
@@ -188,14 +211,23 @@ static void wait_for_unknown(struct coherence *coherence, const struct footprint
             waits_for(&coherence->waits, &member->party, 0, now_of(coherence));
 }
 
+static bool is_entry_hidden(void *user, const struct lessee *lessee)
+{
+    const struct coherence *coherence = user;
+    const struct member_sight *sight = &coherence->sight;
+    const struct member *member = (const struct member *)((const char *)lessee - offsetof(struct member, lessee));
+    return sight->hides_name && sight->hides_name(sight->owner, member, coherence->entry.id, coherence->entry.name);
+}
+
 /* Recalls everything below a directory. The leases do not say which nodes lie below it. So every member is told, and
- * drops all entries. */
+ * drops all entries. Unless it is the root, coherence->entry is the directory's name. */
 static void recall_below(struct coherence *coherence, uint64_t dir)
 {
     struct kv_change all = {.id = dir, .kind = KV_CHANGE_ALL};
     struct member *member;
     TAILQ_FOREACH(member, &coherence->members, list)
-        on_tell(coherence, &member->lessee, &all, member->lessee.ticket);
+        if (dir == ROOT_ID || !is_entry_hidden(coherence, &member->lessee))
+            on_tell(coherence, &member->lessee, &all, member->lessee.ticket);
 }
 
 void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect)
@@ -208,12 +240,18 @@ void coherence_effect(struct coherence *coherence, const struct member *by, cons
     }
     if (!coherence->leases.holder_count)
         return;
+    coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
     if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MOVED))
         recall_below(coherence, effect->ret_other);
     const struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
     size_t count = changes_of(effect, changes);
-    for (size_t i = 0; i < count; i++)
-        leases_recall(&coherence->leases, &changes[i], lessee, now_of(coherence));
+    for (size_t i = 0; i < count; i++) {
+        bool is_listing = i && changes[i - 1].kind == KV_CHANGE_ENTRY; /* each entry is followed by its directory */
+        if (is_listing)
+            coherence->entry = changes[i - 1];
+        leases_recall_except(&coherence->leases, &changes[i], lessee, is_listing ? is_entry_hidden : NULL,
+                             now_of(coherence));
+    }
 }
 
 /* Call it for each node whose attributes or entries the answer may grant. */

@@ -78,6 +78,14 @@ struct grants {
     struct buf uncovered; /* the nodes that the cover lacks, one uint64_t each */
 };
 
+/* What a member's user may not know of. A change of a hidden name recalls nothing from the member, not even the
+ * directory, and the member is not asked about a hidden node. Zeroed: nothing is hidden. */
+struct member_sight {
+    bool (*hides_name)(void *owner, const struct member *member, uint64_t dir, struct bytes name);
+    bool (*hides_node)(void *owner, const struct member *member, uint64_t id);
+    void *owner;
+};
+
 struct coherence {
     struct leases leases;
     struct waits waits;
@@ -87,6 +95,8 @@ struct coherence {
     struct member *current; /* the member whose request is running */
     bool gathering;         /* a request is running */
     struct grants grants;
+    struct member_sight sight;
+    struct kv_change entry; /* the name whose change is being recalled */
     struct member_list members, to_tell;
     /* Fires when there are recalls to send outside of a request, since a node has expired. May be NULL. */
     void (*on_news)(struct coherence *coherence);

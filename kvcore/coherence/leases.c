@@ -344,6 +344,11 @@ bool leases_has(const struct leases *leases, uint64_t id)
     return index;
 }
 
+bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, uint64_t id)
+{
+    return holder_find(leases, lessee, id);
+}
+
 /* --- recalls --- */
 
 static void told(struct leases *leases, struct lease_holder *holder, const struct kv_change *change)
@@ -375,6 +380,16 @@ void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, 
     }
 }
 
+void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_recalled)(void *user, uint64_t id),
+                      void *user)
+{
+    for (uint32_t index = lessee->first, next; index; index = next) {
+        next = at(leases, index)->lessee_next;
+        if (is_recalled(user, at(leases, index)->node) && !at(leases, index)->ended)
+            push_out(leases, index);
+    }
+}
+
 /* Ends the leases that the change touches. False: the holder had none of them. The lease of a name goes on when only
  * the rights of its node have changed (coherence.h). */
 static bool holder_recall(struct leases *leases, struct lease_holder *holder, const struct kv_change *change,
@@ -400,12 +415,19 @@ static bool holder_recall(struct leases *leases, struct lease_holder *holder, co
 
 void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms)
 {
+    leases_recall_except(leases, change, by, NULL, now_ms);
+}
+
+void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lessee *by,
+                          bool (*is_spared)(void *user, const struct lessee *lessee), int64_t now_ms)
+{
     uint64_t hash = kv_change_is_named(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_CHANGE_ALL);
     for (uint32_t index = leases->buckets[mix(change->id) & (leases->bucket_count - 1)], next; index; index = next) {
         struct lease_holder *holder = at(leases, index);
         next = holder->next;
-        if (holder->node != change->id || (by && holder->lessee == by->index))
+        if (holder->node != change->id || (by && holder->lessee == by->index) ||
+            (is_spared && is_spared(leases->user, leases->lessees[holder->lessee])))
             continue;
         if (holder_recall(leases, holder, change, hash)) {
             if (change->kind != KV_CHANGE_RIGHTS)

@@ -84,6 +84,8 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
 
 /* Does any lessee have a lease of this node's attributes? */
 bool leases_has(const struct leases *leases, uint64_t id);
+/* Is the node among those of leases_each_node? */
+bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, uint64_t id);
 
 /* Calls on_node for each node of which the lessee may still show attributes or entries: it has a lease, or has not
  * acknowledged the recall. */
@@ -93,8 +95,15 @@ void leases_each_node(const struct leases *leases, const struct lessee *lessee,
 /* Recalls the leases that a change touches. `by`: the lessee that made the change; NULL: none. */
 void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms);
 
+/* The same, but passes over each lessee for which `is_spared` says so; it gets the table's `user`. */
+void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lessee *by,
+                          bool (*is_spared)(void *user, const struct lessee *lessee), int64_t now_ms);
+
 /* Recalls everything about each node for which `is_recalled` says so. Looks at all leases. */
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user);
+/* The same for the leases of one lessee. */
+void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_recalled)(void *user, uint64_t id),
+                      void *user);
 
 /* The message with the open ticket has been sent. */
 void leases_sent(struct lessee *lessee);

@@ -1,5 +1,5 @@
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/view.h"
 
 int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferred_kind *kind)
 {
@@ -60,6 +60,8 @@ void exec_fill_attr(const struct exec *exec, const struct node *node, struct kv_
         .expires_ns = expires ? ext->expires_ns + exec->store->timeline.ahead_ns : 0,
         .plain = !ext || !ext->xattrs,
     };
+    if (exec->user && node_is_dir(node))
+        view_attr(exec, node, ret_attr);
 }
 
 void exec_reply_attr(struct exec *exec, const struct node *node)

@@ -15,7 +15,9 @@ int carry_encode(struct buf *out, const struct carry *carry)
         rc = packed_put_bytes(out, carry->map);
     if (rc == 0)
         rc = packed_put_bytes(out, carry->companions);
-    return rc < 0 ? rc : packed_put_bytes(out, carry->effects);
+    if (rc == 0)
+        rc = packed_put_bytes(out, carry->effects);
+    return rc == 0 && carry->user.len ? packed_put_bytes(out, carry->user) : rc;
 }
 
 int carry_decode(struct bytes bytes, struct carry *ret_carry)
@@ -39,6 +41,8 @@ int carry_decode(struct bytes bytes, struct carry *ret_carry)
     carry.map = decode_bytes(&decode);
     carry.companions = decode_bytes(&decode);
     carry.effects = decode_bytes(&decode);
+    if (packed_has_more(&decode))
+        carry.user = decode_bytes(&decode);
     if (!decode.bad)
         *ret_carry = carry;
     return packed_end(&decode);

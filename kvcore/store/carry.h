@@ -31,6 +31,7 @@ struct carry {
     uint64_t id;   /* 0: the source only asks what has become of the intent */
     uint64_t next; /* the position behind this piece; 0: it is the last */
     struct kv_ref target;
+    struct bytes user; /* who needs the right for that name; empty: nobody */
     bool noreplace;
     int64_t expires_ns;
 };

@@ -2,12 +2,14 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/export.h"
+#include "kvcore/store/logins.h"
 
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply)
 {
     struct exec exec = {
         .store = store, .tree = store->state.tree, .session = session, .request = request, .reply = reply};
+    exec.user = session ? session->restricted : NULL;
     exec.index = store->state.index + 1;
     return exec;
 }
@@ -86,6 +88,8 @@ int exec_apply(struct exec *exec, struct effect *effect)
         footprint_add_effect(&exec->footprint, effect);
     if (exec->store->coherence)
         coherence_effect(exec->store->coherence, exec->session ? &exec->session->member : NULL, effect);
+    if (exec->store->users)
+        logins_after_effect(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)
         if (sink->on_effect)
             sink->on_effect(sink, exec->session, effect);

@@ -7,10 +7,21 @@
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/store.h"
 
+/* What the warden has found out about a restricted user's request (warden.h). */
+struct clearance {
+    bool has_looked;    /* the decision rests on the tree, not on the request alone */
+    bool may_lapse;     /* the removal of a node could change it, so it is made again right before the handler runs */
+    bool is_past_gate;  /* this is that second time */
+    bool is_passage;    /* the request's node is a directory of which the user sees only a part */
+    bool is_on_the_way; /* it is a directory above what the user may write */
+};
+
 struct exec {
     struct store *store;
     struct tree *tree;
     struct session *session;
+    const struct user *user; /* the session's `restricted` */
+    struct clearance clearance;
     const struct kv_request *request;
     struct kv_reply *reply;
     struct store_outcome *outcome; /* NULL for the store's own doings */
@@ -45,6 +56,13 @@ static inline void exec_saw_all(struct exec *exec)
 {
     exec_saw(exec, state_version(&exec->store->state, exec->store->state.index));
 }
+
+/* Virtual xattrs, which tell what the store knows of a node. They can be read on every node but are not listed, so that
+ * `cp -a` does not try to copy them. */
+#define XATTR_TTL     "user.kv.ttl"
+#define XATTR_VERSION "user.kv.version"
+#define XATTR_SLOT    "user.kv.slot"
+#define XATTR_PREFIX  "user.kv."
 
 /* --- finding nodes (resolve.c) --- */
 
@@ -191,6 +209,12 @@ bool exec_is_orphan(const struct exec *exec, const struct node *node);
 void exec_release(struct exec *exec, uint64_t id);
 /* Releases all nodes that the session keeps. */
 void exec_release_session(struct exec *exec, struct session *session);
+/* May the request's session know of this node? */
+bool exec_may_see(const struct exec *exec, const struct node *node);
+/* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name (reach.h). The
+ * file does not move. */
+void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir);
+void exec_forget_maker(struct exec *exec, const struct node *file);
 /* exec_apply for an effect that removes a name (UNLINK, RMDIR, DETACH, RENAME). The node lives on while other mounts
  * use it. */
 int exec_remove(struct exec *exec, struct effect *effect);

@@ -31,6 +31,31 @@ int exec_CANCEL(struct exec *exec)
     return 0;
 }
 
+static bool is_for_everybody(const char *name)
+{
+    static const char *const names[] = {"server.version", "server.mode", "replication.role", "replication.primary",
+                                        "replication.behind_ms"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (strcmp(name, names[i]) == 0)
+            return true;
+    return false;
+}
+
+/* The other figures would tell a restricted user what others do. */
+static int finish_info(struct exec *exec, struct kv_fields *fields)
+{
+    int rc = fields_finish(fields, exec->reply);
+    if (rc < 0 || !exec->user)
+        return rc;
+    struct kv_field *all = (struct kv_field *)(void *)fields->rows->data;
+    size_t count = 0;
+    for (size_t i = 0; i < exec->reply->count; i++)
+        if (is_for_everybody(all[i].name))
+            all[count++] = all[i];
+    exec->reply->count = count;
+    return count ? 0 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the right admin=/");
+}
+
 int exec_INFO(struct exec *exec)
 {
     struct store *store = exec->store;
@@ -71,7 +96,7 @@ int exec_INFO(struct exec *exec)
     if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);
-    return fields_finish(&fields, exec->reply);
+    return finish_info(exec, &fields);
 }
 
 int exec_SNAPSHOT(struct exec *exec)

@@ -8,7 +8,9 @@
  * If the log has no room for a release, the node stays until the next start, which finds that nobody holds it.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/reach.h"
+#include "kvcore/store/warden.h"
+#include "kvcore/tree/xattr.h"
 
 /* For admission: the approximate memory of a node without its value, and the size of a release's record. */
 enum { NODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
@@ -69,6 +71,59 @@ bool exec_is_orphan(const struct exec *exec, const struct node *node)
            !placement_is_incoming(&exec->store->state.placement, node->id);
 }
 
+/* --- the last key (reach.h) --- */
+
+bool exec_may_see(const struct exec *exec, const struct node *node)
+{
+    return !exec->user || warden_right(exec->store, exec->session, node, RIGHT_PASS) != RIGHT_NONE;
+}
+
+/* If this fails, no restricted user reaches the node any more. */
+static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes value)
+{
+    struct effect effect = exec_effect(exec, kind);
+    effect.flags = EFFECT_QUIET;
+    effect.id = id;
+    effect.name = bytes_of(REACH_LAST_KEY);
+    effect.value = value;
+    (void)exec_apply(exec, &effect);
+}
+
+void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir)
+{
+    struct way way;
+    char value[sizeof way.key + 1 + USER_NAME_BYTES];
+    const struct user *user = exec->session->user;
+    if (!user || !way_begin_at(&way, dir))
+        return;
+    memcpy(value, way.key, way.len);
+    value[way.len] = '\0';
+    const char *end = stpcpy(value + way.len + 1, user->name);
+    apply_last_key(exec, EFFECT_SET_XATTR, file->id, bytes_make(value, (size_t)(end - value)));
+}
+
+void exec_forget_maker(struct exec *exec, const struct node *file)
+{
+    struct bytes value;
+    if (node_ext(file) && xattrs_get(node_ext(file)->xattrs, bytes_of(REACH_LAST_KEY), &value))
+        apply_last_key(exec, EFFECT_REMOVE_XATTR, file->id, (struct bytes){0});
+}
+
+/* Applies an effect that may leave a node without a name, which then keeps the key that it has lost. */
+static int apply_noting_key(struct exec *exec, struct effect *effect)
+{
+    struct way way;
+    bool renames = effect->kind == EFFECT_RENAME;
+    const struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
+    bool has_key = dir && node_is_dir(dir) && way_begin_at(&way, dir);
+    if (has_key)
+        way_down(&way, renames ? effect->to_name : effect->name);
+    int rc = exec_apply(exec, effect);
+    if (rc == 0 && has_key && effect->ret_held)
+        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, way_key(&way));
+    return rc;
+}
+
 /* --- removing names --- */
 
 /* Does the keeper use the node whose last name this effect would remove? */
@@ -99,16 +154,23 @@ static bool concerns_mounts(const struct exec *exec, const struct effect *effect
 static void ask_mounts(struct exec *exec, uint64_t id)
 {
     const struct node *node = tree_find(exec->tree, id);
-    if (exec_hold(exec, NULL, id) == 0 &&
-        coherence_part(exec->store->coherence, id, node_stored_bytes(node) + NODE_BYTES) < 0)
+    struct store *store = exec->store;
+    uintptr_t question = store->coherence->farewells.asked + 1;
+    if (exec_hold(exec, NULL, id) < 0)
+        return;
+    if (coherence_part(store->coherence, id, node_stored_bytes(node) + NODE_BYTES) < 0)
         exec_let_go(exec, id);
+    else if (store->users) /* without memory for this, restricted users lose the node */
+        (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
 }
 
 int exec_remove(struct exec *exec, struct effect *effect)
 {
     bool kept = keeper_wants(exec, effect) && !(effect->flags & EFFECT_HOLD), asks = concerns_mounts(exec, effect);
     effect->flags |= kept || asks ? EFFECT_HOLD : 0;
-    int rc = exec_apply(exec, effect);
+    bool notes_key = exec->store->users && !(effect->flags & EFFECT_MOVED) &&
+                     (effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH);
+    int rc = notes_key ? apply_noting_key(exec, effect) : exec_apply(exec, effect);
     if (rc == 0 && kept && effect->ret_held)
         (void)exec_hold(exec, exec->store->keeper->session, effect->ret_held);
     if (rc == 0 && asks && effect->ret_held)
@@ -129,6 +191,7 @@ void store_part(struct store *store)
         for (size_t i = 0; i < count; i++) {
             uint64_t id;
             memcpy(&id, farewell->ids.data + i * sizeof id, sizeof id);
+            radix_remove(&store->parting, &exec.tree->mem, id);
             if (count_down(&exec, &store->keepers, id) && may)
                 exec_release(&exec, id);
         }
@@ -149,7 +212,8 @@ int exec_KEEP(struct exec *exec)
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
         const struct node *node = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        int rc = holds_of(node) && node_nlink(node) == 0 ? exec_hold(exec, session, ref->id) : 0;
+        int rc =
+            holds_of(node) && node_nlink(node) == 0 && exec_may_see(exec, node) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;
     }

@@ -1,7 +1,9 @@
 /* Handlers of the operations on locks. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/companions.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/logins.h"
+#include "kvcore/store/reach.h"
+#include "kvcore/store/warden.h"
 
 #include <stdlib.h>
 
@@ -134,6 +136,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
     request->wait.on_granted = on_granted;
     request->store = exec->store;
     request->node = id;
+    request->claim = *claim;
     int rc = locks_take(locks, id, claim, &request->wait);
     if (rc == 1) {
         rc = exec_defer(exec, &request->deferred, &lock_kind);
@@ -237,6 +240,71 @@ void companions_dismiss_waiting(struct store *store, const struct leaving *leavi
         }
 }
 
+/* --- when a right is gone --- */
+
+static const struct session *holder_of(const struct lock_claim *claim)
+{
+    return (struct session *)((char *)claim->locker - offsetof(struct session, locker));
+}
+
+static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)
+{
+    enum right right = shared ? RIGHT_READ : RIGHT_WRITE;
+    const struct node *node = tree_find(store->state.tree, id);
+    return !node || reach_node(session->restricted, node, right) >= right;
+}
+
+void locks_dismiss_unentitled(struct store *store, struct session *session)
+{
+    struct deferred *deferred;
+    if (!session->restricted)
+        return;
+    LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+        struct lock_request *request = (struct lock_request *)deferred;
+        if (deferred->kind != &lock_kind || deferred->ready ||
+            is_entitled(store, session, request->node, request->claim.shared))
+            continue;
+        leave(deferred);
+        on_granted(&request->wait, -EACCES);
+    }
+}
+
+struct held_lock {
+    uint64_t node;
+    struct lock_claim claim;
+};
+
+struct unentitled {
+    const struct store *store;
+    struct buf locks; /* struct held_lock each */
+    int rc;
+};
+
+static bool on_held(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct unentitled *found = user;
+    const struct held_lock lock = {id, *claim};
+    if (!waits && holder_of(claim)->restricted && !is_entitled(found->store, holder_of(claim), id, claim->shared))
+        found->rc = buf_append(&found->locks, &lock, sizeof lock);
+    return found->rc == 0;
+}
+
+/* Without memory for the list, the locks that are not in it stay until they are given back. */
+void locks_end_unentitled(struct store *store, uint64_t only)
+{
+    struct unentitled found = {.store = store};
+    struct held_lock lock;
+    if (store->locks.held)
+        locks_each(&store->locks, only, on_held, &found);
+    for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
+        memcpy(&lock, found.locks.data + at, sizeof lock);
+        (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
+    }
+    buf_close(&found.locks);
+}
+
+/* --- unlock --- */
+
 int exec_UNLOCK(struct exec *exec)
 {
     struct lock_claim claim;
@@ -249,16 +317,21 @@ int exec_UNLOCK(struct exec *exec)
 
 /* --- listing locks --- */
 
-static void add_lock(struct kv_fields *fields, const struct lock_claim *claim)
+/* `session` NULL: who holds the lock is not told. */
+static void add_lock(struct kv_fields *fields, const struct lock_claim *claim, const struct session *session)
 {
-    const struct session *session = (struct session *)((char *)claim->locker - offsetof(struct session, locker));
     fields_text(fields, "kind", "%s", kinds[claim->kind]);
     fields_text(fields, "mode", "%s", claim->shared ? "shared" : "exclusive");
     fields_number(fields, "offset", claim->start);
     fields_number(fields, "length", claim->last == UINT64_MAX ? 0 : claim->last - claim->start + 1);
-    fields_number(fields, "session", session->id);
-    fields_text(fields, "client", "%s", session->client);
-    fields_number(fields, "pid", claim->pid);
+    fields_number(fields, "session", session ? session->id : 0);
+    fields_text(fields, "client", "%s", session ? session->client : "");
+    fields_number(fields, "pid", session ? claim->pid : 0);
+}
+
+static bool is_admin_of(const struct exec *exec, const struct node *node)
+{
+    return !exec->user || (node && reach_node(exec->user, node, RIGHT_ADMIN) == RIGHT_ADMIN);
 }
 
 int exec_GETLOCK(struct exec *exec)
@@ -272,8 +345,11 @@ int exec_GETLOCK(struct exec *exec)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     const struct lock_claim *lock = locks_test(&exec->store->locks, id, &claim);
-    if (lock)
-        add_lock(&fields, lock);
+    if (lock) {
+        bool tells_holder =
+            holder_of(lock)->user == exec->session->user || is_admin_of(exec, tree_find(exec->tree, id));
+        add_lock(&fields, lock, tells_holder ? holder_of(lock) : NULL);
+    }
     return fields_finish(&fields, exec->reply);
 }
 
@@ -286,16 +362,21 @@ struct lock_list {
 static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
 {
     struct lock_list *list = user;
-    char key[KEY_BYTES_MAX];
+    const struct user *restricted = list->exec->user;
+    struct way way;
     const struct node *node = tree_find(list->exec->tree, id);
-    int len = node ? tree_key_of(node, key) : -ENOENT;
+    int len = node ? tree_key_of(node, way.key) : -ENOENT;
     if (!list->left)
         return false;
+    if (!is_admin_of(list->exec, node))
+        return true;
+    if (restricted && len >= 0) /* the first name may be a hidden one */
+        len = reach_find_key(restricted, node, RIGHT_ADMIN, &way) ? (int)way.len : 0;
     list->left--;
     fields_row(&list->fields);
-    fields_bytes(&list->fields, "key", bytes_make(key, len < 0 ? 0 : (size_t)len));
+    fields_bytes(&list->fields, "key", bytes_make(way.key, len < 0 ? 0 : (size_t)len));
     fields_text(&list->fields, "state", waits ? "waits" : "held");
-    add_lock(&list->fields, claim);
+    add_lock(&list->fields, claim, holder_of(claim));
     fields_number(&list->fields, "node", id);
     return true;
 }

@@ -2,7 +2,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/fetch.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/view.h"
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/key.h"
 
@@ -89,6 +89,7 @@ int exec_TMPFILE(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, node);
+    exec_note_maker(exec, node, dir);
     return exec_hold(exec, exec->session, node->id);
 }
 
@@ -181,6 +182,7 @@ int exec_LINK(struct exec *exec)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
+    exec_forget_maker(exec, effect.ret_node);
     exec_reply_attr(exec, effect.ret_node);
     return 0;
 }
@@ -338,7 +340,8 @@ int exec_LS(struct exec *exec)
     enum kv_entry_shape shape = request->options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
     struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
     for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
-        count = dir_list(node_dir(dir), after, found, max);
+        count = exec->clearance.is_passage ? view_list(exec, dir, after, found, max)
+                                           : dir_list(node_dir(dir), after, found, max);
         for (size_t i = 0; i < count; i++)
             add_entry(exec, found[i], 0, shape == KV_ENTRY_ATTR, entries, &filled);
         if (count)
@@ -378,7 +381,10 @@ int exec_READDIR(struct exec *exec)
     bool whole = !(exec->request->options & KV_OPT_SHORT);
     uint64_t after = exec->request->cookie;
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
-        count = dir_scan(node_dir(dir), after, found, max);
+        if (!exec->clearance.is_passage)
+            count = dir_scan(node_dir(dir), after, found, max);
+        else if (view_scan(exec, dir, after, found, max, &count) < 0)
+            return -ENOMEM;
         for (size_t i = 0; i < count; i++) {
             fetch_ahead(found, i, count, whole);
             add_entry(exec, found[i].dentry, found[i].cookie, whole, entries, &filled);

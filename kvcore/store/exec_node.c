@@ -6,13 +6,6 @@
 
 #include <stdio.h>
 
-/* Virtual xattrs, which tell what the store knows of a node. They can be read on every node but are not listed, so that
- * `cp -a` does not try to copy them. */
-#define XATTR_TTL     "user.kv.ttl"
-#define XATTR_VERSION "user.kv.version"
-#define XATTR_SLOT    "user.kv.slot"
-#define XATTR_PREFIX  "user.kv."
-
 static int truncate_to(struct exec *exec, struct node **node, uint64_t size)
 {
     struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
@@ -110,6 +103,12 @@ static int check_xattr_name(struct bytes name)
     return name.len > XATTR_NAME_BYTES_MAX ? -ERANGE : 0;
 }
 
+/* Of a passage a user sees only the ACLs, which a kernel needs to let anybody through. */
+static bool is_shown(const struct exec *exec, struct bytes name)
+{
+    return !exec->clearance.is_passage || exec_is_acl(name);
+}
+
 int exec_GETXATTR(struct exec *exec)
 {
     struct node *node;
@@ -119,6 +118,8 @@ int exec_GETXATTR(struct exec *exec)
         rc = exec_node(exec, &exec->request->node, &node);
     if (rc < 0)
         return rc;
+    if (!is_shown(exec, name))
+        return -ENODATA;
     if (is_virtual(name))
         return get_virtual(exec, node, name);
     const struct node_ext *ext = node_ext(node);
@@ -174,9 +175,9 @@ int exec_LISTXATTR(struct exec *exec)
     struct kv_entry *entries = exec_entries(exec, count);
     if (!entries)
         return -ENOMEM;
-    at = 0;
-    for (size_t i = 0; xattrs_next(xattrs, &at, &name, &value); i++)
-        entries[i] = (struct kv_entry){.name = name};
+    for (count = at = 0; xattrs_next(xattrs, &at, &name, &value);)
+        if (is_shown(exec, name) && !is_virtual(name))
+            entries[count++] = (struct kv_entry){.name = name};
     exec->reply->kind = KV_REPLY_ENTRIES;
     exec->reply->shape = KV_ENTRY_NAME;
     exec->reply->entries = entries;

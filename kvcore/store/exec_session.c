@@ -35,6 +35,7 @@ static void let_go(struct store *store, struct session *session, enum session_ev
 {
     deferred_list_drop(&session->deferred);
     locks_end(&store->locks, &session->locker);
+    hash_set_free(&session->lost);
     if (store->coherence)
         coherence_end_session(store->coherence, &session->member);
     struct exec exec = exec_begin(store, session, NULL, NULL);
@@ -77,6 +78,7 @@ void store_drop_sessions(struct store *store)
         locks_end(&store->locks, &lasting->session.locker);
         if (store->coherence)
             coherence_end_session(store->coherence, &lasting->session.member);
+        hash_set_free(&lasting->session.lost);
         radix_close(&lasting->session.held, &store->state.tree->mem);
         sessions_forget(&store->state.sessions, lasting);
     }
@@ -372,7 +374,7 @@ int exec_CLAIM(struct exec *exec)
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
         const struct node *node = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        bool is_held = node && node->flags & NODE_EXT && node_ext(node)->holds;
+        bool is_held = node && node->flags & NODE_EXT && node_ext(node)->holds && exec_may_see(exec, node);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;

@@ -3,7 +3,9 @@
 #include "kvcore/store/carry.h"
 #include "kvcore/store/companions.h"
 #include "kvcore/store/gate.h"
+#include "kvcore/store/logins.h"
 #include "kvcore/store/parcel.h"
+#include "kvcore/store/warden.h"
 
 enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */
 
@@ -12,6 +14,14 @@ static int meet_intent(const struct carry *carry, struct carried *carried)
 {
     return carry->from < carry->to ? carry_later(carried, "the new name is itself on its way to another shard")
                                    : KV_BUSY;
+}
+
+/* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
+static int find_place(struct exec *exec, const struct carry *carry, struct tree_place *ret_place)
+{
+    const struct user *user = carry->user.len ? logins_restricted(exec->store, carry->user) : NULL;
+    int rc = user ? warden_judge_new_name(exec, user, &carry->target) : 0;
+    return rc < 0 ? rc : exec_place(exec, &carry->target, false, ret_place);
 }
 
 /* May the file have this name? 0, CARRY_LATER, or the error to refuse it with. */
@@ -26,7 +36,7 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
         return carry_later(carried, "the slot of the new name is moving");
     if (carry->position == 0 && tree_find(exec->tree, id))
         return carry_later(carried, "it has not yet removed the file from when it had it before");
-    int rc = exec_place(exec, &carry->target, false, place);
+    int rc = find_place(exec, carry, place);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
     const struct node *old = place->node ? place->node : place->expired;
@@ -97,10 +107,12 @@ static int install(struct exec *exec, const struct carry *carry, uint64_t id, st
     if (rc == 0)
         rc = unpack(exec, carry, id);
     if (rc == 0) /* the sessions may have let go of nodes */
-        rc = exec_place(exec, &carry->target, false, place);
+        rc = find_place(exec, carry, place);
     if (rc == 0)
         rc = name_file(exec, id, place);
     struct node *node = tree_find(exec->tree, id);
+    if (rc == 0)
+        exec_forget_maker(exec, node);
     if (rc == 0 && carry->expires_ns != INT64_MAX)
         (void)exec_set_expiry(exec, &node, carry_expiry(exec, carry, carry->expires_ns));
     if (rc < 0)

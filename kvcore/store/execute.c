@@ -3,6 +3,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/gate.h"
+#include "kvcore/store/warden.h"
 
 enum { SCRATCH_KEPT_BYTES_MAX = 4 << 20 };
 
@@ -147,6 +148,24 @@ static int check(struct store *store, const struct session *session, const struc
     return 0;
 }
 
+/* Asks the warden about a restricted user's request. */
+static bool is_cleared(struct store *store, struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply, struct clearance *ret_clearance)
+{
+    struct exec exec = exec_begin(store, session, request, reply);
+    if (expiry_count(&exec.tree->expiry))
+        exec_stamp(&exec);
+    int rc = warden_judge(&exec);
+    *ret_clearance = exec.clearance;
+    return rc == 0;
+}
+
+static int judge_again(struct exec *exec)
+{
+    exec->clearance = (struct clearance){.is_past_gate = true};
+    return warden_judge(exec);
+}
+
 /* Runs the handler, with the steps that every request needs around it. */
 static void run(struct exec *exec, enum durability level)
 {
@@ -162,7 +181,9 @@ static void run(struct exec *exec, enum durability level)
     exec->footprint.bounded = remembers && store->shared;
     exec->tells_touched = reply->tells_touched = kv_tells_touched(request->op, request->options);
     store->touched.count = 0;
-    int rc = handlers[request->op](exec);
+    int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
+    if (rc == 0)
+        rc = handlers[request->op](exec);
     if (rc == 0 && exec->changed && remembers)
         remember(exec);
     exec_end(exec);
@@ -196,8 +217,13 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         repeat(store, answered, level, &outcome);
         return outcome;
     }
-    bool passes = !store->state.placement.map || gate_passes(store, session, request, reply, &outcome);
-    if (!passes) {
+    struct clearance clearance = {0};
+    bool is_allowed = !session->restricted || is_cleared(store, session, request, reply, &clearance);
+    bool passes = is_allowed && (!store->state.placement.map || gate_passes(store, session, request, reply, &outcome));
+    if (!is_allowed) {
+        if (clearance.has_looked && store_reads_wait(store, level))
+            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, true});
+    } else if (!passes) {
         if (store->backing && !store->follows) /* the answer may rest on any change so far */
             outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
@@ -205,6 +231,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
             store_make_room(store, request);
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;
+        exec.clearance = clearance;
         run(&exec, level);
     }
     if (store->coherence)

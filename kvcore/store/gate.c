@@ -1,6 +1,7 @@
 #include "kvcore/store/gate.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/reach.h"
 #include "kvcore/store/transfer.h"
 #include "kvcore/tree/key.h"
 
@@ -161,6 +162,8 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
             continue;
         const struct node *file = tree_find(exec->tree, placement->intents[i].id);
         const struct dentry *name = file ? node_first_dentry(file) : NULL;
+        if (name && exec->user && reach_node(exec->user, file, RIGHT_READ) == RIGHT_NONE)
+            continue; /* no request of this user's can meet it */
         if (file && (file == node || (name && sees_entries && name->dir == node)))
             return true;
         if (name && op == KV_OP_RENAME && is_within(name->dir, node)) /* the old name must stay what it is */

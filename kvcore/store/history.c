@@ -256,7 +256,8 @@ void history_note(struct history *history, const struct tree *tree, const struct
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
-        note_node(history, effect, HISTORY_ATTR);
+        if (!(effect->flags & EFFECT_QUIET))
+            note_node(history, effect, HISTORY_ATTR);
         return;
     case EFFECT_RELEASE:
     case EFFECT_STAMP:

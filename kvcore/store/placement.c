@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 enum note { NOTE_MAP = 1, NOTE_STAGE, NOTE_INTENT, NOTE_INTENT_END, NOTE_RECEIPT, NOTE_COUNTERS, NOTE_INCOMING };
-enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_TOUCHED = 4 };
+enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_TOUCHED = 4, FLAG_USER = 8 };
 
 static void free_intent(struct intent *intent) { free((void *)(uintptr_t)intent->target.name.data); }
 
@@ -93,10 +93,12 @@ int placement_note_stage(struct buf *out, enum stage stage, uint64_t lead)
 int placement_note_intent(struct buf *out, const struct intent *intent)
 {
     unsigned flags = (intent->links ? FLAG_LINKS : 0) | (intent->noreplace ? FLAG_NOREPLACE : 0) |
-                     (intent->tells_touched ? FLAG_TOUCHED : 0);
+                     (intent->tells_touched ? FLAG_TOUCHED : 0) | (intent->user[0] ? FLAG_USER : 0);
     int rc = PACKED_PUT(out, NOTE_INTENT, intent->number, intent->floor, intent->id, intent->to, flags, intent->session,
                         intent->message);
-    return rc < 0 ? rc : ref_encode(out, &intent->target);
+    if (rc == 0)
+        rc = ref_encode(out, &intent->target);
+    return rc == 0 && intent->user[0] ? packed_put_bytes(out, bytes_of(intent->user)) : rc;
 }
 
 int placement_note_intent_end(struct buf *out, uint64_t number) { return PACKED_PUT(out, NOTE_INTENT_END, number); }
@@ -197,6 +199,8 @@ static int apply_intent(struct placement *placement, struct decode *decode)
     intent.session = decode_varint(decode);
     intent.message = decode_varint(decode);
     intent.target = ref_decode(decode);
+    if (flags & FLAG_USER)
+        packed_get_text(decode, intent.user, sizeof intent.user);
     if (decode->bad || !placement->map || placement->intent_count == TRANSFERS_MAX)
         return -EBADMSG;
     if (!placement->intents && !(placement->intents = calloc(TRANSFERS_MAX, sizeof intent)))

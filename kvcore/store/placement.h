@@ -34,9 +34,10 @@ struct intent {
     struct kv_ref target; /* the new name; its bytes belong to the placement */
     bool links;           /* the request is `link`, of a file without a name */
     bool noreplace, tells_touched;
-    uint64_t session, message; /* the request; session 0: it is not one that lasts */
-    uint64_t asker;            /* its session of any kind, on the node that began the transfer; not stored */
-    uint64_t readable_term;    /* cluster.terms + 1 while transfer_is_readable; not stored */
+    char user[USER_NAME_BYTES]; /* whose right for the new name the target checks; "": none is needed */
+    uint64_t session, message;  /* the request; session 0: it is not one that lasts */
+    uint64_t asker;             /* its session of any kind, on the node that began the transfer; not stored */
+    uint64_t readable_term;     /* cluster.terms + 1 while transfer_is_readable; not stored */
 };
 
 /* What this shard has answered to another one's intent. It outlasts that shard's removal, as a late message may. */

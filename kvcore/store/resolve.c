@@ -212,6 +212,11 @@ static struct effect creation(const struct exec *exec, const struct node *dir, s
     effect.mode = type | ((request->options & KV_OPT_MODE ? request->mode : default_mode) & 07777);
     effect.uid = request->options & KV_OPT_UID ? request->uid : dir->uid;
     effect.gid = request->options & KV_OPT_GID ? request->gid : dir->gid;
+    if (exec->clearance.is_on_the_way && type == S_IFDIR) { /* others' keys will lie in it, too */
+        effect.mode = dir->mode;
+        effect.uid = dir->uid;
+        effect.gid = dir->gid;
+    }
     if (dir->mode & S_ISGID) { /* inode(7): a new node belongs to the directory's group */
         effect.gid = dir->gid;
         effect.mode |= type == S_IFDIR ? S_ISGID : 0;
@@ -225,7 +230,7 @@ static int create(struct exec *exec, const struct node *dir, struct effect *effe
     if (exec_inherits(dir, effect->mode & S_IFMT)) {
         rc = exec_create_inheriting(exec, dir, effect, ret_node);
     } else {
-        if (exec->request->options & KV_OPT_UMASK)
+        if (exec->request->options & KV_OPT_UMASK && !(exec->clearance.is_on_the_way && S_ISDIR(effect->mode)))
             effect->mode &= ~(exec->request->umask & 0777);
         rc = exec_apply(exec, effect);
         if (rc == 0)

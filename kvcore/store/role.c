@@ -78,6 +78,7 @@ static void take_everything(struct store *store, struct session *session)
     if (store->coherence)
         coherence_end_session(store->coherence, &session->member);
     radix_close(&session->held, &store->state.tree->mem);
+    hash_set_free(&session->lost);
 }
 
 void store_retire(struct store *store, struct lasting *lasting)
@@ -114,6 +115,7 @@ void store_follow(struct store *store, const char *primary)
     if (store->coherence)
         farewells_close(&store->coherence->farewells);
     radix_close(&store->keepers, &store->state.tree->mem);
+    radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
     store->reaped_dir = store->searched_sequence = store->searched_slot = 0;
 }

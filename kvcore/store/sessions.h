@@ -38,6 +38,7 @@
 
 #include "kvcore/access/users.h"
 #include "kvcore/base/buf.h"
+#include "kvcore/base/hash_set.h"
 #include "kvcore/base/locks.h"
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/store/deferred.h"
@@ -48,8 +49,10 @@
 /* The client of a request: one for each connection or mount. */
 struct session {
     uint64_t id;
-    const struct user *user; /* NULL: the client may do everything */
-    bool user_is_known;      /* false until a client logs in, which for a lasting session is since the last restart */
+    const struct user *user;       /* NULL: the client has given the node's password, or needs none */
+    const struct user *restricted; /* the same, but NULL if the client may do everything */
+    struct hash_set *lost;         /* ids of nodes that it has cached, and has no right for any more (logins.h) */
+    bool user_is_known; /* false until a client logs in, which for a lasting session is since the last restart */
     bool authenticated;
     bool reads_replica;            /* the client has said that it only reads, and may do so from a replica */
     char client[64];               /* the client's name for itself */

@@ -37,6 +37,8 @@ int state_apply(struct store_state *state, struct effect *effect)
         return rc;
     if (effect->kind == EFFECT_PLACE)
         return apply_place(state, effect);
+    if (state->passages.by_dir.count)
+        passages_note(&state->passages, effect);
     if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MOVED) &&
         (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_node)))
         state->names_index = effect->version; /* all nodes below have new keys, but keep their versions */
@@ -60,6 +62,7 @@ void state_close(struct store_state *state)
         sessions_forget(&state->sessions, lasting);
     history_close(&state->history);
     placement_close(&state->placement);
+    passages_close(&state->passages);
     tree_free(state->tree);
     *state = (struct store_state){0};
 }

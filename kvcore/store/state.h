@@ -9,6 +9,7 @@
 #define KV_STORE_STATE_H
 
 #include "kvcore/store/history.h"
+#include "kvcore/store/passages.h"
 #include "kvcore/store/placement.h"
 #include "kvcore/store/sessions.h"
 #include "kvcore/tree/tree.h"
@@ -18,9 +19,10 @@ struct store_state {
     struct sessions sessions;
     struct history history;
     struct placement placement;
-    uint64_t index;       /* of the last change */
-    int64_t last_time_ns; /* time of the last change */
-    uint64_t names_index; /* version of the last change that moved a directory, or raised the lead */
+    struct passages passages; /* no record describes these, but every effect concerns them */
+    uint64_t index;           /* of the last change */
+    int64_t last_time_ns;     /* time of the last change */
+    uint64_t names_index;     /* version of the last change that moved a directory, or raised the lead */
 };
 
 /* The version that the change with this index gives. Clients see only versions, also as the indexes of `watch`. */

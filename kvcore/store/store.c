@@ -27,6 +27,7 @@ void store_close(struct store *store)
     locks_close(&store->locks);
     buf_close(&store->cluster.verdicts);
     radix_close(&store->keepers, &store->state.tree->mem);
+    radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
     state_close(&store->state);
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
@@ -40,6 +41,7 @@ void store_adopt(struct store *store, struct store_state *from)
     CHECK(state->index == 0 && state->history.events == 0);
     tree_free(state->tree);
     history_close(&state->history);
+    passages_close(&state->passages);
     state->tree = from->tree;
     state->history = from->history;
     state->placement = from->placement;
@@ -70,6 +72,7 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
         history_close(&history);
         return -ENOMEM;
     }
+    passages_close(&state->passages);
     state->history = history;
     state->placement = (struct placement){0};
     state->index = state->names_index = 0;

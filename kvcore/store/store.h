@@ -111,6 +111,8 @@ struct store {
     struct store_info_source *info_sources;
     struct store_keeper *keeper; /* NULL: none; borrowed */
     struct radix keepers;        /* ids of held nodes -> number of their keepers (exec_hold.c) */
+    const struct users *users;   /* NULL: there are none; borrowed */
+    struct radix parting;        /* with users: ids of nodes that mounts are asked about -> the question's number */
     struct radix detached;       /* ids of directories to be taken apart (exec_detach.c) */
     uint64_t reaped_dir;         /* the directory where that continues */
     unsigned searched_slot;      /* where store_release_orphans continues */

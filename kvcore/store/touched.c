@@ -35,7 +35,7 @@ void touched_tell(const struct exec *exec, struct kv_reply *reply)
         struct kv_attr *attr = &touched->attrs[reply->touched_count];
         if (touched->ids[i] == told)
             continue;
-        if (node)
+        if (node && exec_may_see(exec, node))
             exec_fill_attr(exec, node, attr);
         else
             *attr = (struct kv_attr){.id = touched->ids[i]};

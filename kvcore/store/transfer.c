@@ -96,6 +96,8 @@ int transfer_begin(struct exec *exec, uint32_t to)
                             .session = exec->session->lasting ? exec->session->id : 0,
                             .message = exec->session->message};
     bool is_long = node_stored_bytes(from.node) > FIRST_PIECE_BYTES;
+    if (exec->user)
+        strcpy(intent.user, exec->user->name);
     intent.floor = floor_of(&store->state.placement, &intent);
     rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
     exec_end(exec);
@@ -151,6 +153,7 @@ int transfer_pack(const struct store *store, const struct intent *intent, uint64
     carry->id = node ? node->id : 0;
     carry->position = position;
     carry->target = intent->target;
+    carry->user = bytes_of(intent->user);
     carry->noreplace = intent->noreplace;
     carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;
     carry->effects = bytes_make(bytes->data, effects_len);
@@ -263,16 +266,24 @@ bool transfer_is_open(const struct exec *exec)
     return false;
 }
 
-int transfer_verdict(struct exec *exec)
+static struct verdict *find_verdict(const struct exec *exec)
 {
-    const struct kv_request *request = exec->request;
     struct buf *all = &exec->store->cluster.verdicts;
     if (all->len == 0) /* its data may be NULL */
-        return TRANSFER_UNKNOWN;
+        return NULL;
     struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;
     while (verdict < end && (verdict->session != exec->session->id || verdict->message != exec->session->message))
         verdict++;
-    if (verdict == end)
+    return verdict < end ? verdict : NULL;
+}
+
+bool transfer_has_verdict(const struct exec *exec) { return find_verdict(exec); }
+
+int transfer_verdict(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct verdict *verdict = find_verdict(exec);
+    if (!verdict)
         return TRANSFER_UNKNOWN;
     verdict->session = 0;
     if (!verdict->error) {

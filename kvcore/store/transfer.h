@@ -42,6 +42,8 @@ bool transfer_is_readable(const struct store *store, const struct intent *intent
 
 enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
 
+/* Has a transfer for the running request ended? */
+bool transfer_has_verdict(const struct exec *exec);
 /* If a transfer for the running request has ended, fills the reply: TRANSFER_ANSWERED, or the error. */
 int transfer_verdict(struct exec *exec);
 

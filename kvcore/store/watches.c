@@ -2,7 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/warden.h"
 #include "kvcore/tree/key.h"
 
 #include <stdlib.h>
@@ -12,6 +12,7 @@ enum { WATCH_IDLE_INDEXES = 16384, WATCH_IDLE_MS = 10000, SCAN_MAX = 1 << 16 };
 
 /* What a watcher asks for. */
 struct question {
+    const struct session *session;
     uint64_t since;
     uint32_t limit;
     bool takes_marks; /* else the answers end where the shard has given slots away */
@@ -41,12 +42,45 @@ struct watch {
 /* The history's id as clients see it. They send it back, and some languages have only doubles for numbers. */
 static uint64_t told_id(uint64_t id) { return id & ((1ull << 53) - 1); }
 
-static bool concerns(const struct question *question, const struct history_event *event)
+static bool is_watched(const struct question *question, const struct history_event *event)
 {
     for (size_t i = 0; i < question->count; i++)
         if (history_concerns(event, question->prefixes[i]))
             return true;
     return false;
+}
+
+static bool is_visible(const struct user *user, struct bytes key, bool is_dir)
+{
+    return rights_at(&user->rights, key) >= (is_dir ? RIGHT_PASS : RIGHT_READ);
+}
+
+/* Does the event concern the watcher? Then *ret_seen is the event as its user may see it: of a rename with one hidden
+ * end, only that the other name has come or gone. */
+static bool concerns(const struct question *question, const struct history_event *event, struct history_event *ret_seen)
+{
+    const struct user *user = question->session->restricted;
+    *ret_seen = *event;
+    if (!user)
+        return is_watched(question, event);
+    bool has_key = is_visible(user, event->key, event->dir);
+    bool has_to = event->to.len && is_visible(user, event->to, event->dir);
+    if (!event->to.len || has_key == has_to)
+        return has_key && is_watched(question, event);
+    ret_seen->key = ret_seen->to = has_key ? event->key : event->to;
+    bool watched = is_watched(question, ret_seen);
+    ret_seen->kind = has_to || event->kind == HISTORY_EXCHANGE ? HISTORY_CREATE : HISTORY_REMOVE;
+    ret_seen->to = (struct bytes){0};
+    return watched;
+}
+
+static int check_rights(const struct question *question, struct kv_reply *reply)
+{
+    const struct user *user = question->session->restricted;
+    for (size_t i = 0; user && i < question->count; i++)
+        if (!is_visible(user, question->prefixes[i], true))
+            return warden_refuse(reply, KV_OP_WATCH, user, RIGHT_READ, question->prefixes[i]);
+    return 0;
 }
 
 /* --- answers --- */
@@ -114,7 +148,7 @@ static int gather(struct watches *watches, const struct question *question, stru
 {
     struct history *history = &watches->store->state.history;
     struct history_place place;
-    struct history_event event;
+    struct history_event event, visible;
     size_t count = 0, bytes = 0, seen = 0;
     uint64_t index = question->since;
     int rc = history_find(history, question->since, &place);
@@ -129,13 +163,13 @@ static int gather(struct watches *watches, const struct question *question, stru
         index = event.index;
         seen++;
         bool is_mark = event.kind == HISTORY_MARK;
-        if (is_mark ? !question->takes_marks : !concerns(question, &event))
+        if (is_mark ? !question->takes_marks : !concerns(question, &event, &visible))
             continue;
-        rc = is_mark ? add_mark(rows, &event) : add_event(rows, &event);
+        rc = is_mark ? add_mark(rows, &event) : add_event(rows, &visible);
         if (rc < 0)
             return rc;
         count++;
-        bytes += event.key.len + event.to.len;
+        bytes += is_mark ? event.key.len + event.to.len : visible.key.len + visible.to.len;
     }
     *ret_index = history->index;
     return 0;
@@ -170,6 +204,8 @@ static void watch_answer(struct deferred *deferred, struct kv_reply *reply)
     struct watch *watch = (struct watch *)deferred;
     struct store *store = watch->watches->store;
     uint64_t index = 0;
+    if (check_rights(&watch->question, reply) < 0)
+        return;
     int rc = answer(watch->watches, &watch->question, reply, &index);
     if (rc < 0 && !reply->error)
         kv_reply_fail(reply, rc, "watch: %s", error_text(rc));
@@ -243,12 +279,14 @@ static void wake(struct watch *watch, uint64_t index)
     deferred_ready(&watch->deferred);
 }
 
-/* Wakes the requests that watch exactly this key. */
-static void wake_at(struct watches *watches, struct bytes key, uint64_t index)
+/* Wakes the requests that watch exactly this key, and may see the event. */
+static void wake_at(struct watches *watches, const struct history_event *event, struct bytes key, uint64_t index)
 {
+    struct history_event visible;
     struct spots *spots = spots_of(watches, key);
     for (struct spot *spot = LIST_FIRST(spots); spot;) {
-        bool found = bytes_equal(spot->key, key);
+        bool found = bytes_equal(spot->key, key) &&
+                     (!spot->watch->question.session->restricted || concerns(&spot->watch->question, event, &visible));
         if (found)
             wake(spot->watch, index);
         spot = found ? LIST_FIRST(spots) : LIST_NEXT(spot, list); /* the next one may have been removed by wake */
@@ -257,23 +295,24 @@ static void wake_at(struct watches *watches, struct bytes key, uint64_t index)
 
 /* Wakes the requests that watch this key or a directory above it. That takes one lookup for each component, however
  * many requests wait. */
-static void wake_above(struct watches *watches, struct bytes key, uint64_t index)
+static void wake_above(struct watches *watches, const struct history_event *event, struct bytes key, uint64_t index)
 {
-    wake_at(watches, (struct bytes){"", 0}, index);
+    wake_at(watches, event, (struct bytes){"", 0}, index);
     for (size_t i = 1; i < key.len; i++)
         if (key.data[i] == '/')
-            wake_at(watches, (struct bytes){key.data, i}, index);
+            wake_at(watches, event, (struct bytes){key.data, i}, index);
     if (key.len)
-        wake_at(watches, key, index);
+        wake_at(watches, event, key, index);
 }
 
 /* Wakes the requests that the event concerns, or all if it is NULL. */
 static void wake_all(struct watches *watches, const struct history_event *event, uint64_t index)
 {
     struct watch *next;
+    struct history_event visible;
     for (struct watch *watch = TAILQ_FIRST(&watches->waiting); watch; watch = next) {
         next = TAILQ_NEXT(watch, list);
-        if (!event || concerns(&watch->question, event))
+        if (!event || concerns(&watch->question, event, &visible))
             wake(watch, index);
     }
 }
@@ -293,9 +332,9 @@ static void tell(struct watches *watches, struct history_place place, uint64_t i
             wake_all(watches, &event, index);
             continue;
         }
-        wake_above(watches, event.key, index);
+        wake_above(watches, &event, event.key, index);
         if (event.to.len)
-            wake_above(watches, event.to, index);
+            wake_above(watches, &event, event.to, index);
     }
     if (rc < 0)
         wake_all(watches, NULL, index);
@@ -450,13 +489,17 @@ int exec_WATCH(struct exec *exec)
     int rc = check_prefixes(exec, prefixes);
     if (rc < 0)
         return rc;
-    struct question question = {.since = request->options & KV_OPT_SINCE ? request->offset
+    struct question question = {.session = exec->session,
+                                .since = request->options & KV_OPT_SINCE ? request->offset
                                                                          : watches->store->state.history.index,
                                 .limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT,
                                 .takes_marks = request->options & KV_OPT_MAP,
                                 .count = request->node_count ? request->node_count : 1,
                                 .prefixes = prefixes};
     question.limit = question.limit < LISTING_MAX ? question.limit : LISTING_MAX;
+    rc = check_rights(&question, exec->reply);
+    if (rc < 0)
+        return rc;
     uint64_t named = told_id(request->if_version);
     if (request->options & KV_OPT_HISTORY && named != watches->id && named != watches->former_id)
         return kv_reply_fail(
@@ -517,6 +560,14 @@ void watches_rename(struct watches *watches, uint64_t id)
     watches_go_on(watches);
     watches->former_id = watches->id;
     watches->id = told_id(id);
+}
+
+void watches_wake_session(struct session *session)
+{
+    struct deferred *deferred;
+    LIST_FOREACH(deferred, &session->deferred.all, of_session)
+        if (deferred->kind == &watch_kind && !deferred->ready)
+            wake((struct watch *)deferred, ((struct watch *)deferred)->watches->told_index);
 }
 
 void watches_go_on(struct watches *watches) { wake_all(watches, NULL, watches->told_index); }

@@ -49,6 +49,8 @@ void watches_close(struct watches *watches);
 void watches_continue(struct watches *watches, uint64_t id);
 /* The history has this id from now on. All who wait are answered, and so learn it; the former one is still accepted. */
 void watches_rename(struct watches *watches, uint64_t id);
+/* Answers the waiting requests of a session whose rights have changed. */
+void watches_wake_session(struct session *session);
 /* The store has another history, which goes on behind that of before: answers all who wait, so that they ask again. */
 void watches_go_on(struct watches *watches);
 

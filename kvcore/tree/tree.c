@@ -126,10 +126,16 @@ static int expand(struct tree_place *place, const struct node *link, struct byte
     return 0;
 }
 
+static inline int ask(struct tree_guard *guard, enum tree_step step, struct bytes name)
+{
+    return guard ? guard->on_step(guard, step, name) : 0;
+}
+
 /* Cuts off the next component that is a name. 1, or 0 at the end. In a symlink's target a component may also be empty,
  * "." or "..": these are walked here. -EXDEV above the root, where a mount would find the file system that it is
  * mounted on. */
-static int next_name(const struct tree *tree, struct node **dir, struct bytes *rest, struct bytes *ret_name)
+static int next_name(const struct tree *tree, struct tree_guard *guard, struct node **dir, struct bytes *rest,
+                     struct bytes *ret_name)
 {
     struct bytes name;
     while (key_next(rest, &name)) {
@@ -141,6 +147,9 @@ static int next_name(const struct tree *tree, struct node **dir, struct bytes *r
         }
         if (*dir == tree->root)
             return -EXDEV;
+        int rc = ask(guard, TREE_STEP_UP, name);
+        if (rc < 0)
+            return rc;
         *dir = node_dir_dentry(*dir)->dir;
     }
     return 0;
@@ -167,19 +176,27 @@ static int check_missing(struct bytes rest)
 
 int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place)
 {
-    return tree_walk_within(tree, NULL, key, follow, now_ns, ret_place);
+    return tree_walk_guarded(tree, NULL, NULL, key, follow, now_ns, ret_place);
 }
 
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
                      int64_t now_ns, struct tree_place *ret_place)
 {
+    return tree_walk_guarded(tree, slots, NULL, key, follow, now_ns, ret_place);
+}
+
+int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
+                      bool follow, int64_t now_ns, struct tree_place *ret_place)
+{
     struct node *dir = tree->root;
     struct bytes rest = key, name;
     unsigned followed = 0;
     int rc;
-    while ((rc = next_name(tree, &dir, &rest, &name)) > 0) {
+    while ((rc = next_name(tree, guard, &dir, &rest, &name)) > 0) {
         if (name.len > NAME_BYTES_MAX) /* possible in a symlink's target */
             return -ENAMETOOLONG;
+        if ((rc = ask(guard, TREE_STEP_DOWN, name)) < 0)
+            return rc;
         if (followed && slots && dir == tree->root && !slot_set_has(slots, key_slot(name))) {
             ret_place->name = name;
             ret_place->rest = rest;
@@ -194,6 +211,8 @@ int tree_walk_within(const struct tree *tree, const struct slot_set *slots, stru
             if (++followed > SYMLINK_DEPTH_MAX)
                 return -ELOOP;
             rc = expand(ret_place, node, &rest);
+            if (rc == 0)
+                rc = ask(guard, TREE_STEP_LINK, (struct bytes){0});
             if (rc < 0)
                 return rc;
             continue;

@@ -85,6 +85,21 @@ int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t no
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
                      int64_t now_ns, struct tree_place *ret_place);
 
+/* Is told of each step of a walk before it is taken. A negative result ends the walk with that error. */
+enum tree_step {
+    TREE_STEP_DOWN, /* `name` is about to be looked up */
+    TREE_STEP_UP,   /* ".." in a symlink's target */
+    TREE_STEP_LINK, /* the last name is a symlink: the walk goes on in its directory */
+};
+
+struct tree_guard {
+    int (*on_step)(struct tree_guard *guard, enum tree_step step, struct bytes name);
+};
+
+/* As tree_walk_within, with a guard. */
+int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
+                      bool follow, int64_t now_ns, struct tree_place *ret_place);
+
 /* dir_fetch for the last component of a key. Does nothing if there is a symlink on the way. */
 void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left);
 

@@ -134,6 +134,7 @@ void sim_end(void)
         user_close(user);
     for (unsigned number = 1; number <= SIM_SHARDS_MAX && universe.shards[number]; number++)
         sim_shard_close(universe.shards[number]);
+    users_free(universe.table);
     for (size_t i = 0; i < heap_count(); i++)
         free(heap()[i].bytes);
     for (size_t i = 0; i < universe.blocks.len / sizeof(void *); i++)

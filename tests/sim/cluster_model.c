@@ -110,6 +110,45 @@ static struct file file_of(const struct state *state, const struct call *call)
     return (struct file){0};
 }
 
+/* A file with several names has the best right among them, by each name that the user can see. */
+static bool may_change(const struct call *call, unsigned place, const struct file *file)
+{
+    return !(call->hidden >> place & 1) && (file->names | 1u << place) & ~(call->hidden | call->read_only);
+}
+
+static bool is_permitted(const struct state *state, const struct call *call, const struct file *file)
+{
+    unsigned barred = call->hidden | call->read_only, here = 1u << call->place, there = 1u << call->other;
+    switch (call->kind) {
+    case CALL_LAPSE:
+    case CALL_FIND:
+    case CALL_INCR:
+        return true;
+    case CALL_READ:
+    case CALL_GETXATTR:
+    case CALL_STAT:
+    case CALL_EXISTS:
+        return !(call->hidden & here);
+    case CALL_COPY:
+        return !(call->hidden & here) && may_change(call, call->other, &state->files[call->other]);
+    case CALL_EXPIRE:
+        return !(barred & (here | file->names));
+    case CALL_UNLINK:
+    case CALL_PUBLISH:
+    case CALL_MKDIR:
+    case CALL_RMDIR:
+        return !(barred & here);
+    case CALL_RENAME:
+    case CALL_NOREPLACE:
+    case CALL_EXCHANGE:
+        return !(barred & (here | there));
+    case CALL_LINK:
+        return may_change(call, call->place, file) && !(barred & there);
+    default:
+        return may_change(call, call->place, file);
+    }
+}
+
 static bool succeeds(const struct state *state, const struct call *call, const struct file *file)
 {
     bool is_free = !state->files[call->other].names;
@@ -124,6 +163,8 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     case CALL_MKDIR:
     case CALL_RMDIR:
         return (state->dirs >> call->place & 1) == (call->kind == CALL_RMDIR);
+    case CALL_FIND:
+        return file->names & ~call->hidden;
     case CALL_GETXATTR:
         return file->xattr;
     case CALL_COPY:
@@ -215,6 +256,13 @@ static bool step(struct state *state, const struct call *call)
 {
     struct file file = file_of(state, call);
     bool must_work = call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_PUBLISH;
+    /* The shard of the source may meet another error before that of the target is asked. */
+    bool has_two_ends = call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
+    bool fails_early = has_two_ends && (call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV);
+    if (!fails_early && is_permitted(state, call, &file) == (call->outcome == CALL_REFUSED))
+        return false;
+    if (call->outcome == CALL_REFUSED)
+        return true;
     if (call->outcome == CALL_EXDEV)
         return !must_work || call->meets_move || __builtin_popcountll(file.names) > 1;
     if (call->outcome == CALL_UNCERTAIN) {
@@ -242,8 +290,8 @@ static bool changes_nothing(const struct state *state, const struct call *call)
 {
     if (call->outcome == CALL_DONE && (call->kind == CALL_STAT || call->kind == CALL_FIND))
         return file_of(state, call).times;
-    return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->kind == CALL_READ ||
-           call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
+    return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->outcome == CALL_REFUSED ||
+           call->kind == CALL_READ || call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
 }
 
 static bool go_on(struct order *order, const struct state *state, size_t first, uint64_t placed);

@@ -55,8 +55,8 @@ enum call_kind {
         CALL_KINDS
 };
 
-/* UNCERTAIN: its shard was removed, and failed, before it answered. */
-enum call_outcome { CALL_DONE, CALL_FAILED, CALL_EXDEV, CALL_UNCERTAIN };
+/* REFUSED: for lack of a right. UNCERTAIN: its shard was removed, and failed, before it answered. */
+enum call_outcome { CALL_DONE, CALL_FAILED, CALL_EXDEV, CALL_UNCERTAIN, CALL_REFUSED };
 
 /* What `stat` has told. */
 struct sight {
@@ -71,7 +71,8 @@ struct call {
     unsigned client, place, other, cell;
     uint64_t number, id;
     int64_t begun_ms, ended_ms;
-    bool meets_move; /* slots were moving meanwhile */
+    unsigned hidden, read_only; /* the places that its user may not see, or only read: a bit for each */
+    bool meets_move;            /* slots were moving meanwhile */
     enum call_outcome outcome;
     uint64_t answer; /* a cell's number, UINT64_MAX behind the file's end; a counter; an xattr; a version */
     struct sight sight;

@@ -142,6 +142,8 @@ extern struct universe {
         uint32_t digest;
     } frozen[SIM_TOPS]; /* what the source had below each name when it last froze that */
     struct actor users[SIM_USERS];
+    struct users *table; /* NULL: everybody may do everything */
+    uint64_t dir_ids[DIRS];
     struct buf calls, births, ballast;
     uint64_t last_number;
 } universe;
@@ -234,6 +236,10 @@ void user_close(struct actor *user);
 /* The names in the root; the first TOP_PLACES are places. */
 extern const char *const sim_tops[SIM_TOPS];
 
+/* Gives all users but the second rights for some places only. The ballast must be loaded. */
+void users_restrict(struct primary *primary);
+/* NULL: it is no client's host, or one that may do everything. */
+const struct user *users_login_of(const struct host *host);
 void user_start(struct actor *user);
 /* `leg` has an answer that may be cached. */
 void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply);

@@ -161,14 +161,27 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
         users_prolong((now_ns - carry.timeline_ns) / 1000000);
 }
 
+/* Lets the request point into `bytes`. */
+static void strip_user(struct kv_request *request, struct buf *bytes)
+{
+    struct carry carry;
+    CHECK(carry_decode(request->value, &carry) == 0);
+    carry.user.len = 0;
+    CHECK(carry_encode(bytes, &carry) == 0);
+    request->value = buf_bytes(bytes);
+}
+
 static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
 {
     struct primary *primary = line->primary;
     struct message message;
     struct kv_reply reply = {0};
+    struct buf stripped = {0};
     CHECK(message_decode(universe.decoder, frame, &message) == 0 && message.error == 0);
     line->session->message = message.type == MESSAGE_REQUEST ? message.id : 0;
     allow_for_delay(&primary->store, &message.request);
+    if (universe.flaw == CLUSTER_CARRIES_NO_USER && message.request.op == KV_OP_CARRY)
+        strip_user(&message.request, &stripped);
     struct store_outcome outcome = store_execute(&primary->store, line->session, &message.request, &reply);
     if (outcome.session)
         take_session(line, outcome.session);
@@ -188,6 +201,7 @@ static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
     } else if (message.type == MESSAGE_REQUEST) {
         answer(line, message.id, &reply, &outcome);
     }
+    buf_close(&stripped);
 }
 
 static void unpark(struct primary *primary)
@@ -214,6 +228,8 @@ void primary_receive(struct line *line, struct bytes message)
     }
     if (!line->session) {
         store_session_begin(&primary->store, line->session = &line->own);
+        if (universe.flaw != CLUSTER_FORGETS_USER || primary->shard->epoch == 1)
+            store_session_login(&primary->store, line->session, users_login_of(line->host));
         line->session->connection = line;
         LIST_INSERT_HEAD(&primary->lines, line, of_primary);
     }

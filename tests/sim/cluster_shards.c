@@ -194,6 +194,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->coherence = &primary->coherence;
     store->backing = &primary->backing;
     store->shared = true;
+    store_use_users(store, universe.table);
     recorder_open(&primary->recorder, store, 0, on_record);
     CHECK((primary->mover = mover_new(store, &primary->io, chance_next(&universe.chance))));
     universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);

@@ -5,6 +5,7 @@
 #include <xxhash.h>
 
 enum { LINKED_TOP = 0, LINKED_DEEP = DEEP_PLACE + 1, KNOWN_IDS = 6, THINK_MS = 12, EXPIRY_SLACK_MS = 30 };
+enum { BALLAST_TOPS = 3 }; /* the last of sim_tops; no restricted user sees them */
 
 const char *const sim_tops[SIM_TOPS] = {"f0", "f1", "f2", "f3", "f4", "f5", "d0", "d1",
                                         "d2", "l0", "l1", "c0", "c1", "b0", "b1", "b2"};
@@ -25,7 +26,7 @@ static uint32_t owner_of(unsigned place) { return universe.map->owners[key_slot(
 static const char *describe(const struct call *call)
 {
     static char text[256];
-    static const char *const outcomes[] = {"done", "failed", "EXDEV", "uncertain"};
+    static const char *const outcomes[] = {"done", "failed", "EXDEV", "uncertain", "refused"};
     snprintf(text, sizeof text,
              "user %u, %" PRId64 " to %" PRId64 ": %s %s (%s, cell %u, number %" PRIu64 ", id %" PRIx64 ") %s: %" PRId64
              ", id %" PRIx64 " version %" PRIu64 " size %" PRIu64 " nlink %u times %04x",
@@ -40,6 +41,57 @@ static void note(const struct call *call)
     if (universe.tells)
         universe_say("%s", describe(call));
     CHECK(buf_append(&universe.calls, call, sizeof *call) == 0);
+}
+
+/* --- rights ------------------------------------------------------------------------------------------------------- */
+
+/* A letter for each place: write, read, or hidden. */
+static const char *const rights[SIM_USERS] = {"wwwwr-w-rwwr", NULL, "r-wwww-ww-ww", "wr-rww-r-rww"};
+
+/* The places with this letter. */
+static unsigned places_of(const struct actor *user, char letter)
+{
+    unsigned bits = 0;
+    for (unsigned place = 0; universe.table && rights[user->number] && place < PLACES; place++)
+        bits |= (unsigned)(rights[user->number][place] == letter) << place;
+    return bits;
+}
+
+static void add_rights(struct buf *text, unsigned place, const char *right)
+{
+    unsigned dir = place % DIRS;
+    if (place < TOP_PLACES)
+        CHECK(buf_printf(text, " %s=%s", right, places[place]) == 0);
+    else if (place < DEEP_PLACE)
+        CHECK(buf_printf(text, " %s=d%u/a %s=d%u/e", right, dir, right, dir) == 0);
+    else
+        CHECK(buf_printf(text, " %s=%s", right, subtrees[place]) == 0);
+}
+
+void users_restrict(struct primary *primary)
+{
+    struct buf text = {0};
+    char why[ERROR_TEXT_BYTES];
+    for (unsigned number = 0; number < SIM_USERS; number++) {
+        CHECK(buf_printf(&text, "\nuser%u $1$$0123456789012345678901 read=l* write=c* write=d2/c write=d0/x write=d1/x",
+                         number) == 0);
+        for (unsigned place = 0; rights[number] && place < PLACES; place++)
+            if (rights[number][place] != '-')
+                add_rights(&text, place, rights[number][place] == 'w' ? "write" : "read");
+    }
+    CHECK(users_parse(buf_bytes(&text), &universe.table, why, sizeof why) == 0);
+    buf_close(&text);
+    store_use_users(&primary->store, universe.table);
+    for (unsigned dir = 0; dir < DIRS; dir++)
+        universe.dir_ids[dir] = tree_lookup(primary->store.state.tree->root, bytes_of(sim_tops[TOP_PLACES + dir]))->id;
+}
+
+const struct user *users_login_of(const struct host *host)
+{
+    for (unsigned number = 0; number < SIM_USERS; number++)
+        if (host == &universe.users[number].host && rights[number])
+            return users_at(universe.table, number);
+    return NULL;
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -60,6 +112,8 @@ static struct kv_ref ref_of(const struct actor *user, unsigned place, bool follo
     if (follows && (place == LINKED_TOP || place == LINKED_DEEP) && sim_below(2))
         return key(place == LINKED_TOP ? "l0" : "l1");
     const char *name = places[place];
+    if (universe.table && user->is_mount && place >= TOP_PLACES && place < DEEP_PLACE)
+        return kv_ref_name(universe.dir_ids[place % DIRS], bytes_of("a"));
     return user->is_mount && !strchr(name, '/') ? kv_ref_name(ROOT_ID, bytes_of(name)) : key(name);
 }
 
@@ -201,19 +255,23 @@ static void take_page(struct actor *user, const struct kv_reply *reply)
 static void note_listing(struct call call)
 {
     uint64_t listed = call.answer;
-    if (listed >> TOP_PLACES != (1u << (SIM_TOPS - TOP_PLACES)) - 1)
-        universe_fail("the root's listing lacks a name that was always there");
+    unsigned shown = call.hidden ? SIM_TOPS - BALLAST_TOPS : SIM_TOPS;
+    if (listed >> TOP_PLACES != (1u << (shown - TOP_PLACES)) - 1)
+        universe_fail("the root's listing lacks a name that was always there, or shows a hidden one");
     call.kind = CALL_EXISTS;
     for (call.place = 0; call.place < TOP_PLACES; call.place++) {
-        call.outcome = listed >> call.place & 1 ? CALL_DONE : CALL_FAILED;
+        call.outcome = listed >> call.place & 1        ? CALL_DONE
+                       : call.hidden >> call.place & 1 ? CALL_REFUSED
+                                                       : CALL_FAILED;
         note(&call);
     }
 }
 
+/* A restricted user's lock ends when the file is renamed out of reach. */
 static void note_lock(struct actor *user)
 {
     for (const struct actor *other = universe.users; other < universe.users + SIM_USERS; other++)
-        if (other->locked == user->call.id)
+        if (other->locked == user->call.id && !users_login_of(&other->host))
             universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
     user->locked = user->call.id;
     universe.result.counts.locks++;
@@ -260,6 +318,8 @@ static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
         return universe.result.counts.removed && call->ended_ms - call->begun_ms >= CLIENT_REMOVED_MS;
+    if (error == -EACCES)
+        return call->hidden && call->kind != CALL_LIST;
     if (call->kind == CALL_CHURN)
         return error >= KV_ERROR_END && error != -EIO && error != -ESTALE && error != -EPROTO;
     if (error == -EXDEV)
@@ -320,6 +380,9 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
     call->ended_ms = universe.now_ms;
     call->meets_move |= universe.move_begun_ms >= call->begun_ms;
     call->outcome = !reply->error ? CALL_DONE : reply->error == -EXDEV ? CALL_EXDEV : CALL_FAILED;
+    if (reply->error == -EACCES && call->kind != CALL_FIND)
+        call->outcome = CALL_REFUSED;
+    universe.result.counts.refused += call->outcome == CALL_REFUSED;
     if (reply->error == KV_UNCERTAIN)
         call->outcome = CALL_UNCERTAIN;
     if (reply->error == KV_UNCERTAIN && call->kind == CALL_EXPIRE)
@@ -416,6 +479,8 @@ static struct call choose(struct actor *user)
     struct call call = {.kind = any_kind(), .client = user->number, .begun_ms = universe.now_ms};
     if (user->number == 0 && sim_below(100) < universe.looking) /* so that its cache lives long */
         call.kind = CALL_STAT;
+    call.hidden = places_of(user, '-');
+    call.read_only = places_of(user, 'r');
     call.place = any_place();
     call.other = any_place();
     call.cell = sim_below(2) ? 0 : sim_below(CELLS);

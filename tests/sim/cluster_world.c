@@ -52,6 +52,8 @@ void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct
     sim_begin(seed, flaw, tells);
     choose_weather();
     checks_load_ballast(sim_shard_new(1)->primary);
+    if (seed % 2)
+        users_restrict(universe.shards[1]->primary);
     operator_found(1);
     universe.is_stormy = universe.is_working = true;
     for (unsigned number = 0; number < SIM_USERS; number++) {

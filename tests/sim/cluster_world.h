@@ -10,6 +10,8 @@
  *           without a lease; lines break, hosts are cut off, the register is late or silent
  *   CALM    no faults: all calls are answered, all moves end, and then one more move succeeds
  *
+ * In worlds with an odd seed, three of the four users may write some places, read others, and not see the rest.
+ *
  * CHECKED: all answers, also those from caches, are those of one store (cluster_model.h); no lock and no id is given
  * twice; a slot is served by at most one shard, and in the end by one; a move's target has every attribute and byte
  * that its source has frozen; nothing is left where it does not belong; a store equals the one that its records make,
@@ -25,15 +27,17 @@
  * `simulate_cluster --flaws` prints new ones. */
 #define CLUSTER_FLAW_LIST(X)                                                                                           \
     X(ANSWERS_EARLY, 2, "a client is answered before the record is committed")                                         \
-    X(CARRIES_EARLY, 5, "another shard is answered before the record is committed")                                    \
+    X(CARRIES_EARLY, 2, "another shard is answered before the record is committed")                                    \
     X(ALWAYS_SAFE, 2, "the mover is told that a freeze or an intent is safe at once")                                  \
-    X(LOSES_RECORD, 1, "a new primary lacks committed records")                                                        \
+    X(LOSES_RECORD, 2, "a new primary lacks committed records")                                                        \
     X(SWAPS_ANY_VERSION, 2, "the register takes a swap that expects an older version")                                 \
-    X(DROPS_RECALLS, 2, "a mount acknowledges a recall and keeps its cache")                                           \
-    X(REPEATS_AS_NEW, 2, "a change without an answer is sent again under a new id")                                    \
-    X(CLAIMS_NO_LOCK, 1, "a mount does not claim its lock at a new primary")                                           \
+    X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
+    X(REPEATS_AS_NEW, 1, "a change without an answer is sent again under a new id")                                    \
+    X(CLAIMS_NO_LOCK, 6, "a mount does not claim its lock at a new primary")                                           \
     X(NO_STAMP, 2, "ESTALE comes without its stamp, so that nobody seeks")                                             \
-    X(NEVER_UNPARKS, 1, "a request that waits for a slot is not run again")
+    X(NEVER_UNPARKS, 2, "a request that waits for a slot is not run again")                                            \
+    X(CARRIES_NO_USER, 5, "the target of a rename between shards is not told whose it is")                             \
+    X(FORGETS_USER, 1, "a new primary lets a user do everything")
 
 enum cluster_flaw {
     CLUSTER_SOUND,
@@ -53,6 +57,7 @@ struct cluster_flaw_info {
     X(calls, "calls answered and checked")                                                                             \
     X(cached, "of them from a cache")                                                                                  \
     X(renames, "renames between shards")                                                                               \
+    X(refused, "calls refused for lack of a right")                                                                    \
     X(locks, "locks granted")                                                                                          \
     X(parked, "requests that waited for a slot or a file")                                                             \
     X(moves, "moves begun")                                                                                            \

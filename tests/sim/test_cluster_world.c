@@ -14,7 +14,7 @@ static void a_cluster_behaves_as_one_store(void **state)
 {
     struct chance chance = chance_start("test_cluster_world");
     struct cluster_result result;
-    uint64_t moved = 0, renames = 0, failovers = 0;
+    uint64_t moved = 0, renames = 0, failovers = 0, refused = 0;
     (void)state;
     for (int i = 0; i < SOUND_SEEDS; i++) {
         uint64_t seed = chance_next(&chance);
@@ -23,9 +23,10 @@ static void a_cluster_behaves_as_one_store(void **state)
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);
         moved += result.counts.moved;
         renames += result.counts.renames;
+        refused += result.counts.refused;
         failovers += result.counts.failovers;
     }
-    assert_true(moved > 2 * SOUND_SEEDS && renames > SOUND_SEEDS && failovers > SOUND_SEEDS);
+    assert_true(moved > 2 * SOUND_SEEDS && renames > SOUND_SEEDS && failovers > SOUND_SEEDS && refused > SOUND_SEEDS);
 }
 
 /* A change of the product may move a flaw's first seed. Later ones are tried then. */

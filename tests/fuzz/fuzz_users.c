@@ -1,0 +1,34 @@
+/* Reads any text as a users file. It must be refused with its line, or give users whose rights hold for their own
+ * prefixes. */
+#include "kvcore/access/users.h"
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/tree/key.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static void check_grant(const struct rights *rights, const struct grant *grant)
+{
+    struct bytes name;
+    bool is_open;
+    if (grant_is_below(grant, (struct bytes){0}, &name, &is_open))
+        CHECK(is_open || (name_check(name, NULL) == 0 && rights_at(rights, name) != RIGHT_NONE));
+    if (!grant->is_open)
+        CHECK(key_check(grant->prefix, NULL) == 0 && rights_at(rights, grant->prefix) >= grant->right);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    struct users *users = NULL;
+    char why[ERROR_TEXT_BYTES] = "";
+    int rc = users_parse(bytes_make(data, size), &users, why, sizeof why);
+    CHECK(rc == 0 || (rc == -EINVAL && strncmp(why, "line ", 5) == 0));
+    for (size_t i = 0; i < users_count(users); i++) {
+        const struct user *user = users_at(users, i);
+        CHECK(user_name_is_valid(bytes_of(user->name)) && users_find(users, bytes_of(user->name)) == user);
+        for (size_t k = 0; k < user->rights.count; k++)
+            check_grant(&user->rights, &user->rights.grants[k]);
+    }
+    users_free(users);
+    return 0;
+}
