@@ -140,7 +140,9 @@ static const struct door_events door_events = {.on_admit = on_admit, .on_users =
 int server_guard(struct server *server, const struct door_settings *settings, char *why, size_t why_bytes)
 {
     server->store->options.needs_login = settings->password[0];
-    return door_guard(server->door, settings, why, why_bytes);
+    int rc = door_guard(server->door, settings, why, why_bytes);
+    store_use_users(server->store, door_users(server->door));
+    return rc;
 }
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
