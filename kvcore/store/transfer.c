@@ -292,9 +292,8 @@ int transfer_verdict(struct exec *exec)
         fill_reply(verdict, request->op == KV_OP_LINK, kv_tells_touched(request->op, request->options), exec->reply);
         return TRANSFER_ANSWERED;
     }
-    const char *why = strchr(verdict->text, ' '); /* behind "carry:" */
     kv_reply_fail(exec->reply, verdict->error, "%s: %s", kv_op_info(request->op)->name,
-                  why ? why + 1 : error_text(verdict->error));
+                  verdict->text[0] ? verdict->text : error_text(verdict->error));
     exec->reply->stamp = verdict->error == -ESTALE ? gate_stale_stamp(exec->store) : 0;
     return verdict->error;
 }

@@ -281,11 +281,10 @@ int warden_refuse(struct kv_reply *reply, enum kv_op op, const struct user *user
 {
     const char *name = right_name(right < RIGHT_READ ? RIGHT_READ : right);
     if (!key.len)
-        return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there; `kv whoami` shows the rights",
-                             kv_op_info(op)->name, user->name, name);
-    return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' for '%.*s%s'; `kv whoami` shows the rights",
-                         kv_op_info(op)->name, user->name, name, key.len < 128 ? (int)key.len : 128, key.data,
-                         key.len > 128 ? "..." : "");
+        return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there", kv_op_info(op)->name, user->name,
+                             name);
+    return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' for '%.*s%s'", kv_op_info(op)->name,
+                         user->name, name, key.len < 128 ? (int)key.len : 128, key.data, key.len > 128 ? "..." : "");
 }
 
 static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right right)
