@@ -37,6 +37,8 @@ static inline void kernel_attr_changes(struct kernel_attr *kernel) { kernel->lat
 void kernel_attr_seen(struct kernel_attr *kernel, const struct kv_attr *attr, bool leased);
 /* Notes that the lease is over, since others change the node. */
 void kernel_attr_recalled(struct kernel_attr *kernel);
+/* Notes that the kernel may have cached the bytes of a write that has failed. */
+static inline void kernel_attr_unwritten(struct kernel_attr *kernel) { kernel->loose = kernel->behind = true; }
 /* Notes that the kernel is given bytes of the file, or entries of the directory. */
 void kernel_attr_read(struct kernel_attr *kernel, bool directory);
 

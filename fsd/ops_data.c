@@ -71,13 +71,29 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     fs_run(req, finish_read, id_of_ino(ino), &request);
 }
 
+/* The kernel has put the bytes into its cache before it sent them, and may keep them there although the write fails.
+ * The answer cannot wait for the notice, which may need a page that this write has locked. So the next read asks for
+ * the attributes first, and waits there until the pages are gone (refresh.h). */
+static void drop_unwritten(const struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    struct kernel_attr *kernel = fs->backend->shared ? inodes_attr(&fs->inodes, call->id) : NULL;
+    if (kernel)
+        kernel_attr_unwritten(kernel);
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
+    if (fs->notifier && inodes_paged(&fs->inodes, call->id))
+        notifier_range(fs->notifier, call->id, call->offset, call->size);
+}
+
 /* write: write, or err */
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error)
+    if (reply->error) {
+        drop_unwritten(call);
         fuse_reply_err(call->req, fs_errno(call, reply->error));
-    else
+    } else {
         fuse_reply_write(call->req, call->size);
+    }
     return NULL;
 }
 
