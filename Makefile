@@ -96,7 +96,7 @@ help:
 	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
 	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
 	@echo 'make coherence SECONDS=n SEED=n   what several mounts and key clients see at once must be explained;'
-	@echo '                FAULTS="stop cut link server mount" for some of these meanwhile'
+	@echo '                FAULTS="stop cut link server mount" for some of these meanwhile; USERS=yes'
 	@echo 'make stress SECONDS=n      fio, dbench, bonnie++ and stress-ng on the mounts; ON="embedded fio" for a part'
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
 	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
@@ -133,13 +133,13 @@ differ: all
 
 # FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
 # (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over. LEASE=n: in seconds.
-# SHARDS=3 REPLICAS=1 FAULTS="move primary": on a cluster; with PROXY=yes through kvproxy.
+# SHARDS=3 REPLICAS=1 FAULTS="move primary": on a cluster; with PROXY=yes through kvproxy. USERS=yes: by users with different rights.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
-		$(if $(FAULTS),--faults $(FAULTS))
+		$(if $(USERS),--users) $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" runs a part.
 stress: all

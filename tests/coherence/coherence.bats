@@ -21,6 +21,10 @@ act() {
     act --seconds 5
 }
 
+@test "... also when they are users with different rights" {
+    act --seconds 1.5 --users
+}
+
 @test "... also when a host stands still, or its mount is killed and comes back" {
     act --seconds 4 --lease 0.5 --faults stop mount
 }

@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 
+import users
 from model import HELD, is_in_root, key_in
 
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -34,13 +35,14 @@ class Mount:
         # 1: the processes on it are to make no calls; -1: they may again, and it has been killed before
         self.resting = multiprocessing.Value("b", 0, lock=False)
         self.was_killed = False
+        self.user = users.user_of(len(rig.mounts)) if rig.has_users else ""
         self.busy = []  # of each of them: it makes one
         os.mkdir(self.path)
         self.start()
 
     def start(self):
         device = os.stat(self.rig.folder).st_dev
-        command = [f"{BIN}/kvfs", "-f", self.rig.address_for(self.namespace), self.path]
+        command = [f"{BIN}/kvfs", "-f", self.rig.address_as(self.user, self.namespace), self.path]
         if self.namespace:  # not `ip netns exec`, which has mounts of its own
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.rig.log)
@@ -105,6 +107,7 @@ class Node:
         rig = self.rig
         command = [f"{BIN}/kvcored", "--listen", self.address, "--lease", f"{rig.lease_s * 1000:.0f}ms",
                    "--dir", f"{rig.folder}/data{self.number}", "--password-file", f"{rig.folder}/password"]
+        command += rig.users_option()
         if rig.namespace:
             command += ["--listen", f"{rig.namespace.here}:{self.ports[1]}"]
         if rig.replicas and not rig.watched:  # an acknowledged change is with two of them
@@ -135,6 +138,7 @@ class Node:
 
 class Rig:
     shards = ()  # see shards.py
+    has_users = False  # see users.py
 
     def __init__(self, mounts, lease_s, link=False, replicas=0, watched=False):
         self.folder = tempfile.mkdtemp(prefix="kvfs-coherence.")
@@ -159,6 +163,11 @@ class Rig:
     def write_password(self):
         with open(f"{self.folder}/password", "w", encoding="ascii") as file:
             file.write(PASSWORD)
+        if self.has_users:
+            users.write_file(f"{BIN}/kv", f"{self.folder}/users", PASSWORD)
+
+    def users_option(self):
+        return ["--users-file", f"{self.folder}/users"] * self.has_users
 
     def start_nodes(self):
         self.write_password()
@@ -176,6 +185,7 @@ class Rig:
             path = f"{self.folder}/sentinel{number}"
             with open(f"{path}.conf", "w", encoding="ascii") as file:
                 file.write(f'listen = {{{address}}}\ndir = "{path}"\npassword = {PASSWORD}\n'
+                           + f'users-file = "{self.folder}/users"\n' * self.has_users +
                            f"sentinels = {{{','.join(addresses)}}}\n"
                            f"monitor cache {{\nnodes = {{{self.nodes[0].address}}}\n}}\n")
             self.sentinels[address] = subprocess.Popen([f"{BIN}/kvsentinel", "-c", f"{path}.conf"], stdin=subprocess.DEVNULL,
@@ -211,6 +221,9 @@ class Rig:
         places = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
         return f"kv://:{PASSWORD}@" + ",".join(places)
 
+    def address_as(self, user, namespace):
+        return self.address_for(namespace).replace("://:", f"://{user}:")
+
     def all_nodes(self):
         return self.nodes
 
@@ -225,8 +238,8 @@ class Rig:
         env = {**os.environ, "KV_STORE": self.address_for(None)}
         if not is_in_root(name):
             subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
-        for held in HELD:
-            subprocess.run([f"{BIN}/kv", "set", key_in(name, (held,)), ""], env=env, check=True, stdout=subprocess.DEVNULL)
+        for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_beside(name)] * self.has_users:
+            subprocess.run([f"{BIN}/kv", "set", key, ""], env=env, check=True, stdout=subprocess.DEVNULL)
 
     def __exit__(self, kind, error, trace):
         for mount in self.mounts:

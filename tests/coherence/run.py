@@ -8,7 +8,8 @@ changing top-level names; while one runs, the history of the last is checked (se
 cannot be is shown as the few calls that it follows from, and the exit status is 1. A seed gives the same calls again,
 though not their moments: a race may take a few runs to come back. What can go wrong meanwhile is in faults.py.
 
-On a cluster (--shards) two of three rounds have their names in the root itself, so that these lie on different shards.
+On a cluster (--shards) two of three rounds have their names in the root itself, so that these lie on different shards. So
+they have with --users (users.py), of whom none sees the whole root.
 """
 import argparse
 import collections
@@ -22,12 +23,13 @@ import time
 import exclusion
 import faults
 import search
+import users
 from rig import PASSWORD, Rig
 from shards import ClusterRig
+from users import TOPS
 from worker import ByKey, ByMount, ByShard, Worker
 
 ROUND_S = 0.3
-TOPS = 4  # top-level names that the rounds take turns below
 FOREVER_S = 1 << 40
 LOCKS_LEASE_S = 3  # with a shorter lease a mount on a busy machine may reach a new primary too late for its locks
 ANSWER_S = 60  # a call that takes longer is a failure
@@ -44,14 +46,19 @@ class Actors:
     def __init__(self, rig, options):
         self.until = multiprocessing.Value("d", 0, lock=False)
         never = multiprocessing.Value("b", 0, lock=False)
-        makers = [(f"{mount.name}.{i + 1}", ByMount(mount.path, f"{mount.name}{i}"), mount)
+        makers = [(f"{mount.name}.{i + 1}", ByMount(mount.path, f"{mount.name}{i}"), mount, mount.user)
                   for mount in rig.mounts for i in range(options.workers)]
         by_key = ByShard if options.shards and not options.proxy else ByKey
-        makers += [(f"kv.{i + 1}", by_key(rig.key_addresses(), PASSWORD), None) for i in range(options.keys)]
+        for i in range(options.keys):
+            login = {"password": PASSWORD, **({"user": users.user_of(i)} if options.users else {})}
+            makers.append((f"kv.{i + 1}", by_key(rig.key_addresses(), login), None, login.get("user")))
+        self.readers = {who for who, _, _, user in makers if user == "reader"}
         self.pipes = {}
-        for number, (who, by, mount) in enumerate(makers):
+        for number, (who, by, mount, _) in enumerate(makers):
             ours, theirs = multiprocessing.Pipe()
             worker = Worker(who, by, options.seed, number, len(makers), self.until, mount.resting if mount else never)
+            if mount and who in self.readers:
+                worker.leave_out(users.NOT_FOR_READERS)
             if mount:
                 mount.busy.append(worker.busy)
             multiprocessing.Process(target=act, args=(worker, theirs), daemon=True).start()
@@ -73,7 +80,7 @@ class Actors:
             if not pipe.poll(max(self.until.value - time.monotonic(), 0) + ANSWER_S):
                 raise SystemExit(f"{who} has waited for an answer for more than {ANSWER_S} s")
             calls += pipe.recv()
-        return calls
+        return users.without_refused(calls, self.readers)
 
 
 def check_apart(rig, name, fault, calls):
@@ -104,7 +111,7 @@ def check(name, fault, calls, options):
         again = f' FAULTS="{" ".join(options.faults)}"' if options.faults else ""
         again += f" REPLICAS={options.replicas}" * bool(options.replicas) + " SENTINELS=yes" * options.sentinels
         again += f" SHARDS={options.shards}" * bool(options.shards) + " PROXY=yes" * options.proxy
-        again += f" LEASE={options.lease:g}"
+        again += " USERS=yes" * options.users + f" LEASE={options.lease:g}"
         print(f"\nTo look for it again: make coherence SECONDS={options.seconds:g} SEED={options.seed}{again}")
         raise SystemExit(1) from None
 
@@ -121,6 +128,7 @@ def options_of_command_line():
     parser.add_argument("--sentinels", action="store_true", help="three of them watch the store, which needs replicas")
     parser.add_argument("--shards", type=int, default=0, help="the store is a cluster of so many, each with --replicas")
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
+    parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different rights")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"one a round, of these: {' '.join(faults.KINDS)}")
     options = parser.parse_args()
@@ -147,9 +155,11 @@ def rounds(rig, options):
         number += 1
         # Every other round has a new top-level name, which no mount has looked below yet.
         name = f"r{number}" if number % 2 else f"top{number // 2 % TOPS}/r{number}"
-        if options.shards and number % 3:
+        if (options.shards or options.users) and number % 3:
             name = f"r{number}-"
         rig.make_folder(name)
+        if options.users:
+            users.check_listings(rig.mounts, name)
         actors.begin(name)
         fault = striking.strike() if options.faults else ""
         actors.end_soon()
@@ -165,6 +175,7 @@ def main():
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
+    Rig.has_users = options.users
     with ClusterRig(options) if options.shards else Rig(
             options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as rig:
         for name, fault, calls in rounds(rig, options):

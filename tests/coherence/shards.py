@@ -51,7 +51,7 @@ class ClusterRig(Rig):
 
     def start_proxy(self):
         self.proxy = subprocess.Popen([f"{BIN}/kvproxy", "--listen", self.proxy_address, "--password-file",
-                                       f"{self.folder}/password", self.direct()],
+                                       f"{self.folder}/password", *self.users_option(), self.direct()],
                                       stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=self.log, text=True)
         ready = self.proxy.stdout.readline()
         if " ready: " not in ready:

@@ -185,8 +185,8 @@ class ByMount:
 class ByKey:
     """The same as requests of a key client."""
 
-    def __init__(self, addresses, password):
-        self.addresses, self.password, self.server, self.locked = addresses, password, None, None
+    def __init__(self, addresses, login):
+        self.addresses, self.login, self.server, self.locked = addresses, login, None, None
 
     def begin(self, round_name):
         self.top = round_name
@@ -199,7 +199,7 @@ class ByKey:
         while not self.server:
             try:
                 server = Stranger(self.addresses[0])
-                while (problem := server.ask("hello", {"password": self.password})[0]) or (
+                while (problem := server.ask("hello", self.login)[0]) or (
                         problem := server.ask("stat", "")[0]):
                     if problem[0] == "MOVED":
                         raise ConnectionResetError
@@ -259,8 +259,8 @@ class ByKey:
 class ByShard(ByKey):
     """A key client of a cluster, by the rules of docs/protocol.md."""
 
-    def __init__(self, addresses, password):
-        super().__init__(addresses, password)
+    def __init__(self, addresses, login):
+        super().__init__(addresses, login)
         self.peers, self.owners = {}, {}  # a connection by its address; an address by a top-level name
 
     def connect(self):
@@ -271,7 +271,7 @@ class ByShard(ByKey):
         if address not in self.peers:
             try:
                 peer = Stranger(address)
-                if problem := peer.ask("hello", {"password": self.password})[0] or peer.ask("stat", "")[0]:
+                if problem := peer.ask("hello", self.login)[0] or peer.ask("stat", "")[0]:
                     return ["MOVED", "", problem[2], 1], None
             except (TypeError, OSError):
                 return ["MOVED", "", None, 1], None
@@ -344,6 +344,10 @@ class Worker:
         self.on_held = 0  # of the calls, in this round
         self.extra = []  # kinds of calls that this round has more of
         self.locks = "lock" in self.kinds
+
+    def leave_out(self, kinds):
+        self.kinds = [kind for kind in self.kinds if kind not in kinds]
+        self.kinds_held = [kind for kind in self.kinds_held if kind not in kinds]
 
     def next_call(self):
         # In rounds on the held files a lock is kept to the end, so through the round's fault, and the others go on asking.
