@@ -36,7 +36,7 @@ denied() { says 4 'user alice lacks the right|needs the right admin=/' kv --user
     alice export -q "" "$T/out"
     [ "$(find "$T/out" -type f -printf '%P\n' | sort)" = $'config/a\njobs/d/1' ]
     alice import -q "$T/out/jobs" jobs/copy
-    alice dump -q >"$T/dump"
+    alice dump -q "$T/dump"
     alice rm -r jobs/copy
     wait_until has b jobs/d/1 one
     KV_STORE=kv://$(address_of b)
