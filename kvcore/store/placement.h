@@ -27,7 +27,7 @@ enum stage { STAGE_NONE, STAGE_FROZEN, STAGE_ARRIVING, STAGE_ARRIVED };
 
 /* A file that this shard is giving to another. */
 struct intent {
-    uint64_t number; /* rises; the shard's version when it began */
+    uint64_t number; /* rises */
     uint64_t floor;  /* the lowest number of an open intent with the same target at that time */
     uint64_t id;
     uint32_t to;

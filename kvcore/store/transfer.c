@@ -62,6 +62,13 @@ static bool is_early(const struct store *store, const struct node *node)
     return is_closing || store->cluster.rests || placement->intent_count == TRANSFERS_MAX;
 }
 
+/* Both parts only rise. The map's lifts it above the numbers of a shard that had this one's place and lost its disks,
+ * whose receipts others still have. */
+static uint64_t next_number(const struct store *store, uint64_t index)
+{
+    return (store->state.placement.map->version << 36) + state_version(&store->state, index);
+}
+
 static uint64_t floor_of(const struct placement *placement, const struct intent *intent)
 {
     uint64_t floor = intent->number;
@@ -86,7 +93,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
         rc = check_file(exec, &from);
     if (rc < 0 || is_early(store, from.node))
         return rc;
-    struct intent intent = {.number = state_version(&store->state, exec->index),
+    struct intent intent = {.number = next_number(store, exec->index),
                             .id = from.node->id,
                             .to = to,
                             .target = request->target,

@@ -23,6 +23,27 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
     expect_contents(pair, "m/two/f", "second");
 }
 
+static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **state)
+{
+    struct pair *pair = *state;
+    struct side *second = &pair->sides[1];
+    move_key(pair, "far");
+    for (int i = 0; i < 50; i++)
+        put(pair, "far", "first");
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    move_key(pair, "far");
+    side_close(second);
+    side_open(second, pair, 11, 0);
+    pair_tell_map(pair);
+    move_key(pair, "far");
+    second->store.state.placement.lead = 0; /* as if a third shard with few changes had given the slot */
+    put(pair, "far", "second");
+    uint64_t before = second->store.state.index;
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    assert_int_equal(second->store.state.index, before + 2); /* one intent and its end: none was refused as old */
+    expect_contents(pair, "m", "second");
+}
+
 /* --- sessions that come along --- */
 
 static uint64_t field(const struct kv_reply *reply, const char *name)
@@ -283,6 +304,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
+        PAIR_TEST(a_shard_that_begins_anew_is_not_answered_by_its_old_receipts),
         PAIR_TEST(a_session_learns_of_its_lapse_although_it_has_come_along_since),
         PAIR_TEST(a_forgotten_session_is_not_resumed_although_it_has_come_along_since),
         PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
