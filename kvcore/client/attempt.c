@@ -16,6 +16,7 @@ enum {
     PATIENT_MS = 250,    /* ... and later so long */
     STALE_MS = 100,      /* an attempt to connect that is older is begun anew, if the node has become the primary */
     STAND_BY_MS = 150,   /* the longest rest if a new primary would wait for this client */
+    KEPT_MS = 500,       /* for so long a connection with TLS is asked again after it has answered MOVED */
     RETRANSMITS_MAX = 4, /* of one packet, which takes 3 s on a local network */
     HOST_LINES_MAX = 16, /* addresses of one name that are tried */
 };
@@ -62,9 +63,20 @@ static void node_rest(const struct uplink *uplink, struct client_node *node)
     node->due_ms = uplink_now_ms(uplink) + rest_ms(uplink, node);
 }
 
+/* Closes the kept connections to a node; NULL: to all. */
+static void kept_drop(struct uplink *uplink, const struct client_node *node)
+{
+    for (struct line *line = TAILQ_FIRST(&uplink->kept), *next; line; line = next) {
+        next = TAILQ_NEXT(line, list);
+        if (!node || line->node == node)
+            line_drop(line, -ECANCELED);
+    }
+}
+
 void attempts_stop(struct uplink *uplink, const struct line *but)
 {
     struct client_node *node;
+    kept_drop(uplink, NULL);
     for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
         next = TAILQ_NEXT(line, list);
         if (line != but && line != uplink->up)
@@ -97,11 +109,21 @@ void attempts_resume(struct uplink *uplink)
             node->due_ms = uplink_now_ms(uplink) + rest_ms(uplink, node);
 }
 
+/* Takes the connection out of its list. */
+static void line_unlist(struct line *line)
+{
+    if (line->state == LINE_KEPT) {
+        TAILQ_REMOVE(&line->uplink->kept, line, list);
+    } else {
+        TAILQ_REMOVE(&line->uplink->lines, line, list);
+        line->node->lines--;
+    }
+}
+
 void line_drop(struct line *line, int code)
 {
     struct uplink *uplink = line->uplink;
-    TAILQ_REMOVE(&uplink->lines, line, list);
-    line->node->lines--;
+    line_unlist(line);
     line->node = NULL;
     if (uplink->chosen == line) {
         uplink->chosen = NULL;
@@ -112,6 +134,7 @@ void line_drop(struct line *line, int code)
 
 void attempt_cancel(struct uplink *uplink, const struct client_node *node, int code)
 {
+    kept_drop(uplink, node);
     for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
         next = TAILQ_NEXT(line, list);
         if (line->node == node)
@@ -152,6 +175,22 @@ void attempt_fail(struct line *line, int code, bool refused, const char *why)
     blame(node, code, refused, why);
     line_drop(line, code);
     line_ended(line->uplink, node);
+}
+
+void attempt_refused(struct line *line, const struct welcome *welcome)
+{
+    struct uplink *uplink = line->uplink;
+    if (welcome->error != KV_MOVED || !uplink->address.is_secure || uplink->tunnel || uplink->chosen == line) {
+        attempt_fail(line, welcome->error, welcome->refused, welcome->why);
+        return;
+    }
+    blame(line->node, welcome->error, welcome->refused, welcome->why);
+    line_unlist(line);
+    line->state = LINE_KEPT;
+    if (!line->kept_until_ms)
+        line->kept_until_ms = uplink_now_ms(uplink) + KEPT_MS;
+    TAILQ_INSERT_TAIL(&uplink->kept, line, list);
+    line_ended(uplink, line->node);
 }
 
 void attempt_renew(struct uplink *uplink, struct client_node *node)
@@ -243,6 +282,12 @@ static bool may_begin_session(const struct line *line)
            !nodes_shard_nearby(&uplink->nodes, line->node);
 }
 
+static int line_greet_first(struct line *line)
+{
+    const struct uplink *uplink = line->uplink;
+    return line_greet(line, uplink->wants_session && may_begin_session(line), uplink->serves == UPLINK_READER);
+}
+
 static void on_connect(uv_connect_t *connect, int status)
 {
     struct line *line = connect->data;
@@ -257,7 +302,7 @@ static void on_connect(uv_connect_t *connect, int status)
     if (status == 0)
         status = conn_start(&line->conn);
     if (status == 0)
-        status = line_greet(line, uplink->wants_session && may_begin_session(line), uplink->serves == UPLINK_READER);
+        status = line_greet_first(line);
     if (status == 0)
         return;
     address_failed(uplink, node, status);
@@ -344,6 +389,27 @@ static void node_recheck(struct uplink *uplink, struct client_node *node, const 
         uplink_break(uplink, -ETIMEDOUT, "its machine does not answer");
 }
 
+/* Asks on a connection to this address that was kept. False: there is none. */
+static bool line_reuse(struct uplink *uplink, struct client_node *node, const struct addrinfo *address)
+{
+    const struct addrinfo only = {.ai_addr = address->ai_addr, .ai_addrlen = address->ai_addrlen};
+    struct line *line;
+    TAILQ_FOREACH(line, &uplink->kept, list)
+        if (line->node == node && uplink_now_ms(uplink) < line->kept_until_ms && !line->conn.closing &&
+            !has_moved(line, &only))
+            break;
+    if (!line)
+        return false;
+    line_unlist(line);
+    line->state = LINE_GREETING;
+    node->lines++;
+    TAILQ_INSERT_TAIL(&uplink->lines, line, list);
+    int rc = line_greet_first(line);
+    if (rc < 0)
+        line_drop(line, rc);
+    return rc == 0;
+}
+
 /* A name may have many addresses, for example those of all nodes. */
 static void node_connect(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
 {
@@ -352,7 +418,9 @@ static void node_connect(struct uplink *uplink, struct client_node *node, const 
         return;
     }
     for (unsigned count = 0; found && count < HOST_LINES_MAX; found = found->ai_next, count++)
-        line_connect(uplink, node, found->ai_addr);
+        if (!line_reuse(uplink, node, found))
+            line_connect(uplink, node, found->ai_addr);
+    kept_drop(uplink, node);
     line_ended(uplink, node);
 }
 

@@ -440,7 +440,7 @@ static void line_refused(struct line *line, const struct welcome *welcome)
         follow(uplink, welcome->primary);
     if (welcome->loads) /* it is healthy, only not ready yet: ask again soon */
         line->node->backoff_ms = CLIENT_BACKOFF_FIRST_MS * 2;
-    attempt_fail(line, welcome->error, welcome->refused, welcome->why);
+    attempt_refused(line, welcome);
 }
 
 static enum node_standing standing_of(const struct welcome *welcome)
@@ -464,7 +464,7 @@ static void on_sentinel(struct line *line, const struct message *message)
         follow_sentinel(uplink, line->node, welcome.primary);
     if (!uplink->was_up && !uplink->failures) /* for a request that ends before the first round does */
         memcpy(uplink->why, welcome.why, sizeof uplink->why);
-    attempt_fail(line, welcome.error, welcome.refused, welcome.why);
+    attempt_refused(line, &welcome);
     uplink_settle(uplink);
 }
 
@@ -527,6 +527,10 @@ static void on_line_message(struct conn *conn, const struct message *message)
     struct line *line = conn->owner;
     struct uplink *uplink = line->uplink;
     CHECK(line->node); /* a closed connection delivers no more messages */
+    if (line->state == LINE_KEPT) {
+        line_drop(line, -EPROTO);
+        return;
+    }
     if (line->node->is_sentinel) {
         on_sentinel(line, message);
         return;
@@ -560,6 +564,8 @@ static void on_line_close(struct conn *conn, int error)
     if (line == uplink->up) {
         snprintf(uplink->why, sizeof uplink->why, "%s", nonsense ? "it sent what is no MessagePack-RPC" : why);
         lost(uplink, code);
+    } else if (line->node && line->state == LINE_KEPT) {
+        line_drop(line, code);
     } else if (line->node) {
         attempt_fail(line, error == KV_TLS ? error : code, nonsense || error == KV_TLS,
                      nonsense ? "what answers there is no kvfs store" : why);
@@ -580,6 +586,7 @@ int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *a
     CHECK(address->is_secure == (address->login.tls != NULL));
     *uplink = (struct uplink){.loop = loop, .events = events, .owner = owner, .address = *address};
     TAILQ_INIT(&uplink->lines);
+    TAILQ_INIT(&uplink->kept);
     uplink->name = name ? strdup(name) : NULL;
     int rc = name && !uplink->name ? -ENOMEM : nodes_init(&uplink->nodes, address);
     if (rc == 0)

@@ -14,6 +14,7 @@ enum line_state {
     LINE_WILLING,  /* would serve us */
     LINE_CHOSEN,   /* has been sent another hello, which asks for a session */
     LINE_UP,
+    LINE_KEPT, /* was refused, and waits in uplink->kept for the node's next attempt */
 };
 
 /* One connection, or an attempt at one. It lives on after line->node is cleared, until libuv has closed it. */
@@ -25,6 +26,7 @@ struct line {
     struct hello hello;     /* the last one that was sent */
     struct welcome welcome; /* its answer; what it borrowed is gone */
     int64_t hello_sent_ms;
+    int64_t kept_until_ms; /* no attempt begins on it after this time; 0: it was never kept */
     uv_connect_t connect;
     TAILQ_ENTRY(line) list;
 };
@@ -60,6 +62,9 @@ void attempt_cancel(struct uplink *uplink, const struct client_node *node, int c
 
 /* A connection fails, and with a node's last one the attempt. */
 void attempt_fail(struct line *line, int code, bool refused, const char *why);
+
+/* The same for a `hello` that was refused. The connection may be kept for the next attempt. */
+void attempt_refused(struct line *line, const struct welcome *welcome);
 
 /* Closes the connection. The uplink hears nothing more of it. */
 void line_drop(struct line *line, int code);

@@ -1,0 +1,100 @@
+#!/usr/bin/env bats
+# A shard with sentinels on three hosts, and TLS: going over to it, and what a failover costs in handshakes.
+
+load ../lib
+load ../crash/hosts
+
+setup() {
+    setup_kvfs
+    declare -gA NODES=() SENTINELS=()
+    export KV_PASSWORD=sesame KV_TLS_CA_CERT_FILE=$T/ca.crt KV_TLS_CERT_FILE=$T/clients.pem
+    echo "$KV_PASSWORD" >"$T/password"
+    start_network a b c
+    "$KV_TOP/tests/failover/certify" "$T" a b c clients
+}
+
+teardown() {
+    kill -KILL "${NODES[@]}" "${SENTINELS[@]}" ${WRITER:-} 2>/dev/null || true
+    wait "${NODES[@]}" "${SENTINELS[@]}" ${WRITER:-} 2>/dev/null || true
+    tail -n 25 "$T"/*.log || true
+    stop_network
+    teardown_kvfs
+}
+
+# start_node NAME [WORD=VALUE...], start_sentinel NAME [WORD=VALUE...]: one that runs is stopped first.
+start_node() {
+    local words=("${@:2}")
+    [ "$1" = a ] || words+=(replica-of=a)
+    [ -z "${NODES[$1]:-}" ] || { kill "${NODES[$1]}" && wait "${NODES[$1]}"; }
+    begin_at "$1" kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
+        "${words[@]/#/--}" >>"$T/$1.log" 2>&1
+    NODES[$1]=$BEGUN
+}
+
+start_sentinel() {
+    [ -z "${SENTINELS[$1]:-}" ] || { kill "${SENTINELS[$1]}" && wait "${SENTINELS[$1]}"; }
+    printf '%s\n' 'listen = {"0.0.0.0:27400"}' "dir = \"$T/$1.sentinel\"" "password = $KV_PASSWORD" "${@:2}" \
+        'sentinels = {a, b, c}' 'monitor cache {' 'nodes = {a}' 'down-after = 2s' '}' >"$T/$1.conf"
+    begin_at "$1" kvsentinel -c "$T/$1.conf" >>"$T/$1.sentinel.log" 2>&1
+    SENTINELS[$1]=$BEGUN
+}
+
+certificate_of() { echo "tls-cert-file=$T/$1.pem tls-ca-cert-file=$T/ca.crt"; }
+
+store() { at clients kv -s "$(cat "$T/scheme")+sentinel://a,b,c/cache" "$@"; }
+
+is_healthy() {
+    [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ] &&
+        store --timeout 2s sentinel status >/dev/null
+}
+
+# restart_each [WORD=VALUE...]: with its certificate, one host after the other.
+restart_each() {
+    local name
+    for name in a b c; do
+        # shellcheck disable=SC2046
+        set -- $(certificate_of $name) "$@"
+        start_sentinel $name "$@"
+        start_node $name "$@"
+        shift 2
+        wait_until is_healthy
+    done
+}
+
+write_on() {
+    while [ ! -e "$T/enough" ]; do
+        store incr count >>"$T/counts"
+        sleep 0.2
+    done
+}
+
+@test "a running shard with sentinels goes over to TLS, and no write fails" {
+    local name
+    echo kv >"$T/scheme"
+    for name in a b c; do start_node $name && start_sentinel $name; done
+    wait_until is_healthy
+    write_on 3>&- &
+    WRITER=$!
+    restart_each tls-plaintext=anywhere tls-replication=no
+    restart_each tls-plaintext=anywhere
+    echo kvs >"$T/next" && mv "$T/next" "$T/scheme"
+    restart_each
+    touch "$T/enough"
+    wait "$WRITER"
+    [ "$(cat "$T/counts")" = "$(seq "$(store get count)")" ]
+    run at clients kv -s kv://a,b,c get count
+    [[ $output == *"takes only connections with TLS"* ]]
+}
+
+@test "a client that looks for the primary does not shake hands for each question" {
+    local name before
+    # shellcheck disable=SC2046
+    for name in a b; do start_node $name $(certificate_of $name); done
+    wait_until grep -q 'b:7400 is in sync' "$T/a.log"
+    kill -KILL "${NODES[a]}"
+    accepted() { at clients kv -s kvs://b info clients | sed -n 's/^accepted://p'; }
+    before=$(accepted)
+    run at clients kv -s kvs://a,b --timeout 1s get key
+    [ "$status" = 3 ]
+    [ $(($(accepted) - before)) -le 15 ]
+}
