@@ -101,6 +101,7 @@ help:
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
 	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
 	@echo 'make cluster-faults  the same with a cluster on six hosts, whose slots move'
+	@echo '                TLS=yes: either with certificates, a user and a proxy; a capture of the traffic must show nothing'
 	@echo 'make simulate SEEDS=n      shards with faults of every kind, under virtual time, on all cores'
 	@echo 'make simulate KIND=cluster      the same for clusters whose slots move'
 	@echo 'make fuzz       every fuzz target, $(FUZZ_SECONDS) seconds each (FUZZ_SECONDS=n)'
@@ -155,14 +156,16 @@ crash: all
 failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
-		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
+		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
+		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # The same for a cluster on six hosts; the FAULTS are in tests/failover/sharded.py.
 cluster-faults: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
-		KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
+		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
+		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # Whole shards under virtual time; SEED=n begins with that one.
@@ -211,7 +214,7 @@ clean:
 
 # One call, so that two never wait for each other's lock on the package database.
 packages:
-	@scripts/install build $(if $(filter check coherence differ failover,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
+	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
 		$(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 

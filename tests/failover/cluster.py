@@ -5,7 +5,8 @@ import os
 import signal
 import subprocess
 
-from rig import BIN, Mount, await_for
+from links import Plaintext, Tls
+from rig import BIN, await_for
 from stranger import Stranger
 
 PASSWORD = "sesame"
@@ -15,9 +16,18 @@ DISK = "1g"
 CLONE_NEWNET = 0x40000000
 
 
+def choose_links(tls, folder, logs, names):
+    """Also for `connect`, in this process and those that it starts."""
+    links = (Tls if tls else Plaintext)(folder, logs, names)
+    connect.context = links.context
+    return links
+
+
 def connect(host, port=NODE_PORT, timeout_s=2, **hello):
     """A connection and the answer to its hello. OSError: there is none, or it was refused."""
     peer = Stranger(f"kv://{host}:{port}", timeout_s)
+    if connect.context:
+        peer.socket = connect.context.wrap_socket(peer.socket)
     return peer, call(peer, "hello", {"password": PASSWORD, **hello})
 
 
@@ -87,7 +97,8 @@ class Host:
         self.there = ["nsenter", f"--net={self.namespace}"]
         settings, names = f"{self.folder}/{name}.conf", ", ".join(cluster.names)
         command = [f"{BIN}/kvcored", "--listen", f"0.0.0.0:{NODE_PORT}", "--announce", f"{name}:{NODE_PORT}",
-                   "--dir", f"{self.folder}/{name}.node/data", "--password-file", f"{self.folder}/password"]
+                   "--dir", f"{self.folder}/{name}.node/data", "--password-file", f"{self.folder}/password",
+                   *cluster.links.options(name)]
         command += ["--replica-of", cluster.names[0]] * (name != cluster.names[0]) + ["--sentinel", settings] * cluster.inside
         self.node = self.sentinel = Daemon(self, "node", NODE_PORT, command)
         self.daemons = [self.node]
@@ -97,6 +108,8 @@ class Host:
         with open(settings, "w", encoding="ascii") as file:
             file.write(f'listen = {{"0.0.0.0:{SENTINEL_PORT}"}}\ndir = "{self.sentinel.disk}/sentinel"\npassword = {PASSWORD}\n'
                        f"sentinels = {{{names}}}\nmonitor cache {{\nnodes = {{{names}}}\n}}\n")
+            if not cluster.inside:  # else it has the node's
+                file.writelines(f'{word} = "{value}"\n' for word, value in cluster.links.settings(name).items())
 
     def run(self, command, given=None):
         subprocess.run(self.there + command.split(), input=given, text=True, check=True)
@@ -116,10 +129,12 @@ class Host:
 
 
 class Cluster:
-    def __init__(self, folder, logs, keepers, inside):
+    def __init__(self, folder, logs, keepers, inside, tls):
         """keepers: by each host's name the process that keeps its network. inside: the sentinels run in the nodes."""
         self.folder, self.logs, self.inside, self.names = folder, logs, inside, sorted(keepers)
-        self.watched, self.listed = f"kv+sentinel://{','.join(self.names)}/cache", f"kv://{','.join(self.names)}"
+        self.links = choose_links(tls, folder, logs, self.names)
+        self.watched = f"{self.links.scheme}+sentinel://{','.join(self.names)}/cache"
+        self.listed = f"{self.links.scheme}://{','.join(self.names)}"
         self.log = open(f"{logs}/mounts.log", "a", encoding="utf-8")
         os.environ["KV_PASSWORD"] = PASSWORD
         with open(f"{folder}/password", "w", encoding="ascii") as file:
@@ -129,15 +144,11 @@ class Cluster:
         self.mounts = []
 
     def start(self):
+        self.links.watch(self.hosts)
         for daemon in self.daemons:
             daemon.start()
         await_for(self.primary_if_healthy, self.state, PATIENCE_S)
-        for name in "AB":
-            self.mounts.append(Mount(self, name))
-
-    def address_for(self, _):
-        """The first mount asks the sentinels, the second the nodes."""
-        return self.listed if self.mounts else self.watched
+        self.links.mount(self, self.watched, self.listed)
 
     def check(self):
         for daemon in self.daemons:
@@ -161,6 +172,7 @@ class Cluster:
                                               for what in ("shards", "nodes", "sentinels") for row in host.ask_sentinel(what))
 
     def close(self):
+        self.links.close()
         for process in [each.process for each in self.mounts + self.daemons if each.process]:
             process.kill()
             process.wait()

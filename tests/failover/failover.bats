@@ -16,7 +16,7 @@ play() {
     read -ra faults <<<"${KV_FAILOVER_FAULTS:+--faults $KV_FAILOVER_FAULTS}"
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/rounds.py" --folder "$T" --logs "$LOGS" \
         --hosts "a=${HOSTS[a]}" "b=${HOSTS[b]}" "c=${HOSTS[c]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "${faults[@]}" \
-        --rounds "$@" >"$LOGS/said" 2>&1 3>&- || { cat "$LOGS/said" && return 1; }
+        ${KV_FAILOVER_TLS:+--tls} --rounds "$@" >"$LOGS/said" 2>&1 3>&- || { cat "$LOGS/said" && return 1; }
     sed 's/^/# /' "$LOGS/said" >&3
 }
 

@@ -29,7 +29,7 @@ class Load:
     """`step` is called again and again. `done` counts those that succeeded."""
 
     rest_s = 0.01
-    writes = False
+    writes = runs_kv = False
     no_room = shared()  # a disk is full, or was a moment ago: a change may be refused, and then must not have happened
 
     def __init__(self, name):
@@ -63,16 +63,16 @@ class Load:
 
 
 class Counter(Load):
-    """`kv incr`: each answer is one more than the last."""
+    """`kv incr`: each answer is one more than the last. `store`: the words that name it."""
 
-    rest_s, writes = 0.05, True
+    rest_s, writes, runs_kv = 0.05, True, True
 
     def __init__(self, name, store):
         super().__init__(name)
         self.store = store
 
     def step(self):
-        ran = subprocess.run(WITH_US + [f"{BIN}/kv", "-s", self.store, "--timeout", "2m", "incr", self.name],
+        ran = subprocess.run(WITH_US + [f"{BIN}/kv", *self.store, "--timeout", "2m", "incr", self.name],
                              capture_output=True, text=True, check=False)
         if ran.returncode:
             raise OSError(f"kv incr ended with {ran.returncode}: {ran.stderr}")
@@ -318,9 +318,9 @@ class Renamer(Load):
 
     rest_s, writes = 0.03, True
 
-    def __init__(self, name, names, mount, rename):
+    def __init__(self, name, names, mount, rename, runs_kv=False):
         super().__init__(name)
-        self.names, self.mount, self.rename = names, mount, rename
+        self.names, self.mount, self.rename, self.runs_kv = names, mount, rename, runs_kv
 
     def begin(self):
         with open(f"{self.mount.path}/{self.names[0]}", "xb") as file:
@@ -340,6 +340,8 @@ class Crowd:
 
     def __init__(self, cluster, watchers, served, others=()):
         self.cluster, self.watchers, self.served, self.all = cluster, watchers, served, watchers + served + list(others)
+        for load in served:
+            load.rest_s = max(load.rest_s, cluster.links.kv_rest_s * load.runs_kv)
 
     def check(self):
         self.cluster.check()
@@ -366,6 +368,11 @@ class Crowd:
         for load in ours:
             load.longest_s.value = 0
         return longest
+
+    def secrets(self):
+        """Some of the keys and values that they send."""
+        keys = [load.name for load in self.all if isinstance(load, (Counter, Saver)) or type(load) in (SessionLines, MountLines)]
+        return [key for key in keys if len(key) >= 6] + ["nameless", (LINE % 1).decode()]
 
     def close(self):
         for load in self.all:

@@ -1,6 +1,6 @@
 """Checks that a shard with sentinels heals by itself and loses nothing, with real processes on three hosts.
 
-    make failover ROUNDS=300 SEED=1 FAULTS="kill pause"
+    make failover ROUNDS=300 SEED=1 FAULTS="kill pause" TLS=yes
 
 failover.bats makes the hosts and runs this. Clients work all the time and check each answer (loads.py). Each round has one
 fault or two at once (strikes.py). Where the shard should bear them, most rounds wait for every client to get on while they
@@ -27,7 +27,8 @@ class Clients(loads.Crowd):
     def __init__(self, cluster):
         self.cluster = cluster
         first, second = cluster.mounts
-        self.counters = [loads.Counter("by-sentinels", cluster.watched), loads.Counter("by-nodes", cluster.listed)]
+        self.counters = [loads.Counter("by-sentinels", ["-s", cluster.watched]),
+                         loads.Counter("by-nodes", cluster.links.by_proxy(cluster.listed))]
         self.lines = [loads.SessionLines("by-session", cluster.names), loads.MountLines("by-mount", first)]
         for counter in self.counters:
             self.kv("set", counter.name, "0")
@@ -167,13 +168,15 @@ def main():
     parser.add_argument("--logs", required=True, help="a folder for the logs")
     parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS", help="each with who keeps its network")
     parser.add_argument("--inside", action="store_true", help="the sentinels run in the nodes")
+    parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--faults", nargs="+", choices=strikes.KINDS, default=strikes.KINDS)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}, sentinels {'in' if options.inside else 'beside'} the nodes", flush=True)
-    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts), options.inside)
+    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts), options.inside,
+                      options.tls)
     clients = None
     try:
         cluster.start()
@@ -181,6 +184,8 @@ def main():
         clients.start()
         clients.await_progress()
         play_all(cluster, clients, options)
+        clients.close()
+        cluster.links.check(clients.secrets())
     finally:
         if clients:
             clients.close()

@@ -1,6 +1,6 @@
 """Checks that a cluster of three shards with a replica each loses nothing, with real processes on six hosts.
 
-    make cluster-faults ROUNDS=100 SEED=1 FAULTS="source target"
+    make cluster-faults ROUNDS=100 SEED=1 FAULTS="source target" TLS=yes
 
 sharded.bats makes the hosts and runs this. Clients work all the time and check each answer (loads.py); some rename files
 from shard to shard. Each round is one of these:
@@ -26,8 +26,8 @@ import time
 sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "rpc")]
 
 import loads
-from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, connect
-from rig import Mount, await_for
+from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, choose_links, connect
+from rig import await_for
 
 KINDS = ("host", "move", "source", "target", "sentinel", "calm")
 BALLAST_KEYS = 5000  # in a slot that moves along, so that a kill may find the copy under way
@@ -39,38 +39,40 @@ class Host:
         self.there = ["nsenter", f"--net=/proc/{keeper}/ns/net"]
         self.node = Daemon(self, "node", NODE_PORT, [
             f"{BIN}/kvcored", "--listen", f"0.0.0.0:{NODE_PORT}", "--announce", f"{name}:{NODE_PORT}",
-            "--dir", f"{self.folder}/{name}.node/data", "--password-file", f"{self.folder}/password"])
+            "--dir", f"{self.folder}/{name}.node/data", "--password-file", f"{self.folder}/password",
+            *cluster.links.options(name)])
 
     def cable(self, state):
         subprocess.run(["ip", "link", "set", "dev", self.name, state], check=True)
 
 
 class Cluster:
-    def __init__(self, folder, logs, keepers):
+    def __init__(self, folder, logs, keepers, tls):
         self.folder, self.logs, self.mounts = folder, logs, []
         self.log = open(f"{logs}/mounts.log", "a", encoding="utf-8")
         os.environ["KV_PASSWORD"] = PASSWORD
         with open(f"{folder}/password", "w", encoding="ascii") as file:
             file.write(PASSWORD)
+        self.links = choose_links(tls, folder, logs, sorted(keepers))
         self.hosts = {name: Host(self, name, keepers[name]) for name in sorted(keepers)}
-        self.address = f"kv://{','.join(self.hosts)}"
+        self.address = f"{self.links.scheme}://{','.join(self.hosts)}"
+        # For `kv`, which shakes hands with each node that it is given. Only one host fails at a time.
+        self.brief = f"{self.links.scheme}://{','.join(list(self.hosts)[:3:2])}" if tls else self.address
 
     def start(self):
         names = list(self.hosts)
+        self.links.watch(list(self.hosts.values()))
         for host in self.hosts.values():
             host.node.start()
         for name in names:
-            await_for(lambda: self.run("-s", f"kv://{name}", "ls").returncode == 0, f"the node on {name} does not start")
+            await_for(lambda: self.run("-s", f"{self.links.scheme}://{name}", "ls").returncode == 0,
+                      f"the node on {name} does not start")
         self.kv("cluster", "create", *(f"{one}:{NODE_PORT},{other}:{NODE_PORT}" for one, other in zip(names[::2], names[1::2])))
         self.await_health()
-        for name in "AB":
-            self.mounts.append(Mount(self, name))
-
-    def address_for(self, _):
-        return self.address
+        self.links.mount(self, self.address, self.address)
 
     def run(self, *command, given=None):
-        return subprocess.run(loads.WITH_US + [f"{BIN}/kv", "-s", self.address, *command], input=given, capture_output=True,
+        return subprocess.run(loads.WITH_US + [f"{BIN}/kv", "-s", self.brief, *command], input=given, capture_output=True,
                               text=True, check=False, timeout=2 * PATIENCE_S)
 
     def kv(self, *command, given=None):
@@ -97,8 +99,8 @@ class Cluster:
         return None
 
     def await_health(self):
-        found = []
-        await_for(lambda: found.append(self.status_if_healthy()) or found[-1] or time.sleep(0.05), self.state, PATIENCE_S)
+        found, rest_s = [], max(0.05, self.links.kv_rest_s)
+        await_for(lambda: found.append(self.status_if_healthy()) or found[-1] or time.sleep(rest_s), self.state, PATIENCE_S)
         return found[-1]
 
     def host_at(self, address):
@@ -109,6 +111,7 @@ class Cluster:
         return [(line.split()[1], int(line.split()[3])) for line in self.kv("cluster", "locate", *names).splitlines()]
 
     def close(self):
+        self.links.close()
         daemons = [host.node for host in self.hosts.values()]
         for process in [each.process for each in self.mounts + daemons if each.process]:
             process.kill()
@@ -120,9 +123,10 @@ class Cluster:
 class Clients(loads.Crowd):
     def __init__(self, cluster):
         first, second = cluster.mounts
-        candidates = [f"at{number}" for number in range(40)]
+        candidates = [f"place{number}" for number in range(40)]
         spread = list({shard: name for name, (_, shard) in zip(candidates, cluster.locate(candidates))}.values())
-        self.counters = [loads.Counter(name, cluster.address) for name in ["moving"] + spread]
+        self.counters = [loads.Counter("moving", cluster.links.by_proxy(cluster.address))]
+        self.counters += [loads.Counter(name, ["-s", cluster.brief]) for name in spread]
         self.lines = loads.MountLines("by-mount", first)
         self.lines.rest_s = 0.002
         for counter in self.counters:
@@ -143,7 +147,8 @@ class Clients(loads.Crowd):
             loads.Rival("the rival", second, holder), saver, loads.SavedReader("the reader of config", saver, second),
             loads.Renamer("rename on a mount", tokens[0], second,
                           lambda old, new: os.rename(f"{first.path}/{old}", f"{first.path}/{new}")),
-            loads.Renamer("kv mv", tokens[1], second, lambda old, new: cluster.kv("--timeout", "2m", "mv", old, new))])
+            loads.Renamer("kv mv", tokens[1], second, lambda old, new: cluster.kv("--timeout", "2m", "mv", old, new),
+                          runs_kv=True)])
         self.moving = ["moving", "ballast", self.lines.name, "lock", "nameless", saver.name]
 
     def check_store(self):
@@ -224,7 +229,7 @@ class Rounds:
 
 def play_all(cluster, clients, options):
     rounds, pauses = Rounds(cluster, clients), {}
-    rounds.lost = options.seed
+    rounds.lost = 2 * options.seed  # the first is one that began as a primary, so a short run has a failover
     with open(f"{options.logs}/rounds.log", "a", encoding="ascii", buffering=1) as log:
         for number in range(options.rounds):
             def say(text):
@@ -250,13 +255,14 @@ def main():
     parser.add_argument("--folder", required=True, help="for disks and mounts")
     parser.add_argument("--logs", required=True, help="a folder for the logs")
     parser.add_argument("--hosts", nargs=6, required=True, metavar="NAME=PROCESS", help="each with who keeps its network")
+    parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS, help="the rounds take turns with these")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
-    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts))
+    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts), options.tls)
     clients = None
     try:
         cluster.start()
@@ -265,6 +271,8 @@ def main():
             load.process.start()
         clients.await_progress()
         play_all(cluster, clients, options)
+        clients.close()
+        cluster.links.check(clients.secrets() + ["ballast", "x" * 16, "rename on a mount"])
     finally:
         if clients:
             clients.close()
