@@ -211,8 +211,8 @@ void exec_release(struct exec *exec, uint64_t id);
 void exec_release_session(struct exec *exec, struct session *session);
 /* May the request's session know of this node? */
 bool exec_may_see(const struct exec *exec, const struct node *node);
-/* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name (reach.h). The
- * file does not move. */
+/* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name (reach.h).
+ * The file does not move. */
 void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir);
 void exec_forget_maker(struct exec *exec, const struct node *file);
 /* exec_apply for an effect that removes a name (UNLINK, RMDIR, DETACH, RENAME). The node lives on while other mounts

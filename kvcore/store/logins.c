@@ -58,7 +58,7 @@ static void note_if_lost(const struct loss *loss, uint64_t id)
         return;
     if (session->lost && session->lost->count >= SESSION_LOST_MAX)
         hash_set_free(&session->lost);
-    (void)hash_set_add(&session->lost, id);
+    (void)hash_set_add(&session->lost, session_lost_hash(id));
 }
 
 static bool is_within(const struct node *node, const struct node *top)

@@ -68,6 +68,13 @@ struct session {
     TAILQ_ENTRY(session) all; /* in store->all_sessions */
 };
 
+/* An id as a member of `lost`. Ids of different slots have the same low bits. */
+static inline uint64_t session_lost_hash(uint64_t id)
+{
+    id *= 0x9e3779b97f4a7c15ull;
+    return id ? id ^ id >> 32 : 1;
+}
+
 /* Events of a lasting session that the log records; the numbers are those of the log's format (docs/formats.md). */
 enum session_event { SESSION_BEGINS = 1, SESSION_LAPSES = 2, SESSION_ENDS = 3, SESSION_COVERS = 4 };
 

@@ -197,7 +197,7 @@ static int follow_id(struct trial *trial, uint64_t id, enum right enough)
     if (trial->right == RIGHT_NONE)
         return IS_UNKNOWN;
     if (exec->session->lost)
-        hash_set_remove(&exec->session->lost, id);
+        hash_set_remove(&exec->session->lost, session_lost_hash(id));
     trial->node = node;
     if (node_is_dir(node))
         (void)way_begin_at(&trial->way, node); /* it has a key, since it has a right */
@@ -297,7 +297,7 @@ static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, e
     struct exec *exec = trial->exec;
     uint64_t stamp = gate_stale_stamp(exec->store);
     bool may_have_moved = stamp && is_elsewhere(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
-    if (hash_set_has(exec->session->lost, ref->id) && !may_have_moved)
+    if (hash_set_has(exec->session->lost, session_lost_hash(ref->id)) && !may_have_moved)
         return refuse(trial, ref, right);
     kv_reply_fail(exec->reply, -ESTALE, "%s: %s", kv_op_info(exec->request->op)->name, error_text(-ESTALE));
     exec->reply->stamp = stamp;

@@ -65,7 +65,7 @@ static void add_rights(struct buf *text, unsigned place, const char *right)
     else if (place < DEEP_PLACE)
         CHECK(buf_printf(text, " %s=d%u/a %s=d%u/e", right, dir, right, dir) == 0);
     else
-        CHECK(buf_printf(text, " %s=%s", right, subtrees[place]) == 0);
+        CHECK(buf_printf(text, " %s=d%u/s", right, dir) == 0);
 }
 
 void users_restrict(struct primary *primary)
