@@ -155,10 +155,12 @@ size_t store_reap(struct store *store, size_t max)
 
 /* --- directories that an earlier run left half removed --- */
 
-/* Continues with a directory that an earlier run has begun to take apart. False: the node is not such a directory. */
-static bool adopt_orphan(struct exec *exec, const struct node *node)
+/* Continues with a directory that an earlier run has begun to take apart, also if a session has claimed it. False: the
+ * node is not such a directory. */
+static bool adopt_again(struct exec *exec, const struct node *node)
 {
-    return node_is_dir(node) && dir_count(node_dir(node)) && adopt(exec, node->id) == 0;
+    return node_is_dir(node) && node->id != ROOT_ID && !node_dir_dentry(node) && dir_count(node_dir(node)) &&
+           !radix_find(&exec->store->detached, node->id) && adopt(exec, node->id) == 0;
 }
 
 bool store_release_orphans(struct store *store, size_t max, size_t *released)
@@ -169,7 +171,7 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
         uint64_t *at = &store->searched_sequence;
         struct node *node;
         for (; max > 0 && (node = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
-            if (!exec_is_orphan(&exec, node) || adopt_orphan(&exec, node))
+            if (adopt_again(&exec, node) || !exec_is_orphan(&exec, node))
                 continue;
             exec_release(&exec, node->id);
             (*released)++;

@@ -1,6 +1,7 @@
 /* Tests expiring directories against a naive model: a list of keys that loses everything below an expired directory at
  * once, while the store takes the directory apart little by little. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/exec.h"
 #include "kvcore/store/store.h"
 #include "tests/unit/seed.h"
 
@@ -252,6 +253,24 @@ static void what_an_earlier_run_has_begun_to_remove_is_removed(void **state)
     assert_int_equal(rig->store.state.tree->node_count, 1);
 }
 
+static void a_claim_does_not_keep_the_contents_of_a_directory_that_has_gone(void **state)
+{
+    struct rig *rig = *state;
+    struct session mount;
+    assert_int_equal(op(rig, KV_OP_SET, "0/1/2", 0), 0);
+    struct effect detach = {.kind = EFFECT_DETACH, .dir = ROOT_ID, .name = bytes_of("0")};
+    assert_int_equal(tree_apply(rig->store.state.tree, &detach), 0);
+    store_session_begin(&rig->store, &mount);
+    struct exec exec = exec_begin(&rig->store, &mount, NULL, NULL);
+    assert_int_equal(exec_hold(&exec, &mount, detach.ret_held), 0);
+    assert_int_equal(release_orphans(&rig->store), 0);
+    assert_int_equal(release_orphans(&rig->store), 0);
+    store_reap(&rig->store, 100);
+    assert_int_equal(rig->store.state.tree->node_count, 2);
+    store_session_end(&rig->store, &mount);
+    assert_int_equal(rig->store.state.tree->node_count, 1);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)
@@ -260,6 +279,7 @@ int main(void)
         TEST(what_stands_in_a_directory_that_has_gone_finds_nothing_there),
         TEST(a_full_store_takes_the_room_of_what_has_gone),
         TEST(what_an_earlier_run_has_begun_to_remove_is_removed),
+        TEST(a_claim_does_not_keep_the_contents_of_a_directory_that_has_gone),
     };
     return cmocka_run_group_tests_name("detach", tests, NULL, NULL);
 }
