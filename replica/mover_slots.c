@@ -128,13 +128,16 @@ static bool has_transfer(const struct mover *mover, const struct leaving *leavin
 }
 
 /* A client may have seen that a node has expired, while its copy lives on by the target's timeline. So the stream has
- * to remove the node before the freeze. False: more expired nodes may be left. */
-static bool remove_expired(struct store *store)
+ * to remove the node before the freeze. False: none can be removed. */
+static bool remove_expired(struct mover *mover)
 {
+    struct store *store = mover->store;
+    bool is_due = store_has_expired(store);
     size_t removed = store_expire(store, EXPIRED_MAX);
     if (removed)
         store_reap(store, EXPIRED_MAX);
-    return removed < EXPIRED_MAX;
+    mover->move.has_expired = removed == EXPIRED_MAX;
+    return removed || !is_due;
 }
 
 /* What keeps the slots from being frozen now; NULL: nothing. */
@@ -244,7 +247,10 @@ void move_step(struct mover *mover)
     }
     if (!move->number || move->step >= MOVE_GIVING)
         return;
-    move->has_expired = move->step == MOVE_RECALLING && !remove_expired(mover->store);
+    if (move->step == MOVE_RECALLING && !remove_expired(mover)) {
+        cancel(mover, "the source has no room to log the removal of expired keys; free space on its disk");
+        return;
+    }
     size_t bytes = move->errand.tag ? 2 * WALK_BYTES : WALK_BYTES; /* the next batch is made while one is under way */
     bool is_walked = export_walk(move->exporter, bytes);
     struct export_progress progress = export_progress(move->exporter);

@@ -80,6 +80,12 @@ static bool may_go(const void *user, uint64_t id)
     return !store->state.placement.map || gate_is_open(store, tree_find(store->state.tree, id));
 }
 
+bool store_has_expired(const struct store *store)
+{
+    int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    return expiry_due_among(store->state.tree, now_ns, may_go, store, CLOSED_MAX) != 0;
+}
+
 size_t store_expire(struct store *store, size_t max)
 {
     if (store_expires_in_ms(store) > 0 || !store_may_shrink(store, max * RECORD_NAME_BYTES))

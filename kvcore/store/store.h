@@ -265,6 +265,8 @@ void store_fetch(const struct store *store, const struct kv_request *request, un
 
 /* Removes up to `max` expired nodes. Returns how many. */
 size_t store_expire(struct store *store, size_t max);
+/* Is there an expired node that store_expire would remove if the log had room? */
+bool store_has_expired(const struct store *store);
 /* The time until the next node expires; 0: a node has expired; UINT64_MAX: no node has an expiry. */
 uint64_t store_expires_in_ms(const struct store *store);
 

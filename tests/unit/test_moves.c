@@ -306,6 +306,31 @@ static void a_full_target_cancels_the_move(void **state)
     expect_cancelled(pair, "the store is full");
 }
 
+static int admit_a_few_bytes(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+{
+    (void)backing, (void)reply;
+    return need->record_bytes > 1000 ? -ENOSPC : 0;
+}
+
+static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_move(void **state)
+{
+    static struct store_backing full = {.admit = admit_a_few_bytes};
+    struct pair *pair = *state;
+    struct kv_request expire = on_key(KV_OP_EXPIRE, "m/b");
+    expire.ttl_ms = 300;
+    put(pair, "m/a", "x");
+    put(pair, "m/b", "x");
+    assert_int_equal(ask(pair, expire), 0);
+    begin_move(pair, "m");
+    pair_step(pair);
+    pair->now_ms += 500;
+    pair->sides->store.backing = &full;
+    for (int left = 1000; pair->map->move_count; pair_step(pair))
+        assert_true(--left);
+    pair->sides->store.backing = NULL;
+    expect_cancelled(pair, "expired keys");
+}
+
 static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state)
 {
     struct pair *pair = *state;
@@ -579,6 +604,7 @@ int main(void)
         PAIR_TEST(a_symlink_to_another_shard_names_the_key),
         PAIR_TEST(a_hard_link_to_a_slot_that_stays_cancels_the_move),
         PAIR_TEST(a_full_target_cancels_the_move),
+        PAIR_TEST(a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_move),
         PAIR_TEST(a_lock_of_a_session_that_does_not_last_cancels_the_move),
         PAIR_TEST(a_lock_goes_along_with_its_slot_and_with_its_file),
         PAIR_TEST(a_file_replaces_one_of_another_shard_and_keeps_its_id),
