@@ -207,6 +207,12 @@ void exec_let_go(struct exec *exec, uint64_t id);
 /* Has the node holds in the tree, but nobody who keeps it? Then exec_release ends it. */
 bool exec_is_orphan(const struct exec *exec, const struct node *node);
 void exec_release(struct exec *exec, uint64_t id);
+/* Reserves the nameless nodes in the stored answers of a session that is back after a restart. */
+void exec_reserve_answered(struct exec *exec, struct lasting *lasting);
+/* The client has repeated `request`, which took the last name of the node `id`: it now holds what was reserved. */
+void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id);
+/* Releases what is still reserved for sessions that have been connected for a term. */
+void store_end_reservations(struct store *store, int64_t now_ms);
 /* Releases all nodes that the session keeps. */
 void exec_release_session(struct exec *exec, struct session *session);
 /* May the request's session know of this node? */

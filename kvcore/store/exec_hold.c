@@ -5,6 +5,11 @@
  * node, and the store itself while it asks the mounts whether they use the node (farewells.h). When the last keeper
  * lets go, all holds in the tree are released. So an additional keeper is no change of the tree.
  *
+ * After a restart a client cannot claim a node that it holds by an answer which it has not received. The store cannot
+ * tell such an answer from one whose node the client has released since. So the store keeps the nodes of all stored
+ * answers, RESERVED for the session, which holds one only when it repeats the request. A client repeats its requests
+ * as soon as it is connected, so the other reservations end a term later.
+ *
  * If the log has no room for a release, the node stays until the next start, which finds that nobody holds it.
  */
 #include "kvcore/base/error.h"
@@ -69,6 +74,60 @@ bool exec_is_orphan(const struct exec *exec, const struct node *node)
 {
     return holds_of(node) && !radix_find(&exec->store->keepers, node->id) &&
            !placement_is_incoming(&exec->store->state.placement, node->id);
+}
+
+/* --- reservations --- */
+
+void exec_reserve_answered(struct exec *exec, struct lasting *lasting)
+{
+    struct radix *reserved = &lasting->session.reserved;
+    for (uint32_t i = 0; i < lasting->slot_count; i++) {
+        const struct answered *answered = lasting->slots[i];
+        const struct node *node = answered && answered->message ? tree_find(exec->tree, answered->held) : NULL;
+        if (!node || node_nlink(node) || radix_find(reserved, node->id) || exec_hold(exec, NULL, answered->held) < 0)
+            continue;
+        if (radix_set(reserved, &exec->tree->mem, answered->held, lasting) < 0)
+            exec_let_go(exec, answered->held);
+    }
+}
+
+static void end_reservation(struct exec *exec, struct session *session, uint64_t id)
+{
+    if (radix_remove(&session->reserved, &exec->tree->mem, id))
+        exec_let_go(exec, id);
+}
+
+void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id)
+{
+    if (!radix_find(&session->reserved, id) || !(request->op == KV_OP_TMPFILE || request->options & KV_OPT_HOLD))
+        return;
+    struct exec exec = exec_begin(store, session, NULL, NULL);
+    if (radix_find(&session->held, id) || exec_hold(&exec, session, id) == 0)
+        end_reservation(&exec, session, id); /* the session keeps the node, so the tree does not change */
+}
+
+static void release_reserved(struct exec *exec, struct session *session)
+{
+    struct store *store = exec->store;
+    uint64_t id;
+    bool may = session->reserved.count && store_may_shrink(store, session->reserved.count * RELEASE_RECORD_BYTES);
+    for (uint64_t from = 0; radix_next(&session->reserved, from, &id); from = id + 1)
+        if (count_down(exec, &store->keepers, id) && may)
+            exec_release(exec, id);
+    radix_close(&session->reserved, &exec->tree->mem);
+}
+
+void store_end_reservations(struct store *store, int64_t now_ms)
+{
+    struct lasting *lasting;
+    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
+        if (!lasting->session.reserved.count || now_ms - lasting->since_ms < store_term_ms(store))
+            continue;
+        struct exec exec = exec_begin(store, NULL, NULL, NULL);
+        exec_stamp(&exec);
+        release_reserved(&exec, &lasting->session);
+        exec_end(&exec);
+    }
 }
 
 /* --- the last key (reach.h) --- */
@@ -228,6 +287,8 @@ int exec_RELEASE(struct exec *exec)
     struct radix *held = &exec->session->held;
     for (size_t i = 0; i < exec->request->node_count; i++) {
         const struct kv_ref *ref = &exec->request->nodes[i];
+        if (ref->kind == KV_REF_ID)
+            end_reservation(exec, exec->session, ref->id);
         if (ref->kind != KV_REF_ID || !radix_find(held, ref->id))
             continue; /* a repeated request has nothing left to release */
         count_down(exec, held, ref->id);
@@ -249,4 +310,5 @@ void exec_release_session(struct exec *exec, struct session *session)
             if (count_down(exec, &store->keepers, id) && may)
                 exec_release(exec, id);
     radix_close(&session->held, &store->state.tree->mem);
+    release_reserved(exec, session);
 }

@@ -80,6 +80,7 @@ void store_drop_sessions(struct store *store)
             coherence_end_session(store->coherence, &lasting->session.member);
         hash_set_free(&lasting->session.lost);
         radix_close(&lasting->session.held, &store->state.tree->mem);
+        radix_close(&lasting->session.reserved, &store->state.tree->mem);
         sessions_forget(&store->state.sessions, lasting);
     }
 }
@@ -146,6 +147,7 @@ struct session *store_next_lost(struct store *store)
             return lapse(store, &lasting->session);
         forget(store, lasting);
     }
+    store_end_reservations(store, now_ms);
     return NULL;
 }
 
@@ -189,18 +191,6 @@ static int lasting_new(struct store *store, uint64_t key, struct lasting **ret_l
     return 0;
 }
 
-/* Makes the session hold the nodes in its stored answers. The client may not have received such an answer yet, and
- * cannot claim a node that it has not heard of. */
-static void hold_unheard(struct exec *exec, struct lasting *lasting)
-{
-    for (uint32_t i = 0; i < lasting->slot_count; i++) {
-        const struct answered *answered = lasting->slots[i];
-        const struct node *node = answered && answered->message ? tree_find(exec->tree, answered->held) : NULL;
-        if (node && node_nlink(node) == 0 && !radix_find(&lasting->session.held, node->id))
-            (void)exec_hold(exec, &lasting->session, node->id);
-    }
-}
-
 /* Resumes or begins the lasting session of this connection. Its client has dropped all caches, so the session has no
  * leases left, and no change waits for it. */
 static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
@@ -220,7 +210,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
             coherence_leave(store->coherence, &lasting->session.member);
         sessions_return(&store->state.sessions, lasting, clock_mono_ms(store->options.clock));
         if (lasting->expected && lasting->lease_ms)
-            hold_unheard(exec, lasting);
+            exec_reserve_answered(exec, lasting);
     } else {
         int rc = lasting_new(store, store->state.placement.map ? key : 0, &lasting);
         if (rc < 0)

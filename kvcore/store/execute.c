@@ -214,6 +214,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     }
     const struct answered *answered = find_answer(store, session, request->op);
     if (answered) {
+        store_take_reserved(store, session, request, answered->held);
         repeat(store, answered, level, &outcome);
         return outcome;
     }

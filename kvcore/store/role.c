@@ -78,6 +78,7 @@ static void take_everything(struct store *store, struct session *session)
     if (store->coherence)
         coherence_end_session(store->coherence, &session->member);
     radix_close(&session->held, &store->state.tree->mem);
+    radix_close(&session->reserved, &store->state.tree->mem);
     hash_set_free(&session->lost);
 }
 

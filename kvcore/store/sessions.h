@@ -28,7 +28,7 @@
  * for the sessions that had leases, and a lock until the sessions have claimed theirs: in a shard only for those whose
  * covers have the node (exec_cover.c), else for all. A client learns
  * from the answer to hello (`restarted`) that it must claim: it names what it had, and ends with the operation `claim`.
- * It need not claim a node that it holds by an answer which it may not have received yet (`held`).
+ * It need not claim a node that it holds by an answer which it may not have received yet (`reserved`).
  *
  * BOUNDS. There are at most SESSIONS_MAX lasting sessions, with SESSION_ANSWERS_MAX answers together. Beyond that, the
  * sessions that have been away for longest are forgotten.
@@ -57,6 +57,7 @@ struct session {
     bool reads_replica;            /* the client has said that it only reads, and may do so from a replica */
     char client[64];               /* the client's name for itself */
     struct radix held;             /* ids of nameless nodes that the session keeps -> how often (as a pointer) */
+    struct radix reserved;         /* ids of nameless nodes in its stored answers after a restart (exec_hold.c) */
     struct member member;          /* the session's leases */
     struct locker locker;          /* the session's locks */
     struct deferred_list deferred; /* the session's requests with a deferred answer */

@@ -235,17 +235,6 @@ void checks_replay(struct sim_shard *shard)
     store_close(&replica);
 }
 
-/* A new primary lets a mount hold the node in its last stored answer, also if the mount has released that just before
- * the failover. The node then stays until the session ends. */
-static bool is_held_again(const struct primary *primary, uint64_t id)
-{
-    const struct session *session;
-    TAILQ_FOREACH(session, &primary->store.all_sessions, all)
-        if (primary->shard->epoch > 1 && radix_find(&session->held, id))
-            return true;
-    return false;
-}
-
 static bool is_swept(const struct primary *primary)
 {
     const struct tree *tree = primary->store.state.tree;
@@ -262,8 +251,7 @@ static bool is_swept(const struct primary *primary)
             int len = tree_key_of(node, name);
             bool belongs =
                 len > 0 && universe.map->owners[key_slot(bytes_make(name, (size_t)len))] == primary->shard->number;
-            if (!len || (len < 0 && is_held_again(primary, node->id)) ||
-                (belongs && !locks_has(&primary->store.locks, node->id)))
+            if (!len || (belongs && !locks_has(&primary->store.locks, node->id)))
                 continue;
             universe_say("shard %u still has %s%" PRIx64 " %.*s", primary->shard->number, belongs ? "a lock on " : "",
                          node->id, len < 0 ? 0 : len, name);

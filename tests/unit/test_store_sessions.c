@@ -351,27 +351,94 @@ static void what_is_claimed_stays_and_the_rest_goes(void **state)
     assert_null(tree_find(f->store.state.tree, claimed));
 }
 
-static void what_an_answer_that_was_lost_tells_of_stays(void **state)
+enum { STORED_MESSAGE = 0x10003 };
+
+/* A mount that is back after a restart and has claimed nothing. Its stored answer is that of the change which has left
+ * `id` without a name. */
+static struct session *return_to_answer(struct fixture *f, uint64_t id)
 {
-    struct fixture *f = *state;
-    uint64_t unheard = leave_orphan(f);
     struct sessions sessions;
     struct lasting *lasting;
-    const struct record record = {.head = {.session = 99, .message = 0x10003}, .result = bytes_of("answer")};
-    const struct kv_request claim = {.op = KV_OP_CLAIM};
+    const struct record record = {.head = {.session = 99, .message = STORED_MESSAGE}, .result = bytes_of("answer")};
     sessions_init(&sessions);
     assert_int_equal(sessions_begin(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
     sessions_leave(&sessions, lasting, 0);
-    assert_int_equal(sessions_replay(&sessions, &record, unheard, NULL), 0);
+    assert_int_equal(sessions_replay(&sessions, &record, id, NULL), 0);
     store_expect_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
-    assert_int_equal(run(f, mount, &claim), 0);
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
     assert_int_equal(release_orphans(&f->store), 0);
-    const struct kv_ref id = kv_ref_id(unheard);
-    const struct kv_request release = {.op = KV_OP_RELEASE, .nodes = &id, .node_count = 1};
-    assert_int_equal(run(f, mount, &release), 0);
-    assert_null(tree_find(f->store.state.tree, unheard));
+    return mount;
+}
+
+static void ask_again(struct fixture *f, struct session *mount, struct kv_request request)
+{
+    mount->message = STORED_MESSAGE;
+    assert_int_equal(run(f, mount, &request), 0);
+    assert_true(f->outcome.repeated.len);
+    mount->message = 0;
+}
+
+static void stay_for_a_term(struct fixture *f, struct session *mount)
+{
+    for (int half = 0; half < 2; half++) {
+        f->now_ms += TERM_MS / 2;
+        coherence_heard(&f->coherence, &mount->member);
+        assert_null(store_next_lost(&f->store));
+    }
+}
+
+static void expect_release_ends(struct fixture *f, struct session *mount, uint64_t id)
+{
+    const struct kv_ref ref = kv_ref_id(id);
+    assert_non_null(tree_find(f->store.state.tree, id));
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_RELEASE, .nodes = &ref, .node_count = 1}), 0);
+    assert_null(tree_find(f->store.state.tree, id));
+}
+
+static void what_an_answer_that_was_lost_tells_of_stays(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t id = leave_orphan(f);
+    struct session *mount = return_to_answer(f, id);
+    ask_again(f, mount, (struct kv_request){.op = KV_OP_UNLINK, .options = KV_OPT_HOLD});
+    stay_for_a_term(f, mount);
+    expect_release_ends(f, mount, id);
+}
+
+static void a_release_that_is_sent_again_ends_the_node_of_a_stored_answer(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t id = leave_orphan(f);
+    expect_release_ends(f, return_to_answer(f, id), id);
+}
+
+static void the_node_of_an_answer_that_nobody_asks_for_again_goes(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t id = leave_orphan(f);
+    stay_for_a_term(f, return_to_answer(f, id));
+    assert_null(tree_find(f->store.state.tree, id));
+}
+
+static void a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t id = leave_orphan(f);
+    struct session *mount = return_to_answer(f, id);
+    ask_again(f, mount, (struct kv_request){.op = KV_OP_UNLINK});
+    stay_for_a_term(f, mount);
+    assert_null(tree_find(f->store.state.tree, id));
+}
+
+static void the_node_of_a_stored_answer_goes_with_its_session(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t id = leave_orphan(f);
+    store_session_leave(&f->store, return_to_answer(f, id));
+    pass(f, TERM_MS);
+    assert_null(tree_find(f->store.state.tree, id));
 }
 
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
@@ -392,6 +459,10 @@ int main(void)
         TEST(after_a_restart_each_session_has_a_number_of_its_own),
         TEST(what_is_claimed_stays_and_the_rest_goes),
         TEST(what_an_answer_that_was_lost_tells_of_stays),
+        TEST(a_release_that_is_sent_again_ends_the_node_of_a_stored_answer),
+        TEST(the_node_of_an_answer_that_nobody_asks_for_again_goes),
+        TEST(a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold),
+        TEST(the_node_of_a_stored_answer_goes_with_its_session),
     };
     return cmocka_run_group_tests_name("the store's sessions", tests, NULL, NULL);
 }
