@@ -157,7 +157,8 @@ failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
-		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats && \
+		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
+		$(if $(filter-out no,$(TLS)),tests/failover/going_secure.bats) && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # The same for a cluster on six hosts; the FAULTS are in tests/failover/sharded.py.

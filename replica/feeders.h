@@ -43,7 +43,9 @@ struct feeder {
     int64_t since_ms; /* when it connected */
     uint64_t sent;    /* bytes of records and of the copy */
     uint64_t copy_bytes;
-    bool told; /* it knows the roster */
+    bool told;                      /* it knows the roster */
+    char refusal[ERROR_TEXT_BYTES]; /* why its certificate is refused by who calls it; "": it is not */
+    int64_t call_back_ms;           /* when that is looked at next */
     /* The fields below are private. */
     uint32_t id; /* of the request `follow`, while it has no answer */
     struct feed *feed;

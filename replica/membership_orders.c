@@ -119,6 +119,8 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
     if (feeder && feeder->state == FEEDER_COPIES && feeder->copy_bytes)
         fields_number(fields, "copied_percent", feeder->ack.received * 100 / feeder->copy_bytes);
     fields_number(fields, "connected_s", feeder ? (uint64_t)(now_ms - feeder->since_ms) / 1000 : 0);
+    if (feeder && feeder->refusal[0])
+        fields_text(fields, "note", "it cannot take over: %s", feeder->refusal);
 }
 
 static void list_members(struct membership *membership, struct conn *conn, uint32_t id)
@@ -292,7 +294,7 @@ static const struct feeder *find_heir(const struct membership *membership, struc
     const struct feeder *best = NULL;
     for (const struct feeder *feeder = membership->feeders.first; feeder; feeder = feeder->next) {
         const struct shard_member *member = shard_config_find(&membership->shard.config, feeder->who.node);
-        if (feeder->conn && member && member->in_sync &&
+        if (feeder->conn && member && member->in_sync && !feeder->refusal[0] &&
             (name.len ? is_named(name, feeder->who.node, feeder->who.address) : feeder->who.priority != 0) &&
             (!best || is_fitter(feeder, best)))
             best = feeder;
@@ -415,6 +417,12 @@ static void refuse_heir(const struct membership *membership, struct conn *conn, 
 {
     const struct roster *roster = &membership->file.roster;
     char members[ERROR_TEXT_BYTES] = "";
+    for (const struct feeder *feeder = membership->feeders.first; feeder; feeder = feeder->next)
+        if (feeder->conn && feeder->refusal[0] &&
+            (!name.len || is_named(name, feeder->who.node, feeder->who.address))) {
+            member_refuse(conn, id, -ENOENT, "failover: %s cannot take over: %s", feeder->who.address, feeder->refusal);
+            return;
+        }
     if (!name.len) {
         member_refuse(conn, id, -ENOENT,
                       "failover: no replica is in sync that has a priority above 0; `kv replicas` lists them");

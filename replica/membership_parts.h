@@ -104,6 +104,11 @@ void member_home_changed(struct membership *membership);
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);
 
+/* --- membership_calls_back.c --- */
+
+/* Finds out whether this replica's certificate is right for its address, if that is due: feeder->refusal. */
+void member_call_back(struct membership *membership, struct feeder *feeder, int64_t now_ms);
+
 /* --- membership_rounds.c --- */
 
 /* Asks all other members. Does nothing if a round is under way. */

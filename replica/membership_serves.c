@@ -98,6 +98,7 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
                                     .beat_ms = ack.beat_ms};
     if (feeder->who.is_sub)
         return; /* nobody waits for it */
+    member_call_back(membership, feeder, now_ms);
     if (ack.promised > ack.epoch && member_is_watched(membership)) {
         shard_refused(&membership->shard, ack.epoch, ack.promised, now_ms, &todo);
     } else if (ack.promised > ack.epoch && ack.epoch == membership->shard.epoch) {

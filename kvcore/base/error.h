@@ -47,4 +47,7 @@ int error_to_errno(int code);
 /* The text of a KV_MOVED that names neither a primary nor a reason. Clients tell it from a reason by these words. */
 #define ERROR_NO_PRIMARY_TEXT "not the primary, and it knows of none"
 
+/* How the text of a KV_TLS begins where the fault is in the certificate of the server that was called. */
+#define ERROR_REFUSES_SERVER_TEXT "this client refuses the server's certificate "
+
 #endif

@@ -2,6 +2,8 @@
  * alert, which only names the kind (RFC 8446, 6.2). */
 #include "kvcore/tls/parts.h"
 
+#include "kvcore/base/error.h"
+
 #include <arpa/inet.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
@@ -97,7 +99,7 @@ void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, char why[ERROR_T
     char dates[ERROR_TEXT_BYTES];
     faulty = faulty ? faulty : leaf;
     snprintf(why, ERROR_TEXT_BYTES, "%s",
-             host ? "this client refuses the server's certificate " : "this server refuses the client's certificate ");
+             host ? ERROR_REFUSES_SERVER_TEXT : "this server refuses the client's certificate ");
     add_name(why, X509_get_subject_name(leaf));
     add(why, ": ");
     if (lacks_authority(error)) {

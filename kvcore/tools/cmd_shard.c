@@ -59,6 +59,19 @@ static void add_line(struct rows *rows, const struct tool *tool, const struct kv
     rows_add(rows, tool, &line);
 }
 
+static void print_notes(const struct kv_reply *reply)
+{
+    const struct kv_field *end = reply->fields + reply->count;
+    unsigned count = 0;
+    for (const struct kv_field *row = reply->fields; row < end; row++) {
+        const struct kv_field *address = row->begins ? find_field(row, end, "address") : NULL;
+        const struct kv_field *note = address ? find_field(row, end, "note") : NULL;
+        if (note)
+            printf("%s%.*s: %.*s\n", count++ ? "" : "\n", (int)address->text.len, address->text.data,
+                   (int)note->text.len, note->text.data);
+    }
+}
+
 int run_replicas(struct tool *tool, int argc, char **argv)
 {
     struct args args;
@@ -80,6 +93,8 @@ int run_replicas(struct tool *tool, int argc, char **argv)
                             "one a replica of this");
     rows_print(&rows);
     rows_close(&rows);
+    if (!tool->json)
+        print_notes(reply);
     return EXIT_OK;
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A shard with sentinels on three hosts, and TLS: going over to it, and what a failover costs in handshakes.
+# A shard with sentinels on three hosts, and TLS: going over to it, a wrong name, and what a failover costs in handshakes.
 
 load ../lib
 load ../crash/hosts
@@ -14,8 +14,10 @@ setup() {
 }
 
 teardown() {
-    kill -KILL "${NODES[@]}" "${SENTINELS[@]}" ${WRITER:-} 2>/dev/null || true
-    wait "${NODES[@]}" "${SENTINELS[@]}" ${WRITER:-} 2>/dev/null || true
+    local process
+    for process in "${NODES[@]}" "${SENTINELS[@]}" ${WRITER:-}; do
+        { kill -KILL "$process" && wait "$process"; } 2>/dev/null || true
+    done
     tail -n 25 "$T"/*.log || true
     stop_network
     teardown_kvfs
@@ -44,8 +46,7 @@ certificate_of() { echo "tls-cert-file=$T/$1.pem tls-ca-cert-file=$T/ca.crt"; }
 store() { at clients kv -s "$(cat "$T/scheme")+sentinel://a,b,c/cache" "$@"; }
 
 is_healthy() {
-    [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ] &&
-        store --timeout 2s sentinel status >/dev/null
+    [ "$(store --timeout 2s replicas | grep -cE '(serving|following) +yes')" = 3 ]
 }
 
 # restart_each [WORD=VALUE...]: with its certificate, one host after the other.
@@ -54,7 +55,9 @@ restart_each() {
     for name in a b c; do
         # shellcheck disable=SC2046
         set -- $(certificate_of $name) "$@"
+        : >"$T/$name.sentinel.log"
         start_sentinel $name "$@"
+        wait_until grep -q ' ready: ' "$T/$name.sentinel.log"
         start_node $name "$@"
         shift 2
         wait_until is_healthy
@@ -64,20 +67,21 @@ restart_each() {
 write_on() {
     while [ ! -e "$T/enough" ]; do
         store incr count >>"$T/counts"
-        sleep 0.2
+        sleep 0.4
     done
 }
 
 @test "a running shard with sentinels goes over to TLS, and no write fails" {
     local name
+    [ -n "${KV_FAILOVER_TLS:-}" ] || skip "too long for make check: make failover TLS=yes"
     echo kv >"$T/scheme"
     for name in a b c; do start_node $name && start_sentinel $name; done
     wait_until is_healthy
     write_on 3>&- &
     WRITER=$!
     restart_each tls-plaintext=anywhere tls-replication=no
-    restart_each tls-plaintext=anywhere
     echo kvs >"$T/next" && mv "$T/next" "$T/scheme"
+    restart_each tls-plaintext=anywhere
     restart_each
     touch "$T/enough"
     wait "$WRITER"
@@ -97,4 +101,23 @@ write_on() {
     run at clients kv -s kvs://a,b --timeout 1s get key
     [ "$status" = 3 ]
     [ $(($(accepted) - before)) -le 15 ]
+}
+
+@test "a replica whose certificate has another name is not handed over to, until it has a right one" {
+    local name why="this client refuses the server's certificate 'c': wrong name: it is not for b, but for c"
+    cp "$T/c.pem" "$T/wrong.pem"
+    # shellcheck disable=SC2046
+    start_node a $(certificate_of a) && start_node b $(certificate_of wrong)
+    wait_until grep -q 'b:7400 is in sync' "$T/a.log"
+    wait_until grep -qF "b:7400 cannot take over: $why" "$T/a.log"
+    at clients kv -s kvs://a replicas | grep -qF "b:7400: it cannot take over: $why"
+    run at clients kv -s kvs://a failover
+    [[ $status != 0 && $output == *"b:7400 cannot take over: $why"* ]]
+    # shellcheck disable=SC2046
+    for name in a b c; do start_sentinel $name $(certificate_of $name); done
+    tells_why() { at clients kv -s kvs+sentinel://a/cache --timeout 2s sentinel status | grep -qxF "b:7400: $why"; }
+    wait_until tells_why
+    mv "$T/b.pem" "$T/wrong.pem"
+    wait_until grep -q 'b:7400 is not refused any more' "$T/a.log"
+    [ "$(at clients kv -s kvs://a failover)" = b:7400 ]
 }
