@@ -162,7 +162,8 @@ static bool check_replica(struct advice *advice, const struct monitor *monitor, 
             node->address, primary->address);
     else if (!monitor_hears(monitor, i, now_ms))
         say(advice, LEVEL_WARNING,
-            "the replica %s does not answer: start it, or if it is gone for good, `kv forget` it", node->address);
+            "the replica %s does not answer (%s): start it, or if it is gone for good, `kv forget` it", node->address,
+            node->failure[0] ? node->failure : "it is silent");
     else if (!monitor->roster.config.members[i].in_sync)
         say(advice, LEVEL_WARNING,
             "the replica %s is not in sync, %llu records behind; `kv replicas` shows how it gets on", node->address,

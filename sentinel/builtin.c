@@ -137,7 +137,12 @@ static void take_reply(struct builtin *builtin, const char *address, const struc
     if (uv_now(builtin->peers.loop) < builtin->complaint_ms)
         return;
     builtin->complaint_ms = uv_now(builtin->peers.loop) + COMPLAINT_MS;
-    log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`", why);
+    if (rc == KV_TLS)
+        log_warning("the sentinel %s cannot be asked for its vote: %s; check the `tls-` settings of both", address,
+                    why);
+    else
+        log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`",
+                    why);
 }
 
 static void on_reply(void *user, const struct kv_reply *reply)

@@ -122,7 +122,7 @@ static void on_roll(void *user, const struct kv_reply *reply)
         note_fellow(sentinel, "silent", fellow->address, failure);
     else if (!failure && !is_first && fellow->failure[0])
         note_fellow(sentinel, "back", fellow->address, "it answers");
-    snprintf(fellow->failure, sizeof fellow->failure, "%.95s", failure ? failure : "");
+    snprintf(fellow->failure, sizeof fellow->failure, "%.191s", failure ? failure : "");
     fellow->is_self = !failure && fellow->opinion.sentinel == sentinel->id;
     fellow->clock_ahead_ms = fellow->opinion.time_ms - sentinel_wall_ms();
 }

@@ -64,7 +64,7 @@ struct monitor_node {
     char address[ROSTER_ADDRESS_BYTES];
     int64_t asked_ms, heard_ms; /* 0: never */
     struct sighting last;       /* counts if it was heard */
-    char failure[96];           /* why the last question had no answer; "": it had one */
+    char failure[192];          /* why the last question had no answer; "": it had one */
     int64_t clock_ahead_ms;     /* of its wall clock against this sentinel's; the owner's to set */
     struct promise promise;
 };

@@ -26,7 +26,7 @@ struct opinion {
 struct fellow {
     char address[ROSTER_ADDRESS_BYTES];
     bool is_self;
-    char failure[96];       /* why it has not answered; "": it has, and `opinion` counts */
+    char failure[192];      /* why it has not answered; "": it has, and `opinion` counts */
     int64_t clock_ahead_ms; /* of its wall clock against this sentinel's */
     struct opinion opinion;
 };

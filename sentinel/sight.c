@@ -58,6 +58,7 @@ static void add_nodes(const struct monitor *monitor, struct kv_fields *fields)
         fields_text(fields, "role", "%s", is_primary ? "primary" : "replica");
         fields_text(fields, "state", "%s", state_of_node(monitor, i, is_primary, now_ms));
         fields_number(fields, "in_sync", config->members[i].in_sync);
+        fields_text(fields, "note", "%s", monitor_hears(monitor, i, now_ms) ? "" : node->failure);
         if (node->last.node != config->members[i].node)
             continue;
         fields_number(fields, "index", node->last.tail.index);

@@ -728,8 +728,8 @@ static void say_freed(struct cluster *cluster, const char *address)
     cluster_say(cluster,
                 "%s had been removed, and is now an empty store of its own: take it out of the clients' addresses",
                 address);
-    cluster_say(cluster, "the data are %s at kv://%s", is_over ? "in the store" : "in the cluster, which goes on",
-                store);
+    cluster_say(cluster, "the data are %s at %s://%s", is_over ? "in the store" : "in the cluster, which goes on",
+                cluster->tool->address.is_secure ? "kvs" : "kv", store);
 }
 
 /* Removed nodes are not freed here: a client that names one beside the store could take it for the store. */
@@ -738,7 +738,8 @@ static void say_dissolved(struct cluster *cluster, const char *members, const ch
     char store[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
     struct node_view view;
     store_of(members, store);
-    cluster_say(cluster, "the cluster is dissolved, and all its data are in one store: set KV_STORE=kv://%s", store);
+    cluster_say(cluster, "the cluster is dissolved, and all its data are in one store: set KV_STORE=%s://%s",
+                cluster->tool->address.is_secure ? "kvs" : "kv", store);
     while (addresses_next(&named, address))
         if (cluster_look(cluster, address, &view) == 0 && view.cluster && !addresses_have(members, address) &&
             view.serves)

@@ -94,6 +94,7 @@ static void print_status(const struct tool *tool, const json_t *status)
         puts("");
     print_table(tool, sentinels, sentinel_columns);
     print_notes(shards, "name", &notes);
+    print_notes(nodes, "address", &notes);
     print_notes(sentinels, "address", &notes);
 }
 
