@@ -238,7 +238,10 @@ static int await_server(const struct options *options, struct client *client)
     char why[ERROR_TEXT_BYTES * 2 + PATH_MAX];
     int rc = client_await(client, FIRST_ATTEMPT_MS, why, sizeof why);
     if (rc == KV_NOAUTH)
-        return fail(rc, "%s; it is given by -o password-file=FILE, as kv://:PASSWORD@HOST or in $KV_PASSWORD", why);
+        return fail(rc,
+                    "%s; it is given by -o password-file=FILE, as kv://:PASSWORD@HOST or in $KV_PASSWORD, and a user "
+                    "by -o user=NAME or as kv://NAME@HOST",
+                    why);
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT && rc != KV_LOADING)
         return fail(rc, "%s", why);
     if (rc < 0 && is_part)

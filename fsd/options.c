@@ -376,6 +376,8 @@ static int take_tls(struct parse *parse, struct address *store)
         return refuse(parse, "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
     if (asking)
         address_make_secure(store);
+    if (store->is_secure && parse->user[0] && !store->login.password[0])
+        return refuse(parse, "option user: a user needs a password: give password-file");
     int rc = store->is_secure ? tls_settings_from_environment(tls, parse->why, parse->why_bytes) : 0;
     return rc < 0 ? rc : tls_settings_check(tls, true, parse->why, parse->why_bytes);
 }

@@ -275,11 +275,19 @@ int settings_read(struct settings *settings, const char *path, char *why, size_t
 
 /* --- the whole ---------------------------------------------------------------------------------------------------- */
 
+static bool calls_by_https(const struct settings *settings)
+{
+    for (unsigned i = 0; i < settings->etcd_count; i++)
+        if (strncmp(settings->etcd[i], "https:", 6) == 0)
+            return true;
+    return false;
+}
+
 static int check_password(const struct settings *settings, struct why why)
 {
     const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
     if (!exposed)
-        return door_settings_check(&settings->door, false, why.text, why.bytes);
+        return door_settings_check(&settings->door, calls_by_https(settings), why.text, why.bytes);
     wrong(why,
           "refuses to listen on %s:%d without a password: whoever reaches that address could choose the primary; "
           "write password-file = FILE, with the password of the nodes",

@@ -164,6 +164,7 @@ void door_enter(struct door *door, struct visitor *visitor, struct conn *conn)
         return;
     }
     conn->message_bytes_max = STRANGER_BYTES_MAX;
+    conn->trusts_handshake = !door->password[0];
     visitor->until_ms = uv_now(door->loop) + STRANGER_MS;
     visitor->is_listed = true;
     TAILQ_INSERT_TAIL(&door->strangers, visitor, list);
@@ -222,6 +223,8 @@ static bool examine_hello(struct visitor *visitor, const struct message *message
         refuse_message(visitor, message, KV_NOAUTH, "a password is required");
     else
         return trial_begin(visitor, message);
+    if (visitor->is_admitted) /* what follows was meant to run as that user, and may come through a proxy's tunnel */
+        dismiss(visitor, "it has named a user that its connection cannot have");
     return false;
 }
 

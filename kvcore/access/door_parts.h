@@ -29,9 +29,9 @@ struct door {
     /* Of door_trials.c: */
     struct throttle throttle;
     struct hash_set *right_ones; /* digests */
-    struct trials waiting;       /* for the throttle, or for their turn, or with their refusal */
+    struct trials waiting;       /* for their turn, the newest first; or with their refusal */
     struct trials hashing;       /* the first is in the pool */
-    uint32_t hashing_count;
+    struct hash_set *hashing_addresses;
     /* So far: */
     uint64_t wrong_passwords, tls_failures, dismissed;
     uint64_t unlogged, logged_ms; /* complaints since the last in the log, and when that was */

@@ -6,9 +6,13 @@
  *     │        └──────> known to be wrong ─────^
  *     └───────────────────────────┘ the user's hash has changed meanwhile
  *
- * It is a trial's turn when the throttle lets it, and no other of its address and name hashes. Else a guesser could send
- * many at once, and see which is answered without a hash. For the same reason a trial that hashes counts as a guess even
- * if the visitor leaves.
+ * It is a trial's turn when the throttle lets it, and no other of its address hashes. Else a guesser could send many at
+ * once, and see which is answered without a hash. For the same reason a trial that hashes counts as a guess even if the
+ * visitor leaves.
+ *
+ * A guesser and a rightful client with the same address and name cannot be told apart, so they share the turns. The
+ * newest trial goes first, and one that the throttle has held for long is told to try again: a burst of guesses then
+ * costs later clients one turn. A long password that is known to be right needs no turn, since nobody can guess it.
  */
 #include "kvcore/access/door_parts.h"
 
@@ -23,9 +27,11 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { HASHING_MAX = 64 }; /* trials that queue for the pool; further ones wait */
+enum { PATIENCE_MS = 2 * THROTTLE_LAST_MS };
 
-enum trial_state { TRIAL_WAITS, TRIAL_HASHES, TRIAL_REFUSES, TRIAL_PASSED };
+static_assert(PATIENCE_MS < CLIENT_CONNECT_MS, "the client hears the reason before it gives up");
+
+enum trial_state { TRIAL_WAITS, TRIAL_HASHES, TRIAL_REFUSES, TRIAL_PUT_OFF, TRIAL_PASSED };
 
 struct trial {
     struct door *door;
@@ -39,7 +45,7 @@ struct trial {
     char hash[USER_HASH_BYTES];    /* that the password is held against */
     uint64_t digest;
     bool is_hurried;   /* its refusal does not wait */
-    uint64_t until_ms; /* of that wait */
+    uint64_t until_ms; /* of that wait; before, of the wait for the throttle */
     struct buf hello;  /* encoded; empty while the message is still being handled */
     uv_work_t work;
     int verdict; /* of hashes_check */
@@ -85,19 +91,6 @@ static void remember_right(struct door *door, uint64_t digest)
     hash_set_add(&door->right_ones, digest);
 }
 
-static bool has_turn(const struct trial *trial)
-{
-    const struct door *door = trial->door;
-    const struct trial *other;
-    if (throttle_due_ms(&door->throttle, trial->key) > uv_now(door->loop) ||
-        (trial->is_for_user && door->hashing_count == HASHING_MAX))
-        return false;
-    TAILQ_FOREACH(other, &door->hashing, list)
-        if (other->key.address == trial->key.address && other->key.name == trial->key.name)
-            return false;
-    return true;
-}
-
 /* A name that is nobody's is held against another user's hash, for the time that this takes. */
 static void choose_hash(struct trial *trial)
 {
@@ -119,23 +112,32 @@ static uint64_t digest_of(const struct trial *trial)
     return digest;
 }
 
-/* Decides what can be decided without a hash. The trial WAITS, and is in no list. */
-static void examine(struct trial *trial)
+static bool is_known_right(struct trial *trial)
 {
-    struct door *door = trial->door;
-    if (!trial->is_for_user && password_matches(door->password, bytes_of(trial->password))) {
-        trial->state = TRIAL_PASSED;
-        return;
-    }
+    if (!trial->is_for_user && password_matches(trial->door->password, bytes_of(trial->password)))
+        return true;
     if (trial->is_for_user)
         choose_hash(trial);
     trial->digest = digest_of(trial);
-    if (trial->is_for_user && trial->digest && hash_set_has(door->right_ones, trial->digest))
+    return trial->is_for_user && trial->digest && hash_set_has(trial->door->right_ones, trial->digest);
+}
+
+/* Decides what can be decided without a hash, if it is the trial's turn. The trial WAITS, and is in no list. */
+static void examine(struct trial *trial)
+{
+    struct door *door = trial->door;
+    uint64_t now_ms = uv_now(door->loop);
+    bool is_throttled = throttle_due_ms(&door->throttle, trial->key) > now_ms;
+    if (is_throttled && now_ms >= trial->until_ms)
+        trial->state = TRIAL_PUT_OFF;
+    else if (is_throttled || hash_set_has(door->hashing_addresses, trial->key.address))
+        return;
+    else if (is_known_right(trial))
         trial->state = TRIAL_PASSED;
     else if (!trial->hash[0] || throttle_knows_wrong(&door->throttle, trial->key, trial->digest))
         find_wrong(trial);
     else
-        trial->state = TRIAL_HASHES;
+        trial->state = hash_set_add(&door->hashing_addresses, trial->key.address) ? TRIAL_HASHES : TRIAL_PUT_OFF;
 }
 
 /* --- the pool --- */
@@ -168,6 +170,12 @@ static void take_verdict(struct trial *trial)
     }
 }
 
+static void end_hashing(struct trial *trial)
+{
+    TAILQ_REMOVE(&trial->door->hashing, trial, list);
+    hash_set_remove(&trial->door->hashing_addresses, trial->key.address);
+}
+
 static void conclude(struct trial *trial);
 
 static void on_hashed(uv_work_t *work, int status)
@@ -175,8 +183,7 @@ static void on_hashed(uv_work_t *work, int status)
     struct trial *trial = work->data;
     struct door *door = trial->door;
     (void)status;
-    TAILQ_REMOVE(&door->hashing, trial, list);
-    door->hashing_count--;
+    end_hashing(trial);
     if (door->is_closing) {
         trial_free(trial);
         door_finish(door);
@@ -198,16 +205,18 @@ static void hash_first(struct door *door)
     uv_queue_work(door->loop, &trial->work, in_pool, on_hashed);
 }
 
-/* Puts a trial that has to go on into its list. */
+/* Puts a trial that has to go on into its list. An address that has not failed is hashed before those that have. */
 static void file(struct trial *trial)
 {
     struct door *door = trial->door;
-    if (trial->state != TRIAL_HASHES) {
+    struct trial *running = TAILQ_FIRST(&door->hashing);
+    if (trial->state != TRIAL_HASHES)
         TAILQ_INSERT_TAIL(&door->waiting, trial, list);
-        return;
-    }
-    TAILQ_INSERT_TAIL(&door->hashing, trial, list);
-    if (door->hashing_count++ == 0)
+    else if (running && !throttle_has_failed(&door->throttle, trial->key.address, uv_now(door->loop)))
+        TAILQ_INSERT_AFTER(&door->hashing, running, trial, list);
+    else
+        TAILQ_INSERT_TAIL(&door->hashing, trial, list);
+    if (trial->state == TRIAL_HASHES && !running)
         hash_first(door);
 }
 
@@ -215,8 +224,9 @@ static void file(struct trial *trial)
 
 static bool is_over(const struct trial *trial)
 {
-    return trial->state == TRIAL_PASSED ||
-           (trial->state == TRIAL_REFUSES && trial->until_ms <= uv_now(trial->door->loop));
+    if (trial->state == TRIAL_REFUSES)
+        return trial->until_ms <= uv_now(trial->door->loop);
+    return trial->state == TRIAL_PASSED || trial->state == TRIAL_PUT_OFF;
 }
 
 /* Returns whether the visitor is admitted. */
@@ -225,6 +235,9 @@ static bool announce(struct trial *trial, const struct message *hello)
     CHECK(trial->state != TRIAL_PASSED || !trial->is_for_user || user_of(trial)); /* no user would be all rights */
     if (trial->state == TRIAL_PASSED)
         door_admit(trial->visitor, user_of(trial), &hello->request);
+    else if (hello->type == MESSAGE_REQUEST && trial->state == TRIAL_PUT_OFF)
+        door_refuse(trial->visitor, hello->id, KV_BUSY,
+                    "hello: many wrong passwords come from this address; try again");
     else if (hello->type == MESSAGE_REQUEST)
         door_refuse(trial->visitor, hello->id, KV_NOAUTH,
                     trial->is_for_user ? "hello: the user or the password is wrong" : "hello: the password is wrong");
@@ -258,7 +271,7 @@ void trials_review(struct door *door)
     TAILQ_CONCAT(&all, &door->waiting, list);
     while ((trial = TAILQ_FIRST(&all))) {
         TAILQ_REMOVE(&all, trial, list);
-        if (trial->state == TRIAL_WAITS && has_turn(trial))
+        if (trial->state == TRIAL_WAITS)
             examine(trial);
         conclude(trial);
     }
@@ -273,8 +286,7 @@ void trial_abandon(struct trial *trial)
         return;
     }
     if (trial->state == TRIAL_HASHES) {
-        TAILQ_REMOVE(&door->hashing, trial, list);
-        door->hashing_count--;
+        end_hashing(trial);
         throttle_fail(&door->throttle, trial->key, 0, uv_now(door->loop)); /* it has seen that no digest was known */
     } else {
         TAILQ_REMOVE(&door->waiting, trial, list);
@@ -307,8 +319,10 @@ static struct trial *trial_new(struct visitor *visitor, const struct kv_request 
     struct bytes name = hello->options & KV_OPT_USER ? hello->user : bytes_of("");
     trial->door = visitor->door;
     trial->visitor = visitor;
-    trial->key =
-        (struct throttle_key){visitor->address, XXH3_64bits_withSeed(name.data, name.len, visitor->door->seed)};
+    /* The server's own password counts as from another address, so that guesses at users do not hold up the daemons. */
+    trial->key.address = (name.len ? visitor->address : ~visitor->address) | 1ull << 63; /* not 0, for the set */
+    trial->key.name = XXH3_64bits_withSeed(name.data, name.len, visitor->door->seed);
+    trial->until_ms = uv_now(visitor->door->loop) + PATIENCE_MS;
     trial->is_for_user = name.len;
     trial->is_hurried = is_daemon(hello);
     copy_string(trial->name, sizeof trial->name, name);
@@ -325,7 +339,9 @@ bool trial_begin(struct visitor *visitor, const struct message *hello)
     }
     if (trial->is_for_user)
         users_file_look(visitor->door->users_file);
-    if (has_turn(trial))
+    if (strlen(trial->password) >= PASSWORD_UNGUESSABLE_BYTES && is_known_right(trial))
+        trial->state = TRIAL_PASSED;
+    else
         examine(trial);
     if (is_over(trial)) {
         bool is_admitted = announce(trial, hello);
@@ -338,7 +354,10 @@ bool trial_begin(struct visitor *visitor, const struct message *hello)
         conn_close(visitor->conn, rc);
     visitor->trial = trial;
     conn_hold(visitor->conn, true);
-    file(trial);
+    if (trial->state == TRIAL_WAITS)
+        TAILQ_INSERT_HEAD(&visitor->door->waiting, trial, list);
+    else
+        file(trial);
     door_set_timer(visitor->door);
     return false;
 }

@@ -56,6 +56,12 @@ uint64_t throttle_due_ms(const struct throttle *throttle, struct throttle_key ke
     return address ? find_count(address, key.name)->due_ms : 0;
 }
 
+bool throttle_has_failed(const struct throttle *throttle, uint64_t address, uint64_t now_ms)
+{
+    const struct throttle_address *found = find_address(throttle, address);
+    return found && now_ms - found->failed_ms < THROTTLE_KEPT_MS;
+}
+
 static bool has_wrong(const struct count *count, uint64_t digest)
 {
     for (uint32_t i = 0; digest && i < THROTTLE_WRONG_ONES && i < count->guesses; i++)

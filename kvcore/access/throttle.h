@@ -2,8 +2,8 @@
  *
  * It counts for each address and name. So a guesser holds up nobody at another address, and at its own nobody with
  * another name; only beyond THROTTLE_NAMES do the further names of an address share one count. The first THROTTLE_FREE
- * failures cost nothing. Then the wait doubles from THROTTLE_FIRST_MS to THROTTLE_LAST_MS, and nobody is ever locked
- * out. A count is forgotten after THROTTLE_KEPT_MS without a failure.
+ * failures cost nothing. Then the wait doubles from THROTTLE_FIRST_MS to THROTTLE_LAST_MS.
+ * A count is forgotten after THROTTLE_KEPT_MS without a failure.
  *
  * Two things wait. The refusal of a wrong password does, which slows a client that tries in a loop. But a guesser need
  * not wait for a refusal; so after a guess no password for that address and name is checked for as long, not even the
@@ -40,6 +40,9 @@ void throttle_close(struct throttle *throttle);
 
 /* No password is to be checked before this time. */
 uint64_t throttle_due_ms(const struct throttle *throttle, struct throttle_key key);
+
+/* Has a password from this address been wrong lately? */
+bool throttle_has_failed(const struct throttle *throttle, uint64_t address, uint64_t now_ms);
 
 /* Was the password with this digest wrong a moment ago? */
 bool throttle_knows_wrong(const struct throttle *throttle, struct throttle_key key, uint64_t digest);

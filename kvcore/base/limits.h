@@ -78,12 +78,13 @@
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 
 /* Users (kvcore/access/users.h) */
-#define USERS_MAX            65536
-#define USER_NAME_BYTES      64  /* with its end */
-#define USER_HASH_BYTES      384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
-#define USER_GRANTS_MAX      256 /* rights of one user */
-#define USERS_FILE_BYTES_MAX (64u << 20)
-#define PASSWORD_BYTES       256 /* with its end */
+#define USERS_MAX                  65536
+#define USER_NAME_BYTES            64  /* with its end */
+#define USER_HASH_BYTES            384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
+#define USER_GRANTS_MAX            256 /* rights of one user */
+#define USERS_FILE_BYTES_MAX       (64u << 20)
+#define PASSWORD_BYTES             256 /* with its end */
+#define PASSWORD_UNGUESSABLE_BYTES 24  /* a right password of this length does not wait behind wrong ones */
 
 /* Connections that have not logged in (kvcore/access/door.h) */
 #define STRANGER_MS           10000

@@ -147,7 +147,7 @@ static void on_welcome(struct peer *peer, const struct message *message)
 {
     struct welcome welcome;
     hello_decode(peer->peers->hub.decoder, message, true, &welcome);
-    if (welcome.error == KV_NOAUTH || welcome.error == KV_TLS || welcome.error == -EPROTO)
+    if (welcome.error == KV_NOAUTH || welcome.error == KV_BUSY || welcome.error == KV_TLS || welcome.error == -EPROTO)
         end(peer, welcome.error, welcome.why);
 }
 

@@ -126,6 +126,7 @@ struct conn {
     uint64_t parked_bytes; /* answers held back by the owner; they count as output that waits to be sent */
     /* A longer message closes the connection with -E2BIG, and no more is read at a time. 0: MESSAGE_BYTES_MAX. */
     uint32_t message_bytes_max;
+    bool trusts_handshake; /* that limit ends with the TLS handshake */
     /* The fields below are private. */
     struct tls_link *link; /* NULL: plaintext */
     struct tls *offered;   /* while `sniffs`; NULL: a client with TLS is turned away */

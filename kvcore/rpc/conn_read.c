@@ -270,6 +270,8 @@ static void take_encrypted(struct conn *conn, struct bytes wire)
     link->received = wire;
     while (status > 0 && goes_on(conn)) {
         size_t count = decrypt(link, room_begin(conn), &status);
+        if (link->established && conn->trusts_handshake)
+            conn->message_bytes_max = 0;
         if (count)
             room_end(conn, count);
     }

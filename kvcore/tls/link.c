@@ -74,13 +74,12 @@ static int fail(struct link *link)
     return KV_TLS;
 }
 
-/* Asks the SSL object and the BIO, not SSL_get_error: that needs an empty error queue before each call. */
 static int link_read(struct tls_link *tls_link, char *into, size_t room)
 {
     struct link *link = (struct link *)tls_link;
     if (tls_link->established && !tls_link->received.len && !SSL_pending(link->ssl))
         return 0;
-    if (!tls_link->established)
+    if (ERR_peek_error()) /* libcurl shares the thread's queue of errors */
         ERR_clear_error();
     int len = SSL_read(link->ssl, into, room < INT_MAX ? (int)room : INT_MAX);
     tls_link->established = tls_link->established || SSL_is_init_finished(link->ssl);
@@ -113,7 +112,8 @@ static void link_free(struct tls_link *tls_link)
     free(tls_link);
 }
 
-/* An address is checked against the certificate's addresses, and not sent as the server's name (RFC 6066, 3). */
+/* An address is checked against the certificate's addresses, and not sent as the server's name (RFC 6066, 3).
+ * The common name never counts: that of a client's certificate may well be a host's. */
 static bool expect_host(SSL *ssl, char *host)
 {
     struct in6_addr address;
@@ -121,7 +121,7 @@ static bool expect_host(SSL *ssl, char *host)
     host[len - (len > 1 && host[len - 1] == '.')] = '\0';
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1)
         return X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);
-    SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
+    SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS | X509_CHECK_FLAG_NEVER_CHECK_SUBJECT);
     /* To OpenSSL an empty name means any, and one that begins with a dot any in that domain. */
     return host[0] && host[0] != '.' && SSL_set1_host(ssl, host) && SSL_set_tlsext_host_name(ssl, host);
 }

@@ -9,6 +9,7 @@
 #include <openssl/err.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 
 enum { CERT, KEY, CA, FILES };
 enum { CHAIN_BYTES_MAX = 32768 }; /* of a peer's certificates, which are held before anything is known of it */
@@ -24,6 +25,8 @@ struct loaded {
     const char *paths[FILES];        /* "": none */
     struct file_stamp stamps[FILES]; /* when they were last read, with or without success */
     SSL_CTX *context;
+    char complaint[ERROR_TEXT_BYTES]; /* why they could not be loaded then; "": they could */
+    time_t complaint_s;
 };
 
 /* --- loading --- */
@@ -146,17 +149,25 @@ static bool files_have_changed(struct loaded *loaded)
     return changed;
 }
 
+/* After a failure it tries again each second: the reason may have been a lack of descriptors. */
+static void renew(struct loaded *loaded)
+{
+    const char *whose = loaded->side == TLS_SERVER ? "incoming" : "outgoing";
+    char why[ERROR_TEXT_BYTES] = "";
+    if (!files_have_changed(loaded) && (!loaded->complaint[0] || loaded->complaint_s == time(NULL)))
+        return;
+    if (load(loaded, why, sizeof why) == 0)
+        log_info("the certificates for %s connections have changed, and were loaded again", whose);
+    else if (strcmp(why, loaded->complaint) != 0)
+        log_warning("%s connections go on with the old certificates: %s", whose, why);
+    memcpy(loaded->complaint, why, sizeof why);
+    loaded->complaint_s = time(NULL);
+}
+
 static int new_link(struct tls *tls, const char *host, struct tls_link **ret_link)
 {
     struct loaded *loaded = (struct loaded *)tls;
-    const char *whose = loaded->side == TLS_SERVER ? "incoming" : "outgoing";
-    char why[ERROR_TEXT_BYTES];
-    if (!files_have_changed(loaded))
-        return tls_link_new(loaded->context, host, ret_link);
-    if (load(loaded, why, sizeof why) == 0)
-        log_info("the certificates for %s connections have changed, and were loaded again", whose);
-    else
-        log_warning("%s connections go on with the old certificates: %s", whose, why);
+    renew(loaded);
     return tls_link_new(loaded->context, host, ret_link);
 }
 

@@ -17,7 +17,9 @@
 
 #include "tests/unit/loop_until.h"
 
-enum { CLIENTS = 40 };
+enum { CLIENTS = 80 };
+
+static const char long_password[] = "nobody will ever guess this one";
 
 struct guest {
     struct conn conn;
@@ -242,9 +244,22 @@ static void each_comes_in_by_the_own_password_only(void **state)
     }
     assert_false(door_trusts(visitor_of(&f.callers[1])));
     assert_true(door_trusts(visitor_of(&f.callers[3])));
-    assert_int_equal(log_in(&f.callers[1], "bob", "birch"), KV_NOAUTH);
     assert_int_equal(log_in(&f.callers[1], "", "sesame"), 0);
     assert_string_equal(visitor_of(&f.callers[1])->user->name, "alice");
+    assert_int_equal(log_in(&f.callers[1], "bob", "birch"), KV_NOAUTH);
+}
+
+static void who_names_a_user_at_an_open_door_is_not_served_as_nobody(void **state)
+{
+    (void)state;
+    settings = (struct door_settings){0};
+    open_door();
+    struct caller *caller = call_from(1);
+    send_hello(caller, "alice", "apple");
+    send_set(caller, 1);
+    assert_int_equal(last_answer(caller), -ECONNRESET);
+    assert_non_null(strstr(caller->text, "has no users"));
+    assert_int_equal(f.served, 0);
 }
 
 static void a_password_does_not_end_at_a_byte_0(void **state)
@@ -319,23 +334,87 @@ static void a_guesser_is_slow_even_when_right_and_holds_up_nobody_else(void **st
     assert_int_equal(last_answer(right), 0);
     assert_true(uv_now(&f.loop) - begun_ms >= THROTTLE_FIRST_MS);
     for (int i = 0; i < 5; i++)
-        assert_int_equal(last_answer(guessers[i]), KV_NOAUTH);
+        assert_true(last_answer(guessers[i]) < 0);
     assert_true(uv_now(&f.loop) - begun_ms >= 3 * THROTTLE_FIRST_MS);
+}
+
+/* Each with a password and, if `name` is NULL, a name of its own. Returns the first. */
+static struct caller *guess_at_once(int host, const char *name, int count)
+{
+    struct caller *first = &f.callers[f.caller_count];
+    for (int i = 0; i < count; i++)
+        call_from(host);
+    for (int i = 0; i < count; i++) {
+        char word[16];
+        snprintf(word, sizeof word, "word%d", i);
+        send_hello(&first[i], name ? name : word, word);
+    }
+    return first;
+}
+
+static void a_burst_of_guesses_costs_a_later_client_one_turn(void **state)
+{
+    (void)state;
+    open_door();
+    struct caller *guessers = guess_at_once(2, "", 30);
+    unsigned put_off = 0;
+    loop_until(&f.loop, f.door->wrong_passwords > THROTTLE_FREE);
+    assert_int_equal(log_in(call_from(2), "", "sesame"), 0);
+    for (int i = 0; i < 30; i++)
+        put_off += last_answer(&guessers[i]) == KV_BUSY;
+    assert_true(put_off >= 20);
+    assert_int_equal(f.door->wrong_passwords, 30 - put_off);
+}
+
+/* Is the visitor let in by this hello without any wait? */
+static bool passes_at_once(struct caller *caller, const char *user, const char *password)
+{
+    const struct message hello = {.request = {.op = KV_OP_HELLO,
+                                              .options = KV_OPT_USER | KV_OPT_PASSWORD,
+                                              .user = bytes_of(user),
+                                              .value = bytes_of(password)}};
+    return door_passes(visitor_of(caller), &hello);
+}
+
+static void a_long_password_does_not_wait_behind_guesses(void **state)
+{
+    (void)state;
+    strcpy(settings.password, long_password);
+    write_users("alice %s\n", long_password, "");
+    open_door();
+    assert_int_equal(log_in(call_from(1), "alice", long_password), 0);
+    struct caller *daemon = call_from(2), *alice = call_from(2);
+    guess_at_once(2, "", 10);
+    guess_at_once(2, "alice", 10);
+    loop_until(&f.loop, f.door->wrong_passwords >= 2 * (THROTTLE_FREE + 2));
+    assert_true(passes_at_once(daemon, "", long_password));
+    assert_true(passes_at_once(alice, "alice", long_password));
+}
+
+static void many_names_hold_up_neither_other_addresses_nor_the_servers_password(void **state)
+{
+    (void)state;
+    open_door();
+    assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
+    struct caller *alice = call_from(3), *daemon = call_from(2), *first = &f.callers[f.caller_count];
+    for (int i = 0; i < 70; i++)
+        call_from(2);
+    for (int i = 0; i < 70; i++)
+        assert_false(passes_at_once(&first[i], (char[]){(char)('a' + i / 10), (char)('0' + i % 10), 0}, "guess"));
+    assert_true(passes_at_once(alice, "alice", "apple"));
+    assert_true(passes_at_once(daemon, "", "sesame"));
+    assert_int_equal(f.door->hashing_addresses->count, 1);
 }
 
 static void a_known_password_does_not_overtake_a_guess_that_hashes(void **state)
 {
     (void)state;
-    struct message hello = {.request = {.op = KV_OP_HELLO, .options = KV_OPT_USER | KV_OPT_PASSWORD}};
     open_door();
     assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
     struct caller *first = call_from(2), *second = call_from(2), *other = call_from(3);
-    hello.request.user = bytes_of("alice");
-    hello.request.value = bytes_of("guess");
-    assert_false(door_passes(visitor_of(first), &hello));
-    hello.request.value = bytes_of("apple");
-    assert_false(door_passes(visitor_of(second), &hello));
-    assert_true(door_passes(visitor_of(other), &hello));
+    assert_false(passes_at_once(first, "alice", "guess"));
+    assert_false(passes_at_once(second, "alice", "apple"));
+    assert_true(passes_at_once(other, "alice", "apple"));
     /* The teardown closes a door whose hash is still in the pool. */
 }
 
@@ -404,6 +483,20 @@ static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(
     assert_int_equal(f.served, 1);
 }
 
+static void a_certificate_alone_lets_a_long_first_request_in(void **state)
+{
+    (void)state;
+    char why[ERROR_TEXT_BYTES];
+    struct tls_settings client = certificates_settings("client", "ca");
+    settings = (struct door_settings){.tls = certificates_settings("server", "ca")};
+    settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
+    open_door();
+    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, why, sizeof why), 0);
+    struct caller *caller = call_from(1);
+    send_set(caller, 100000);
+    assert_int_equal(last_answer(caller), 0);
+}
+
 static void only_required_certificates_stand_in_for_a_password(void **state)
 {
     (void)state;
@@ -426,16 +519,21 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         DOOR_TEST(each_comes_in_by_the_own_password_only),
+        DOOR_TEST(who_names_a_user_at_an_open_door_is_not_served_as_nobody),
         DOOR_TEST(a_password_does_not_end_at_a_byte_0),
         DOOR_TEST(requests_behind_a_hello_wait_for_its_hash),
         DOOR_TEST(a_stranger_has_little_memory_and_few_messages),
         DOOR_TEST(a_stranger_has_ten_seconds),
         DOOR_TEST(a_guesser_is_slow_even_when_right_and_holds_up_nobody_else),
+        DOOR_TEST(a_burst_of_guesses_costs_a_later_client_one_turn),
+        DOOR_TEST(a_long_password_does_not_wait_behind_guesses),
+        DOOR_TEST(many_names_hold_up_neither_other_addresses_nor_the_servers_password),
         DOOR_TEST(a_known_password_does_not_overtake_a_guess_that_hashes),
         DOOR_TEST(a_full_server_drops_a_stranger_of_the_largest_crowd),
         DOOR_TEST(a_change_of_the_file_counts_for_connections_that_exist),
         DOOR_TEST(a_file_that_is_wrong_missing_or_half_written_changes_nothing),
         DOOR_TEST(where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried),
+        DOOR_TEST(a_certificate_alone_lets_a_long_first_request_in),
         cmocka_unit_test(only_required_certificates_stand_in_for_a_password),
     };
     certificates_begin();

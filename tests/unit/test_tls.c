@@ -125,6 +125,7 @@ static void both_sides_say_why_the_servers_certificate_is_refused(void **state)
          "b",
          "this client refuses the server's certificate 'a': wrong name: it is not for b, but for a, 10.0.0.1",
          "the client refuses this server's certificate 'a': wrong name"},
+        {{"a", "ca", .hosts = NULL}, "a", "not for a, and has no subjectAltName", "wrong name"},
         {{"10.0.0.1", "ca", .hosts = NULL}, "10.0.0.1", "not for 10.0.0.1, and has no subjectAltName", "wrong name"},
         {{"a", "ca", "DNS:a", .from_day = -9, .to_day = -2}, "a", "'a': it expired on 20", "'a': it has expired"},
         {{"a", "ca", "DNS:a", .from_day = 2, .to_day = 9}, "a", "it is not valid before 20", "not valid yet"},
