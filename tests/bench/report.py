@@ -15,7 +15,7 @@ class Report:
 
     def append(self, what, ours, theirs, ratio, bar, digits=2, note=""):
         self.rows.append({"schedule": self.schedule, "what": what, "ours": ours, "theirs": theirs, "ratio": ratio,
-                          "bar": bar, "ok": ratio >= bar, "digits": digits, "note": note})
+                          "bar": bar, "ok": bar is None or ratio >= bar, "digits": digits, "note": note})
 
     def at_most(self, what, ours, bar, digits=2, note=""):
         """A figure that is held against a constant."""

@@ -99,8 +99,8 @@ class Rig:
         self.processes.remove(process)
         end(process)
 
-    def kvcored(self):
-        process = self.start(os.path.join(BIN, "kvcored"), "--listen", "127.0.0.1:0")
+    def kvcored(self, *options):
+        process = self.start(os.path.join(BIN, "kvcored"), "--listen", "127.0.0.1:0", *options)
         return process.stdout.readline().split()[-1], process
 
     def redis(self):

@@ -17,27 +17,35 @@ REDIS_BAR = 1.0
 
 
 def rates(rig, options, report):
-    port, address = rig.redis(), rig.kvcored()[0]
+    compare(rig, options, report, ["-p", str(rig.redis())], ["-s", rig.kvcored()[0]])
+
+
+def compare(rig, options, report, to_redis, to_kvcored, how="", share=1.0, setup_s=0.0):
+    """to_redis, to_kvcored: the words with which the two load generators find their servers. share: of the usual requests
+    and keys. setup_s: what redis-benchmark takes to connect. Unlike `kv bench` it counts that time, so it is taken off."""
     seen = {}
     for _ in range(options.rounds):
         for size, pipeline in CASES:
-            progress(f"store: {size} bytes, pipeline {pipeline}")
-            requests = str(int((100000 if pipeline == 1 else 400000) * options.scale))
-            common = ["-t", "set,get", "-c", "50", "-P", str(pipeline), "-d", str(size), "-n", requests, "-r", "100000"]
-            theirs = rig.run("redis-benchmark", "-p", str(port), "--csv", *common)
+            progress(f"store{how}: {size} bytes, pipeline {pipeline}")
+            requests = str(int((100000 if pipeline == 1 else 400000) * options.scale * share))
+            common = ["-t", "set,get", "-c", "50", "-P", str(pipeline), "-d", str(size), "-n", requests,
+                      "-r", str(int(100000 * share))]
+            theirs = rig.run("redis-benchmark", *to_redis, "--csv", *common)
             for line in theirs.splitlines():
                 cells = [cell.strip('"') for cell in line.split(",")]
                 if cells[0] in ("SET", "GET"):
-                    seen.setdefault((cells[0].lower(), size, pipeline, "redis"), []).append(float(cells[1]))
-            for row in json.loads(rig.run(os.path.join(rigs.BIN, "kv"), "-s", address, "bench", "--json", *common)):
+                    took_s = int(requests) / float(cells[1])
+                    rate = int(requests) / (took_s - min(setup_s, took_s / 2))
+                    seen.setdefault((cells[0].lower(), size, pipeline, "redis"), []).append(rate)
+            for row in json.loads(rig.run(os.path.join(rigs.BIN, "kv"), *to_kvcored, "bench", "--json", *common)):
                 seen.setdefault((row["test"], size, pipeline, "kvfs"), []).append(row["ops_per_s"])
     progress("")
     first = len(report.rows)
     for size, pipeline in CASES:
         for test in ("set", "get"):
-            report.add(f"kvcored / redis: {test} {size} B, pipeline {pipeline}", seen[test, size, pipeline, "kvfs"],
+            report.add(f"kvcored / redis{how}: {test} {size} B, pipeline {pipeline}", seen[test, size, pipeline, "kvfs"],
                        seen[test, size, pipeline, "redis"], REDIS_BAR, better="more", digits=0)
-    report.table("Store beside redis: requests per second, 50 connections", first)
+    report.table(f"Store beside redis{how}: requests per second, 50 connections", first)
 
 
 def key_of(number):
