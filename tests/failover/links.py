@@ -42,7 +42,7 @@ class Plaintext:
 
     @staticmethod
     def add_mount(cluster, name, address):
-        cluster.address_for = lambda _: address
+        cluster.address_as, cluster.has_users = lambda *_: address, False  # what Mount asks; a user is in the address
         cluster.mounts.append(Mount(cluster, name))
 
     def by_proxy(self, address):
