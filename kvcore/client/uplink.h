@@ -29,9 +29,9 @@
  * a request that kills its server is tried ever more slowly. In a shard another node takes over soon, and the pause
  * should be short: all nodes are tried at once when the connection breaks, and again each HURRY_MS during the first
  * second. With sentinels, whoever answers with MOVED is then still asked several times a second.
- * A TLS handshake costs a node as much as hundreds of requests, and a few clients in a hurry would keep the next primary
- * busy with nothing else. So with TLS a connection that has answered MOVED is kept, and the next attempts ask on it.
- * That lasts KEPT_MS only, since a balancer may lead a new connection to another node.
+ * A TLS handshake costs a node as much as hundreds of requests, and a few clients in a hurry would keep the next
+ * primary busy with nothing else. So with TLS a connection that has answered MOVED is kept, and the next attempts ask
+ * on it. That lasts KEPT_MS only, since a balancer may lead a new connection to another node.
  *
  * SILENCE. A primary whose machine is gone, or that is stopped, breaks no connection. So if a node of a shard leaves
  * requests without an answer it gets a ping, and if it does not answer that either, the others are asked. The
