@@ -152,6 +152,8 @@ static void on_state(void *user, bool connected, const char *why)
         return; /* the caller that connects waits for the first attempt, and reports how it went */
     if (connected)
         log_info("%s", why);
+    else if (strncmp(why, CLIENT_SHUT_OUT_TEXT, strlen(CLIENT_SHUT_OUT_TEXT)) == 0)
+        log_error("%s; requests fail until it is let in again; a new password takes a new mount", why);
     else
         log_warning("%s; requests %s", why, feed->soft ? "fail until it is back" : "wait for it");
 }

@@ -417,7 +417,10 @@ static void warn_of_another_mount(const struct options *options)
     char path[PATH_MAX];
     if (options->store.kind == ADDRESS_DIRECTORY || !mounted_store_now(store, path, sizeof path))
         return;
-    if (mounted_root_now(store, path, sizeof path))
+    if (options->store.login.user[0])
+        log_warning("%s is mounted at %s already, wholly or in part: cp and mv of a file that both show can lose it",
+                    store, path);
+    else if (mounted_root_now(store, path, sizeof path))
         log_warning("%s is mounted at %s already: cp and mv between the two can lose files; better unmount this one "
                     "and say: mount --bind %s %s",
                     store, path, path, options->mountpoint);

@@ -176,6 +176,8 @@ static int number_of(struct parse *parse, const char *option, int base, uint32_t
 
 static int refuse_unknown(struct parse *parse, const char *option)
 {
+    if (!parse->sloppy && strncmp(option, "password=", 9) == 0)
+        return refuse(parse, "unknown option: password=; others could see it there: write password-file=FILE");
     return parse->sloppy ? 0 : refuse(parse, "unknown option: %s; kvfs -h lists what there is", option);
 }
 

@@ -141,7 +141,8 @@ static void take_reply(struct builtin *builtin, const char *address, const struc
         log_warning("the sentinel %s cannot be asked for its vote: %s; check the `tls-` settings of both", address,
                     why);
     else
-        log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`",
+        log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`, "
+                    "and certificates that fit",
                     why);
 }
 

@@ -1,9 +1,9 @@
 /* A node's duty as a sentinel: the sentinel inside kvcored, which its configuration names or `kv cluster` asks for.
  *
  * The operation `duty` starts one without any settings. It listens on the node's hosts, at the node's port plus
- * DUTY_PORT_OFFSET or else at one that the system chooses, and has the node's password, users and TLS. The file `sentinel/duty` in the
- * data directory has its address and the sentinels that it was to join, so that it starts again with the node. That
- * file lies beside the votes: a node that has lost those does not found registers anew by itself.
+ * DUTY_PORT_OFFSET or else at one that the system chooses, and has the node's password, users and TLS. The file
+ * `sentinel/duty` in the data directory has its address and the sentinels that it was to join, so that it starts again
+ * with the node. That file lies beside the votes: a node that has lost those does not found registers anew by itself.
  */
 #ifndef KV_SENTINEL_DUTY_H
 #define KV_SENTINEL_DUTY_H

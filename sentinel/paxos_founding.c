@@ -54,8 +54,8 @@ static bool may_found(const struct paxos *paxos, char *ret_obstacle)
         paxos_words_list(ret_obstacle, list, twins, " and ");
         paxos_words_append(ret_obstacle, " are the same sentinel: name it once in `sentinels`");
     } else if (refuser >= 0) {
-        paxos_words_append(ret_obstacle, "%s refuses: %s; compare `password` and `sentinels`", list->addresses[refuser],
-                           founding->refusals[refuser]);
+        paxos_words_append(ret_obstacle, "%s refuses: %s; compare `password`, `sentinels` and the certificates",
+                           list->addresses[refuser], founding->refusals[refuser]);
     } else if (silent) {
         paxos_words_append(ret_obstacle, "the first start needs all sentinels: start ");
         paxos_words_list(ret_obstacle, list, silent, " and ");

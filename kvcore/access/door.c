@@ -232,7 +232,9 @@ bool door_examine(struct visitor *visitor, const struct message *message)
 {
     struct door *door = visitor->door;
     if (!visitor->is_admitted && visitor->needs_tls && !conn_is_secure(visitor->conn)) {
-        refuse_message(visitor, message, KV_TLS, "this %s takes only connections with TLS: write kvs:// for kv://",
+        refuse_message(visitor, message, KV_TLS,
+                       "this %s takes only connections with TLS: write kvs:// for kv://, or give a server that calls "
+                       "it tls-cert-file",
                        door->events->what);
         dismiss(visitor, "it has come without TLS (tls-plaintext)");
         return false;
@@ -257,6 +259,22 @@ bool door_examine(struct visitor *visitor, const struct message *message)
 
 /* --- users --- */
 
+/* Equal for tables with the same names and rights. Hashes are left out: their salts may differ. */
+static uint64_t mark_of(const struct users *users)
+{
+    uint64_t mark = 0;
+    for (size_t i = 0; i < users_count(users); i++) {
+        const struct user *user = users_at(users, i);
+        uint64_t seed = XXH3_64bits(user->name, strlen(user->name));
+        mark += seed;
+        for (size_t k = 0; k < user->rights.count; k++) {
+            const struct grant *grant = &user->rights.grants[k];
+            mark += XXH3_64bits_withSeed(grant->text, strlen(grant->text), seed + grant->right);
+        }
+    }
+    return (uint32_t)mark;
+}
+
 /* For one whose connection is closing. */
 static const struct user nobody = {.name = "(removed)"};
 
@@ -275,6 +293,7 @@ static void on_users(void *owner, const struct users *users)
         unlist(visitor);
         conn_close(visitor->conn, KV_NOAUTH);
     }
+    door->users_mark = mark_of(users);
     if (door->events->on_users)
         door->events->on_users(door->owner, users);
 }
@@ -288,6 +307,11 @@ void door_add_info(const struct door *door, struct kv_fields *fields)
     fields_number(fields, "clients.wrong_passwords", door->wrong_passwords);
     fields_number(fields, "clients.tls_failures", door->tls_failures);
     fields_number(fields, "clients.users", users_count(door_users(door)));
+    fields_number(fields, "clients.users_mark", door->users_mark);
+    if (users_file_complaint(door->users_file)[0])
+        fields_text(fields, "clients.users_trouble", "%s", users_file_complaint(door->users_file));
+    if (door->tls)
+        fields_number(fields, "clients.tls_expires", (uint64_t)door->tls->expires_s);
 }
 
 /* --- life --- */
@@ -306,6 +330,7 @@ int door_guard(struct door *door, const struct door_settings *settings, char *wh
         rc = tls_new(&settings->tls, TLS_SERVER, &door->tls, why, why_bytes);
     if (rc == 0 && settings->users_path[0])
         rc = users_file_new(door->loop, settings->users_path, on_users, door, &door->users_file, why, why_bytes);
+    door->users_mark = mark_of(door_users(door));
     return rc;
 }
 

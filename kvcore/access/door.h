@@ -44,8 +44,8 @@ struct visitor {
 };
 
 struct door_events {
-    /* The visitor has come in, with this `hello`, which the connection's handler gets next; NULL: it needed none. May be
-     * NULL. */
+    /* The visitor has come in, with this `hello`, which the connection's handler gets next; NULL: it needed none. May
+     * be NULL. */
     void (*on_admit)(struct visitor *visitor, const struct kv_request *hello);
     /* There is a new table of users. The one before is freed after the call. May be NULL. */
     void (*on_users)(void *owner, const struct users *users);

@@ -20,6 +20,7 @@ struct door {
     struct tls *tls; /* NULL: there is no certificate */
     enum tls_plaintext plaintext;
     struct users_file *users_file; /* NULL: there are no users */
+    uint64_t users_mark;           /* for `info` */
     uint8_t secret[32];            /* the key of hashes and digests */
     uint64_t seed;
     struct visitors strangers, users;

@@ -47,7 +47,8 @@ bool throttle_has_failed(const struct throttle *throttle, uint64_t address, uint
 /* Was the password with this digest wrong a moment ago? */
 bool throttle_knows_wrong(const struct throttle *throttle, struct throttle_key key, uint64_t digest);
 
-/* The password with this digest is wrong; 0: it has none, and is a guess in any case. Returns how long the refusal is to wait. */
+/* The password with this digest is wrong; 0: it has none, and is a guess in any case. Returns how long the refusal is
+ * to wait. */
 uint32_t throttle_fail(struct throttle *throttle, struct throttle_key key, uint64_t digest, uint64_t now_ms);
 
 #endif

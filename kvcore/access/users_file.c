@@ -10,23 +10,32 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/inotify.h>
 #include <unistd.h>
 
-enum { LOOK_MS = 1000, SETTLE_MS = 200 };
+enum {
+    LOOK_MS = 1000,
+    SETTLE_MS = 200,   /* for a file without a last line end */
+    WRITER_MS = 10000, /* for one that its writer has not closed */
+};
 
 struct users_file {
     char path[PATH_MAX];
     struct users *users;
     struct buf text;                             /* of `users` */
     struct file_stamp stamp;                     /* when the file was last read */
-    bool is_unsettled;                           /* it had no line end then */
+    uint64_t writer_until_ms;                    /* somebody is writing it; 0: nobody is known to */
+    bool is_unsettled;                           /* it is to be read again, even if the stamp is the same */
     char complaint[PATH_MAX + ERROR_TEXT_BYTES]; /* the last one in the log; "": the file is fine */
     users_file_on_change *on_change;
     void *owner;
-    uv_fs_event_t watch;
+    int inotify; /* negative: there is none, and no `watch` */
+    uv_poll_t watch;
     uv_timer_t timer;
     unsigned open; /* handles */
 };
+
+/* --- reading --- */
 
 /* Does not wait for the writer of a pipe. */
 static int read_text(const char *path, struct buf *text, char *why, size_t why_bytes)
@@ -68,15 +77,39 @@ static int adopt(struct users_file *file, struct buf *text, char *why, size_t wh
     return 0;
 }
 
+/* --- noticing --- */
+
+/* Returns whether inotify has news of the file. Two changes within one tick of the file system's clock may leave the
+ * same stamp. */
+static bool take_events(struct users_file *file)
+{
+    _Alignas(struct inotify_event) char events[4096];
+    const char *slash = strrchr(file->path, '/'), *name = slash ? slash + 1 : file->path;
+    bool has_news = false;
+    for (ssize_t len; file->inotify >= 0 && (len = read(file->inotify, events, sizeof events)) > 0;)
+        for (const char *at = events; at < events + len;) {
+            const struct inotify_event *event = (const void *)at;
+            at += sizeof *event + event->len;
+            if (!event->len || strcmp(event->name, name) != 0)
+                continue;
+            has_news = true;
+            file->writer_until_ms = event->mask & IN_MODIFY ? uv_now(file->timer.loop) + WRITER_MS : 0;
+        }
+    return has_news;
+}
+
 static void on_timer(uv_timer_t *timer);
 
+/* `is_settled`: the file has had its time. */
 static void read_again(struct users_file *file, bool is_settled)
 {
     struct buf text = {0};
     char why[sizeof file->complaint] = "";
     int rc = read_text(file->path, &text, why, sizeof why);
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
-    file->is_unsettled = !is_settled && (rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n')));
+    bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
+    file->is_unsettled =
+        take_events(file) || uv_now(file->timer.loop) < file->writer_until_ms || (looks_cut && !is_settled);
     if (file->is_unsettled) {
         uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
     } else {
@@ -88,52 +121,66 @@ static void read_again(struct users_file *file, bool is_settled)
     buf_close(&text);
 }
 
-void users_file_look(struct users_file *file)
+/* Returns whether the file was read. */
+static bool look(struct users_file *file)
 {
-    if (file_stamp_renew(&file->stamp, file->path))
+    bool has_changed = take_events(file);
+    has_changed |= file_stamp_renew(&file->stamp, file->path);
+    if (has_changed)
         read_again(file, false);
+    return has_changed;
 }
+
+void users_file_look(struct users_file *file) { look(file); }
 
 /* After an error the file is tried again, too: the reason may have been a lack of descriptors. */
 static void on_timer(uv_timer_t *timer)
 {
     struct users_file *file = timer->data;
-    if (file_stamp_renew(&file->stamp, file->path))
-        read_again(file, false);
-    else if (file->is_unsettled || file->complaint[0])
+    if (!look(file) && (file->is_unsettled || file->complaint[0]))
         read_again(file, true);
 }
 
-/* Two changes within one tick of the file system's clock may leave the same stamp. */
-static void on_event(uv_fs_event_t *watch, const char *name, int events, int status)
+static void on_events(uv_poll_t *watch, int status, int events)
 {
     struct users_file *file = watch->data;
-    const char *slash = strrchr(file->path, '/');
-    (void)events;
-    if (status < 0 || !name || strcmp(name, slash ? slash + 1 : file->path) != 0)
+    (void)status, (void)events;
+    if (!take_events(file))
         return;
     file_stamp_renew(&file->stamp, file->path);
     read_again(file, false);
-}
-
-static void free_memory(struct users_file *file)
-{
-    users_free(file->users);
-    buf_close(&file->text);
-    free(file);
 }
 
 static void watch(struct users_file *file, uv_loop_t *loop)
 {
     char folder[PATH_MAX];
     uv_timer_init(loop, &file->timer);
-    uv_fs_event_init(loop, &file->watch);
-    file->timer.data = file->watch.data = file;
-    file->open = 2;
     uv_timer_start(&file->timer, on_timer, LOOK_MS, LOOK_MS);
-    int rc = uv_fs_event_start(&file->watch, on_event, dirname(strcpy(folder, file->path)), 0);
-    if (rc < 0)
-        log_warning("changes of %s may take a second to count: inotify: %s", file->path, uv_strerror(rc));
+    file->timer.data = file->watch.data = file;
+    file->open = 1;
+    file->inotify = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
+    int rc = file->inotify < 0 ? -1
+                               : inotify_add_watch(file->inotify, dirname(strcpy(folder, file->path)),
+                                                   IN_MODIFY | IN_CLOSE_WRITE | IN_MOVED_TO);
+    rc = rc < 0 ? -errno : uv_poll_init(loop, &file->watch, file->inotify);
+    if (rc == 0) {
+        uv_poll_start(&file->watch, UV_READABLE, on_events);
+        file->open++;
+        return;
+    }
+    log_warning("changes of %s may take a second to count: inotify: %s", file->path, strerror(-rc));
+    if (file->inotify >= 0)
+        close(file->inotify);
+    file->inotify = -1;
+}
+
+/* --- life --- */
+
+static void free_memory(struct users_file *file)
+{
+    users_free(file->users);
+    buf_close(&file->text);
+    free(file);
 }
 
 int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
@@ -172,7 +219,12 @@ void users_file_free(struct users_file *file)
     if (!file)
         return;
     uv_close((uv_handle_t *)&file->timer, on_closed);
+    if (file->inotify < 0)
+        return;
     uv_close((uv_handle_t *)&file->watch, on_closed);
+    close(file->inotify);
 }
 
 const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }
+
+const char *users_file_complaint(const struct users_file *file) { return file ? file->complaint : ""; }

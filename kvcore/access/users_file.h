@@ -5,7 +5,8 @@
  * is missing or wrong leaves the table as it is, with a line in the log.
  *
  * A file that is rewritten in place is empty or cut off for a moment, and `read=/srv` must not be taken for `read=/`.
- * So one that does not end with a line end counts only when it has stayed the same for a while.
+ * So it counts when its writer has closed it. One that does not end with a line end counts only when it has stayed the
+ * same for a while, since inotify may not know of the writer.
  */
 #ifndef KV_ACCESS_USERS_FILE_H
 #define KV_ACCESS_USERS_FILE_H
@@ -28,6 +29,9 @@ void users_file_free(struct users_file *file);
 
 /* Borrowed until the next on_change has returned. NULL if `file` is. */
 const struct users *users_file_table(const struct users_file *file);
+
+/* Why the table is not that of the file as it is now. "": it is, or `file` is NULL. */
+const char *users_file_complaint(const struct users_file *file);
 
 /* Reads the file again now, if it has changed. */
 void users_file_look(struct users_file *file);

@@ -291,6 +291,7 @@ static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
     if (was_up)
         pending_connection_lost(&channel->table, code == -EPROTO ? code : 0, deadline_from_now(channel));
     deadline_set(channel);
+    bool was_refused = channel->refused;
     if (refused)
         channel->refused = code;
     bool may_come = code == -ETIMEDOUT || code == KV_LOADING || code == KV_MOVED ||
@@ -299,7 +300,14 @@ static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
         pending_end_waiting(&channel->table, code);
     tell_soon(channel);
     channel->on_down(channel->options.user);
-    text_add(&why, was_up ? "lost %s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
+    bool is_shut_out = refused && channel->ever_up;
+    if (is_shut_out && !was_refused)
+        channel->told = TOLD_UP; /* the loss has been told, and this is news */
+    text_add(&why, "%s %s: %s",
+             is_shut_out ? CLIENT_SHUT_OUT_TEXT
+             : was_up    ? "lost"
+                         : "cannot reach",
+             channel->text, uplink->why);
     tell_state(channel, false, why.data);
 }
 

@@ -17,9 +17,9 @@
  *
  * A request ends at its deadline (timeout_ms; 0: none) with -ETIMEDOUT and a text that says what was tried:
  * "kv://127.0.0.1:7400: no answer within 5 s; connected 4 times in vain, last: connection refused". Two refusals end
- * all requests at once: a wrong password (KV_NOAUTH), and a peer that does not speak our protocol. submit then also
- * answers new requests with the refusal, until a later attempt to connect succeeds. A third is -ENXIO: none of the
- * sentinels of a kv+sentinel:// address watches a shard of that name.
+ * all requests at once: a wrong password or certificate (KV_NOAUTH, KV_TLS), and a peer that does not speak our
+ * protocol. submit then also answers new requests with the refusal, until a later attempt to connect succeeds. A third
+ * is -ENXIO: none of the sentinels of a kv+sentinel:// address watches a shard of that name.
  *
  * Bounds: at most CLIENT_INFLIGHT_MAX requests are in flight, with CLIENT_OUTPUT_BYTES not yet sent; further requests
  * wait. Beyond CLIENT_REQUESTS_MAX requests, or CLIENT_HELD_BYTES_MAX encoded bytes, submit answers KV_BUSY.
@@ -45,6 +45,9 @@
 #include <uv.h>
 
 struct client;
+
+/* What on_state is told begins so where a store that has served the client refuses it now. Requests fail then. */
+#define CLIENT_SHUT_OUT_TEXT "shut out of"
 
 struct client_options {
     const char *name;    /* shown in the server's list of clients; NULL: none */

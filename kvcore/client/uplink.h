@@ -64,10 +64,10 @@ struct uplink_events {
     /* The peer has sent a message after its answer to `hello`. */
     void (*on_message)(struct uplink *uplink, const struct message *message);
     /* An attempt at every node has failed, or the connection is gone (`was_up`). uplink->why says why, for people.
-     * `refused`: the peer refused us (a wrong password, a certificate, not our protocol), so further attempts will probably fail too;
-     * the uplink makes them all the same. -ETIMEDOUT: nobody has answered yet. If we break the connection, the peer
-     * notices only after this call has returned. So the callback must drop all leased data: once the peer has noticed,
-     * it may end our leases. */
+     * `refused`: the peer refused us (a wrong password, a certificate, not our protocol), so further attempts will
+     * probably fail too; the uplink makes them all the same. -ETIMEDOUT: nobody has answered yet. If we break the
+     * connection, the peer notices only after this call has returned. So the callback must drop all leased data: once
+     * the peer has noticed, it may end our leases. */
     void (*on_down)(struct uplink *uplink, int code, bool was_up, bool refused);
     /* Are requests without an answer? */
     bool (*awaits)(const struct uplink *uplink);

@@ -89,9 +89,10 @@ struct client_options proxy_client_options(const struct proxy *proxy)
                                    .lasting_in_shard = true};
 }
 
-static void on_users(void *proxy, const struct users *users)
+static void on_users(void *owner, const struct users *users)
 {
-    (void)users;
+    struct proxy *proxy = owner;
+    tunnels_review(&proxy->tunnels, users);
     pools_retire(proxy);
 }
 

@@ -51,7 +51,7 @@ static void review(struct guest *guest)
     char why[ERROR_TEXT_BYTES];
     if (scouts_find(&proxy->scouts, guest->shard, &end, why, sizeof why)) {
         seeker_end(guest);
-        tunnel_open(&proxy->tunnels, &guest->conn, guest->shard, &end, &guest->aside);
+        tunnel_open(&proxy->tunnels, &guest->conn, guest->visitor.user, guest->shard, &end, &guest->aside);
     } else if (uv_now(proxy->loop) >= guest->seek_until_ms) {
         seeker_end(guest);
         buf_close(&guest->aside);

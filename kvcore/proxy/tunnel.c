@@ -11,6 +11,7 @@ struct tunnel {
     LIST_ENTRY(tunnel) list;
     struct tunnels *tunnels;
     uint32_t shard;
+    struct user user; /* without rights; no name: none */
     struct conn client, node;
     uv_connect_t connect;
     unsigned open; /* sides */
@@ -95,8 +96,8 @@ static void side_init(struct tunnel *tunnel, struct conn *side, bool unix_socket
     tunnel->open++;
 }
 
-void tunnel_open(struct tunnels *tunnels, struct conn *client, uint32_t shard, const struct tunnel_end *end,
-                 struct buf *first)
+void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user *user, uint32_t shard,
+                 const struct tunnel_end *end, struct buf *first)
 {
     struct tunnel *tunnel = calloc(1, sizeof *tunnel);
     if (!tunnel) {
@@ -106,6 +107,9 @@ void tunnel_open(struct tunnels *tunnels, struct conn *client, uint32_t shard, c
     }
     tunnel->tunnels = tunnels;
     tunnel->shard = shard;
+    if (user)
+        tunnel->user = *user;
+    tunnel->user.rights = (struct rights){0};
     side_init(tunnel, &tunnel->client, client->handle.type != UV_TCP);
     side_init(tunnel, &tunnel->node, end->path);
     tunnel->node.out = *first;
@@ -127,6 +131,16 @@ unsigned tunnels_close(struct tunnels *tunnels, uint32_t shard)
             tunnel_close(tunnel);
     }
     return before - tunnels->count;
+}
+
+void tunnels_review(struct tunnels *tunnels, const struct users *users)
+{
+    for (struct tunnel *tunnel = LIST_FIRST(&tunnels->list), *next; tunnel; tunnel = next) {
+        const struct user *user = users_find(users, bytes_of(tunnel->user.name));
+        next = LIST_NEXT(tunnel, list);
+        if (tunnel->user.name[0] && (!user || strcmp(user->hash, tunnel->user.hash) != 0))
+            tunnel_close(tunnel);
+    }
 }
 
 int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls)

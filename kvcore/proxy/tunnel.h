@@ -7,6 +7,7 @@
 #ifndef KV_PROXY_TUNNEL_H
 #define KV_PROXY_TUNNEL_H
 
+#include "kvcore/access/users.h"
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/conn.h"
 
@@ -36,10 +37,14 @@ int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls);
 /* Closes all. The struct must stay until the loop has ended. */
 void tunnels_end(struct tunnels *tunnels);
 
-/* Takes over a client's held connection (conn_hand_over), and joins it to the primary of `shard` at `end`. That gets the
- * bytes of `first` before all else. Takes `first`, and closes `client`, also if it fails. */
-void tunnel_open(struct tunnels *tunnels, struct conn *client, uint32_t shard, const struct tunnel_end *end,
-                 struct buf *first);
+/* Takes over a client's held connection (conn_hand_over), and joins it to the primary of `shard` at `end`. That gets
+ * the bytes of `first` before all else. Takes `first`, and closes `client`, also if it fails. `user`: whom the client
+ * has logged in as, or NULL. */
+void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user *user, uint32_t shard,
+                 const struct tunnel_end *end, struct buf *first);
+
+/* Closes the tunnels of users who are not in this table, or have another hash there. */
+void tunnels_review(struct tunnels *tunnels, const struct users *users);
 
 /* Closes the tunnels to a shard; 0: to all. Returns how many these were. */
 unsigned tunnels_close(struct tunnels *tunnels, uint32_t shard);

@@ -149,8 +149,8 @@ struct conn {
 int conn_init(struct conn *conn, struct conn_hub *hub, bool unix_socket, const struct conn_handler *handler,
               void *owner);
 
-/* Before conn_start, for a client: the connection has TLS, and the server's certificate must be for `host`. Does nothing
- * if `tls` is NULL. -ENOMEM, -EINVAL, KV_TLS; the caller must still close the connection. */
+/* Before conn_start, for a client: the connection has TLS, and the server's certificate must be for `host`. Does
+ * nothing if `tls` is NULL. -ENOMEM, -EINVAL, KV_TLS; the caller must still close the connection. */
 int conn_use_tls(struct conn *conn, struct tls *tls, const char *host);
 
 /* Before conn_start, for a server: the client may begin with a handshake. `tls` is borrowed until the connection is
@@ -194,8 +194,8 @@ void conn_handle(struct conn *conn, const struct message *message);
 bool conn_has_output(const struct conn *conn);
 
 /* Lets `heir`, which is initialised and not started, go on with the socket and the TLS of a held connection. Appends to
- * `unread` what has come and was not handled. The on_close of `conn` follows, also after an error: KV_BUSY: output still
- * waits for the peer; -ECONNRESET; -ENOMEM; -EMFILE. Not while a message from this connection is handled. */
+ * `unread` what has come and was not handled. The on_close of `conn` follows, also after an error: KV_BUSY: output
+ * still waits for the peer; -ECONNRESET; -ENOMEM; -EMFILE. Not while a message from this connection is handled. */
 int conn_hand_over(struct conn *conn, struct conn *heir, struct buf *unread);
 
 /* In on_close: its error, for people. NULL: the connection was simply closed. */

@@ -22,8 +22,8 @@ static inline uint64_t conn_output_bytes(const struct conn *conn)
     return conn->link ? bytes + conn->sealing.len - conn->sealed_bytes + conn->link->wire.len : bytes;
 }
 
-/* Sends the buffer. If the socket does not take all of it, libuv sends the rest: conn->writing is set, and the buffer is
- * taken. 0 or libuv's error. */
+/* Sends the buffer. If the socket does not take all of it, libuv sends the rest: conn->writing is set, and the buffer
+ * is taken. 0 or libuv's error. */
 int conn_send(struct conn *conn, struct buf *bytes);
 
 /* conn_flush for output that had to wait, and on_drained if none is left. */

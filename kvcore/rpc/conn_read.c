@@ -3,8 +3,9 @@
  * Between two reads one of these is true: `in` is empty; or `in` begins with an incomplete message (scan.need >
  * in.len); or the connection is paused and `in` may hold anything.
  *
- * With TLS the socket is read into the hub's wire buffer, and the link decrypts to where the socket would have been read
- * to. Nothing stays in the link but the beginning of a record: what a paused connection cannot handle goes to `in`.
+ * With TLS the socket is read into the hub's wire buffer, and the link decrypts to where the socket would have been
+ * read to. Nothing stays in the link but the beginning of a record: what a paused connection cannot handle goes to
+ * `in`.
  */
 #include "kvcore/rpc/conn_parts.h"
 

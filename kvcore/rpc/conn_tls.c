@@ -1,5 +1,5 @@
-/* What a connection with TLS sends: `out` is encrypted piece by piece, as the socket takes it. So a long answer is never
- * in memory twice, and the peer decrypts one piece while the next is made.
+/* What a connection with TLS sends: `out` is encrypted piece by piece, as the socket takes it. So a long answer is
+ * never in memory twice, and the peer decrypts one piece while the next is made.
  *
  *   out ──may leave──> sealing ──a piece at a time──> link->wire ──> the socket, or `sending` if that is full
  *

@@ -252,9 +252,19 @@ static int take(void *config, const char *word, const char *text, char *why, siz
     return config_set(config, word, text, why, why_bytes);
 }
 
+/* For those who know Redis. */
+static const struct config_hint hints[] = {
+    {"tls-port", "TLS has no port of its own: with tls-cert-file each address in listen takes it"},
+    {"tls-cluster", "a node with tls-cert-file calls all others with TLS"},
+    {"aclfile", "write users-file = FILE; kv passwd makes its lines"},
+    {"requirepass", "write password-file = FILE"},
+    {"masterauth", "all members of a shard have the same password: write password-file = FILE"},
+    {0},
+};
+
 int config_read(struct config *config, const char *path, char *why, size_t why_bytes)
 {
-    struct config_syntax syntax = {.manual = "kvcored.conf(5)", .take = take};
+    struct config_syntax syntax = {.manual = "kvcored.conf(5)", .hints = hints, .take = take};
     for (const struct config_setting *setting = config_settings; setting->word; setting++) {
         CHECK(syntax.word_count < CONFIG_WORDS_MAX);
         syntax.words[syntax.word_count++] =

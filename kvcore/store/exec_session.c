@@ -401,6 +401,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_number(&fields, "leases", session->member.joined ? session->member.lessee.count : 0);
         fields_number(&fields, "locks", session->locker.count);
         fields_number(&fields, "held", session->held.count);
+        fields_text(&fields, "user", "%s", session->user ? session->user->name : "");
     }
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -1,5 +1,5 @@
-/* One end of a TLS connection, as a filter in memory: bytes of the wire go in and plaintext comes out, and the other way
- * round. It knows no socket and no loop.
+/* One end of a TLS connection, as a filter in memory: bytes of the wire go in and plaintext comes out, and the other
+ * way round. It knows no socket and no loop.
  *
  * The functions are reached through pointers, so a program that never calls tls_new (tls.h) does not load OpenSSL. That
  * would double the time of `kv get`.
@@ -40,6 +40,7 @@ struct tls {
      * outlive `tls`. -ENOMEM; -EINVAL: no certificate can have that name. */
     int (*link_new)(struct tls *tls, const char *host, struct tls_link **ret_link);
     void (*free)(struct tls *tls);
+    int64_t expires_s; /* the certificate in use, since 1970; 0: there is none */
 };
 
 /* Accepts NULL. */

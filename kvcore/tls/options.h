@@ -14,8 +14,9 @@ struct tls_options {
     struct argp_child children[2];
 };
 
-/* Returns the `children` for the daemon's own parser, which point into `options`. That parser sets child_inputs[0] to its
- * struct tls_settings, or to NULL for a pass in which they do not count. A wrong value ends the program with status 2. */
+/* Returns the `children` for the daemon's own parser, which point into `options`. That parser sets child_inputs[0] to
+ * its struct tls_settings, or to NULL for a pass in which they do not count. A wrong value ends the program with status
+ * 2. */
 const struct argp_child *tls_options_init(struct tls_options *options, enum tls_scope scope);
 
 #endif

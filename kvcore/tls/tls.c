@@ -55,7 +55,7 @@ static int refuse(const char *what, const char *path, const char *fault, char *w
 
 static int load_certificate(SSL_CTX *context, const char *cert, const char *key, char *why, size_t why_bytes)
 {
-    char passed[PATH_MAX], fault[ERROR_TEXT_BYTES];
+    char passed[PATH_MAX];
     bool is_encrypted = false;
     SSL_CTX_set_default_passwd_cb(context, on_passphrase);
     SSL_CTX_set_default_passwd_cb_userdata(context, &is_encrypted);
@@ -64,8 +64,9 @@ static int load_certificate(SSL_CTX *context, const char *cert, const char *key,
     SSL_CTX_set_default_passwd_cb(context, NULL);
     if (!has_key && key != cert)
         return refuse("key", key,
-                      is_encrypted ? "it has a passphrase; `openssl pkey` writes a copy without"
-                                   : "there is no private key in PEM format in it",
+                      is_encrypted
+                          ? "it has a passphrase; `openssl pkey` writes a copy without"
+                          : "there is no private key in PEM format in it; is it the certificate, or saved as UTF-16?",
                       why, why_bytes);
     ERR_clear_error();
     if (SSL_CTX_use_certificate_chain_file(context, credential_path(cert, passed)) != 1)
@@ -77,9 +78,30 @@ static int load_certificate(SSL_CTX *context, const char *cert, const char *key,
         snprintf(why, why_bytes, "the key in %s does not belong to the certificate in %s", key, cert);
         return -EINVAL;
     }
-    if (reasons_out_of_date(SSL_CTX_get0_certificate(context), fault))
-        log_warning("certificate %s: %s", cert, fault);
     return 0;
+}
+
+/* A certificate that is out of date is used only for want of a better one. */
+static int check_dates(const struct loaded *loaded, SSL_CTX *context, char *why, size_t why_bytes)
+{
+    const X509 *before = loaded->context ? SSL_CTX_get0_certificate(loaded->context) : NULL;
+    char fault[ERROR_TEXT_BYTES], fault_before[ERROR_TEXT_BYTES];
+    if (!reasons_out_of_date(SSL_CTX_get0_certificate(context), fault))
+        return 0;
+    snprintf(why, why_bytes, "certificate %s: %s", loaded->paths[CERT], fault);
+    if (before && !reasons_out_of_date(before, fault_before))
+        return -EINVAL;
+    if (loaded->side == TLS_SERVER)
+        log_warning("%s", why);
+    why[0] = '\0';
+    return 0;
+}
+
+static int64_t expiry_of(SSL_CTX *context)
+{
+    const X509 *certificate = SSL_CTX_get0_certificate(context);
+    struct tm parts;
+    return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
 }
 
 static int load_authorities(const struct loaded *loaded, SSL_CTX *context, char *why, size_t why_bytes)
@@ -131,12 +153,16 @@ static int load(struct loaded *loaded, char *why, size_t why_bytes)
     }
     if (rc == 0 && loaded->paths[CERT][0])
         rc = load_certificate(context, loaded->paths[CERT], loaded->paths[KEY], why, why_bytes);
+    if (rc == 0 && loaded->paths[CERT][0])
+        rc = check_dates(loaded, context, why, why_bytes);
     if (rc == 0)
         rc = load_authorities(loaded, context, why, why_bytes);
     SSL_CTX_free(rc == 0 ? loaded->context : context);
-    if (rc == 0)
-        loaded->context = context;
-    return rc;
+    if (rc < 0)
+        return rc;
+    loaded->context = context;
+    loaded->tls.expires_s = expiry_of(context);
+    return 0;
 }
 
 /* --- renewal --- */
@@ -184,7 +210,7 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
         snprintf(why, why_bytes, "the certificates cannot be loaded: out of memory");
         return -ENOMEM;
     }
-    loaded->tls = (struct tls){new_link, free_loaded};
+    loaded->tls = (struct tls){.link_new = new_link, .free = free_loaded};
     loaded->settings = *settings;
     loaded->side = side;
     bool has_other = side == TLS_CLIENT && settings->client_cert[0];

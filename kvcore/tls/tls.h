@@ -1,7 +1,8 @@
 /* TLS by OpenSSL: loads certificates, keys and authorities, and makes links (link.h) with them.
  *
  * RENEWAL. Before each new link the files are looked at, and loaded again if one has changed. If that fails, as when a
- * certificate is there before its key, the old ones stay in use. Links that exist go on as they are.
+ * certificate is there before its key, or the new one is out of date, the old ones stay in use. Links that exist go on
+ * as they are.
  *
  * Sessions are never resumed, so each connection's certificate is checked against today's date and authorities.
  */

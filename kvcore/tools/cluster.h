@@ -60,6 +60,8 @@ struct node_view {
     bool has_log;     /* on a disk */
     uint64_t node_id; /* of its data directory */
     uint64_t nodes, used_bytes, max_bytes, lease_ms;
+    uint64_t users, users_mark;
+    char users_trouble[ERROR_TEXT_BYTES];
     /* The section `cluster` of `info`; zeroed: it is in none. */
     uint64_t cluster, number, map, move, sent_nodes, sent_bytes, failed_move, sweeping, transfers;
     char stage[16], failure[ERROR_TEXT_BYTES], trouble[ERROR_TEXT_BYTES];

@@ -110,9 +110,16 @@ static const struct kv_reply *call(struct cluster *cluster, struct peers *peers,
         run_while_waiting(cluster);
     else
         (void)reply_copy_set(&cluster->answer, &(struct kv_reply){.error = rc});
+    if (reply->error == -EACCES && peers->login.user[0]) { /* all else would take the node for one that is down */
+        tool_complain(cluster->tool, "%s: the user %s may not look after the cluster: that needs admin=/ (EACCES)",
+                      address, peers->login.user);
+        exit(EXIT_FAILED);
+    }
     if (reply->error)
         cluster_fail(cluster, 0, "%s: %s%s", address, reply->text[0] ? reply->text : error_text(reply->error),
-                     reply->error == KV_NOAUTH ? "; give the nodes' password by --password-file or $KV_PASSWORD" : "");
+                     reply->error == KV_NOAUTH && !peers->login.user[0]
+                         ? "; give the nodes' password by --password-file or $KV_PASSWORD"
+                         : "");
     return reply;
 }
 
@@ -177,6 +184,9 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
     view->used_bytes = reply_number(info, "memory.used_bytes");
     view->max_bytes = reply_number(info, "memory.max_bytes");
     view->lease_ms = reply_number(info, "leases.term_ms");
+    view->users = reply_number(info, "clients.users");
+    view->users_mark = reply_number(info, "clients.users_mark");
+    reply_text(info, "clients.users_trouble", view->users_trouble, sizeof view->users_trouble);
     view->cluster = reply_number(info, "cluster.id");
     view->number = reply_number(info, "cluster.number");
     view->map = reply_number(info, "cluster.map");
@@ -228,10 +238,7 @@ int cluster_asks_password(struct cluster *cluster, const char *address, bool *re
 }
 
 /* Will asking again change nothing? */
-static bool is_refusal(int rc)
-{
-    return rc == KV_NOAUTH || rc == KV_TLS || rc == -EACCES || rc == -EPROTO || rc == -ENOTSUP;
-}
+static bool is_refusal(int rc) { return rc == KV_NOAUTH || rc == KV_TLS || rc == -EPROTO || rc == -ENOTSUP; }
 
 /* A member that has left its shard serves too, by itself. So a node in a cluster goes before one in none. */
 static int find_once(struct cluster *cluster, const char *addresses, struct node_view *ret_view)

@@ -25,6 +25,7 @@ struct inspection {
     int64_t lease_ms;        /* the longest term at the source of a move that stands still */
     uint8_t servers[SLOTS];  /* how many primaries take each slot for theirs */
     struct slot_set unasked; /* slots of shards that do not answer */
+    struct node_view first;  /* the first primary that has answered */
     json_t *root;            /* of the owner of slot 0 */
 };
 
@@ -131,14 +132,29 @@ static void check_copy(struct inspection *inspection, const struct node_view *pr
     }
 }
 
+static void check_users(struct inspection *inspection, const struct node_view *node)
+{
+    const struct node_view *first = &inspection->first;
+    if (!first->address[0])
+        inspection->first = *node;
+    if (node->users_trouble[0])
+        find(inspection, "fault", "%s goes on with its former users: %s", node->address, node->users_trouble);
+    else if (node->users_mark != first->users_mark)
+        find(inspection, "fault",
+             "%s and %s differ in their users (%u and %u) or their rights: give all the same users-file",
+             first->address, node->address, (unsigned)first->users, (unsigned)node->users);
+}
+
 /* A failover between two looks shows two primaries as well, so the fault may pass. */
-static void check_rivals(struct inspection *inspection, const struct map_shard *shard, const struct node_view *primary)
+static void check_members(struct inspection *inspection, const struct map_shard *shard, const struct node_view *primary)
 {
     char address[ROSTER_ADDRESS_BYTES];
     struct node_view view;
     for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
-        if (strcmp(address, primary->address) == 0 || cluster_look(inspection->cluster, address, &view) < 0 ||
-            !view.serves || view.node_id == primary->node_id || view.cluster != primary->cluster ||
+        if (strcmp(address, primary->address) == 0 || cluster_look(inspection->cluster, address, &view) < 0)
+            continue;
+        check_users(inspection, &view);
+        if (!view.serves || view.node_id == primary->node_id || view.cluster != primary->cluster ||
             view.number != primary->number)
             continue;
         find(inspection, "fault",
@@ -173,7 +189,8 @@ static void check_shard(struct inspection *inspection, const struct map_shard *s
         return;
     check_copy(inspection, &view, own);
     slot_map_free(own);
-    check_rivals(inspection, shard, &view);
+    check_users(inspection, &view);
+    check_members(inspection, shard, &view);
     check_root(inspection, &view);
     if (view.trouble[0])
         find(inspection, "fault", "shard %u cannot end a rename to another shard: %s", shard->number, view.trouble);

@@ -30,6 +30,8 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     char given[MEMBER_ADDRESS_BYTES + 8], address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
     const char *at = strncmp(list, "kv://", 5) == 0 ? list + 5 : list;
     unsigned count = 0;
+    if (strncmp(list, "kvs://", 6) == 0)
+        args_fail(args, "'%s': write HOST:PORT here, and ask for TLS before the command: kv --tls cluster ...", list);
     do {
         int len = (int)strcspn(at, ",");
         snprintf(given, sizeof given, "%.*s", len, at);

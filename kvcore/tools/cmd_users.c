@@ -98,24 +98,50 @@ static const char *skip(const char *at, const char *end, const char *set, bool w
     return at;
 }
 
-/* The text with the user's line changed, or added. Without rights among the words the line keeps its own. */
-static void rewrite(struct bytes old, const struct args *args, const char *hash, struct buf *text)
+/* What is to become of a user's line. */
+struct edit {
+    const struct args *args; /* the name, and the new rights; without any the line keeps its own */
+    const char *hash;        /* NULL: it keeps its own */
+    bool deletes;
+};
+
+/* Where the user's line begins, or else the end. */
+static const char *find_line(struct bytes text, const char *name)
 {
-    const char *name = args->words[0], *end = old.data + old.len, *line = old.data + text_mark_len(old), *rest = end;
-    for (; line < end; line = rest + (rest < end)) {
-        const char *word = skip(line, end, " \t", true);
-        rest = skip(word, end, " \t\r\n", false);
+    const char *end = text.data + text.len, *line = text.data + text_mark_len(text);
+    while (line < end) {
+        const char *word = skip(line, end, " \t", true), *rest = skip(word, end, " \t\r\n", false);
         if (bytes_equal(bytes_make(word, (size_t)(rest - word)), bytes_of(name)))
             break;
         rest = skip(rest, end, "\n", false);
+        line = rest + (rest < end);
     }
-    rest = skip(skip(rest, end, " \t", true), end, args->count > 1 ? "\r\n" : " \t\r\n", false);
+    return line;
+}
+
+/* Makes the new text, and returns what was done. NULL: that takes a user who is there. */
+static const char *rewrite(struct bytes old, const struct edit *edit, struct buf *text)
+{
+    const char *name = edit->args->words[0], *end = old.data + old.len, *line = find_line(old, name);
+    const char *hash = skip(skip(skip(line, end, " \t", true), end, " \t\r\n", false), end, " \t", true);
+    const char *rest = skip(hash, end, " \t\r\n", false);
+    struct bytes new_hash = edit->hash ? bytes_of(edit->hash) : bytes_make(hash, (size_t)(rest - hash));
+    if (line == end && !edit->hash)
+        return NULL;
     CHECK(buf_append(text, old.data, (size_t)(line - old.data)) == 0);
-    CHECK(buf_printf(text, "%s%s %s", line == end && old.len && end[-1] != '\n' ? "\n" : "", name, hash) == 0);
-    add_rights(text, args);
+    if (edit->deletes) {
+        rest = skip(rest, end, "\n", false);
+        rest += rest < end;
+    } else {
+        CHECK(buf_printf(text, "%s%s %.*s", line == end && old.len && end[-1] != '\n' ? "\n" : "", name,
+                         (int)new_hash.len, new_hash.data) == 0);
+        add_rights(text, edit->args);
+        rest = edit->args->count > 1 ? skip(rest, end, "\r\n", false) : rest;
+    }
     CHECK(buf_append(text, rest, (size_t)(end - rest)) == 0);
-    if (text->data[text->len - 1] != '\n')
+    if (!text->len || text->data[text->len - 1] != '\n')
         CHECK(buf_append(text, "\n", 1) == 0);
+    return edit->deletes ? "removed" : line == end ? "added" : "changed";
 }
 
 /* By a rename, so that a node never reads half of it. `old`: the file that is replaced, whose owner and mode stay. */
@@ -136,12 +162,12 @@ static int replace(const char *path, const struct stat *old, struct bytes text)
     return rc;
 }
 
-/* Opens the file that has this name now, or makes it, and locks it against another kv passwd. */
-static int open_locked(const char *given, char ret_path[PATH_MAX], struct stat *ret_stat)
+/* Opens the file that has this name now, and locks it against another kv passwd. */
+static int open_locked(const char *given, int flags, char ret_path[PATH_MAX], struct stat *ret_stat)
 {
     for (;;) {
         struct stat named;
-        int fd = open(given, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+        int fd = open(given, O_RDWR | O_CLOEXEC | flags, 0600);
         if (fd < 0)
             return -errno;
         int rc = lockf(fd, F_LOCK, 0) < 0 || fstat(fd, ret_stat) < 0 || !realpath(given, ret_path) ? -errno : 0;
@@ -155,24 +181,27 @@ static int open_locked(const char *given, char ret_path[PATH_MAX], struct stat *
     }
 }
 
-static int put_into_file(const struct tool *tool, const char *file, const struct args *args, const char *hash)
+static int edit_file(const struct tool *tool, const char *file, const struct edit *edit)
 {
     char path[PATH_MAX], why[ERROR_TEXT_BYTES] = "";
+    const char *name = edit->args->words[0], *done = NULL;
     struct buf old = {0}, text = {0};
     struct users *users = NULL;
     struct stat found;
-    int fd = open_locked(file, path, &found);
+    int fd = open_locked(file, edit->hash ? O_CREAT : 0, path, &found);
     int rc = fd < 0 ? fd : buf_read_all(&old, fd, USERS_FILE_BYTES_MAX);
-    if (rc == 0) {
-        rewrite(old.len ? buf_bytes(&old) : bytes_of(""), args, hash, &text);
-        rc = users_parse(buf_bytes(&text), &users, why, sizeof why);
-    }
+    if (rc == 0 && !(done = rewrite(old.len ? buf_bytes(&old) : bytes_of(""), edit, &text)))
+        snprintf(why, sizeof why, "it has no user %s", name);
+    if (rc == 0)
+        rc = done ? users_parse(buf_bytes(&text), &users, why, sizeof why) : -ENOENT;
     if (rc == 0)
         rc = replace(path, &found, buf_bytes(&text));
     if (rc < 0)
         tool_complain(tool, "%s is not changed: %s", file, why[0] ? why : error_text(rc));
+    else if (tool->json)
+        output_json(json_string(done));
     else
-        tool_print_done(tool);
+        printf("%s %s\n", done, name);
     if (fd >= 0)
         close(fd);
     users_free(users);
@@ -196,21 +225,34 @@ static int print_line(const struct tool *tool, const struct args *args, const ch
 
 int run_passwd(struct tool *tool, int argc, char **argv)
 {
-    static const struct option longs[] = {{"file", required_argument, NULL, 'f'}, ARGS_COMMON};
+    static const struct option longs[] = {{"file", required_argument, NULL, 'f'},
+                                          {"keep-password", no_argument, NULL, 'k'},
+                                          {"delete", no_argument, NULL, 'D'},
+                                          ARGS_COMMON};
     char password[PASSWORD_BYTES], hash[USER_HASH_BYTES];
     const char *file = NULL;
+    bool keeps = false;
     struct args args;
-    args_begin(&args, tool, argc, argv, "f:", longs);
-    while (args_next(&args) != ARGS_END)
-        file = optarg;
-    args_expect(&args, file ? 1 : 0, -1);
+    struct edit edit = {.args = &args};
+    args_begin(&args, tool, argc, argv, "f:kD", longs);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        file = option == 'f' ? optarg : file;
+        keeps |= option == 'k';
+        edit.deletes |= option == 'D';
+    }
+    if ((keeps || edit.deletes) && !file)
+        args_fail(&args, "-k and -D change a users file: name it by -f");
+    args_expect(&args, keeps ? 2 : file ? 1 : 0, edit.deletes ? 1 : -1);
     if (args.count)
         check_words(&args);
+    if (keeps || edit.deletes)
+        return edit_file(tool, file, &edit);
     if (!read_password(tool, password))
         return EXIT_FAILED;
     int rc = hashes_make(password, hash);
+    edit.hash = hash;
     if (rc == 0)
-        return file ? put_into_file(tool, file, &args, hash) : print_line(tool, &args, hash);
+        return file ? edit_file(tool, file, &edit) : print_line(tool, &args, hash);
     tool_complain(tool, "crypt(3) makes no hash: %s", error_text(rc));
     return EXIT_FAILED;
 }

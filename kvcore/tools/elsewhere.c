@@ -1,5 +1,5 @@
-/* In kv itself, the commands import, export, dump and load run another program, kv-copy; so does every command over TLS.
- * That is the same kv, linked with cmd_copy.c and secure.c instead of this file.
+/* In kv itself, the commands import, export, dump and load run another program, kv-copy; so does every command over
+ * TLS. That is the same kv, linked with cmd_copy.c and secure.c instead of this file.
  *
  * Only these need libarchive, which loads ten other libraries, or OpenSSL. Loading either takes as long as everything
  * else in `kv get`, which scripts call in loops.

@@ -156,10 +156,12 @@ static const struct command commands[] = {
      "  --kill SESSION    end it: it loses all that, and its connection\n",
      run_clients},
     {"whoami", "", "Show as which user this connects, and with which rights", NULL, run_whoami},
-    {"passwd", "[-f FILE] [USER [RIGHT=PREFIX...]]", "Make the hash of a password, or a user's line",
+    {"passwd", "[-f FILE [-k | -D]] [USER [RIGHT=PREFIX...]]", "Make the hash of a password, or a user's line",
      "It asks for the password, or reads it from standard input, and needs no store. A RIGHT is read, write or admin:\n"
      "kv passwd alice read=config write=jobs\n\n"
-     "  -f, --file FILE    put the line into this users file; without rights the user keeps those that are there\n",
+     "  -f, --file FILE        put the line into this users file; rights replace those that are there\n"
+     "  -k, --keep-password    change only the user's rights\n"
+     "  -D, --delete           remove the user\n",
      run_passwd},
     {"locks", "[KEY]", "Show who has locks on files, and who waits for one",
      "A LENGTH of 0 means: to the end of the file. PID is the process on the host of the client.\n", run_locks},
@@ -339,6 +341,22 @@ static int usage_fail(const char *what, const char *which)
     return EXIT_USAGE;
 }
 
+/* Tells those who know redis-cli what to write. */
+static int unknown_fail(const char *word)
+{
+    static const char *const ours[][2] = {{"--cacert", "--tls-ca-cert-file"},
+                                          {"--cert", "--tls-cert-file"},
+                                          {"--key", "--tls-key-file"},
+                                          {"-a", "--password-file"},
+                                          {"-u", "-s"}};
+    for (size_t i = 0; i < sizeof ours / sizeof ours[0]; i++)
+        if (strcmp(word, ours[i][0]) == 0) {
+            fprintf(stderr, "kv: unknown option %s; here it is %s\n", word, ours[i][1]);
+            return EXIT_USAGE;
+        }
+    return usage_fail("unknown option ", word);
+}
+
 static int timeout_fail(const char *text)
 {
     fprintf(stderr, "kv: --timeout: '%s' is not a duration: write 10, 10s, 500ms, 5m or 1h\n", text);
@@ -408,7 +426,7 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct given 
         case ':':
             return usage_fail("a value is missing behind ", word);
         default:
-            return usage_fail("unknown option ", word);
+            return unknown_fail(word);
         }
     return -1;
 }

@@ -252,6 +252,8 @@ static int check(struct tool *tool, const char *key, const char *to, const struc
     say_why(tool, key, to, &failed);
     const char *next = failed.error == KV_READONLY && !tool->replica ? NULL /* the text says what is missing */
                                                                      : explain_next(tool->last_op, key, failed.error);
+    if (failed.error == KV_NOAUTH && tool->address.login.user[0] && tool->address.login.password[0])
+        next = NULL;
     if (failed.error == -EXDEV && to && tool->client && client_map(tool->client))
         next = explain_apart(tool->last_op, tool->last_options, key, to);
     if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))

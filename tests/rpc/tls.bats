@@ -14,7 +14,7 @@ example() {
 }
 
 setup() {
-    setup_kvfs
+    setup_nodes
     cd "$T"
     example sh 1 | sh -e 2>/dev/null
     echo secret >password
@@ -116,7 +116,12 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     cp users before
     run -2 kv passwd -f users bob wirte=jobs <<<x
     run -4 kv passwd -f users bob </dev/null
+    run -4 kv passwd -f users -D carol
     cmp users before
+    [ "$(kv passwd -f users -k alice write=jobs)" = 'changed alice' ]
+    [ "$(kv passwd -f users -D bob)" = 'removed bob' ]
+    [ "$(sed -E 's/\$[^ ]+/H/' users)" = $'# ours\r\nal H read=a\r\nalice H write=jobs' ]
+    [ "$(KV_PASSWORD=new kv --user alice --json whoami | jq -r '.[0].right')" = write ]
     [[ $(kv passwd <<<x) == '$y$'* ]]
 }
 
@@ -124,7 +129,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     user_line alice apple write=a >users
     user_line bob birch write=b >>users
     start_secure --users-file users
-    start_proxy p "${SERVER[@]}" --users-file users "$KV_STORE"
+    cp users proxied
+    start_proxy p "${SERVER[@]}" --users-file proxied "$KV_STORE"
     export KV_STORE=kvs://$(address_of p)
     for _ in 1 2; do
         [ "$(KV_PASSWORD=apple kv --user alice --json whoami | jq -r '.[0].user')" = alice ]
@@ -136,7 +142,8 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     mkdir mnt/a
     cp long mnt/a/long
     kv get a/long | cmp - long
-    sed -i /^alice/d users
+    [ "$(kv --json clients | jq -r '.[] | select(.client == "kvfs") | .user')" = alice ]
+    kv passwd -f proxied -D alice
     run -1 cp long mnt/a/more
     [[ $output == *'Permission denied'* ]]
     KV_PASSWORD=birch kv --user bob set b/c 1
@@ -151,4 +158,21 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_server --password-file password
     run -4 kv --user alice ping
     [[ $output == *'this node has no users'* ]]
+}
+
+@test "kv cluster check finds a node with other users, and is not for a restricted one" {
+    user_line alice apple read=/ >users
+    cp users other
+    start_node a --password-file password --users-file users
+    start_node b --password-file password --users-file other
+    on a cluster create -q "$(address_of a)" "$(address_of b)"
+    on a cluster check
+    KV_USER=alice KV_PASSWORD=apple run -4 on a cluster check
+    [[ $output == *'that needs admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
+    kv passwd -f other -k alice write=/
+    run -1 on a cluster check
+    [[ $output == *'differ in their users (1 and 1) or their rights'* ]]
+    echo 'a slip' >>other
+    run -1 on a cluster check
+    [[ $output == *"$(address_of b) goes on with its former users: users file other: line 2"* ]]
 }

@@ -89,6 +89,7 @@ static void write_users(const char *text, const char *first, const char *second)
     static struct crypt_data work[2];
     FILE *file = fopen(settings.users_path, "we");
     assert_non_null(file);
+    // cppcheck-suppress wrongPrintfScanfArgNum
     fprintf(file, text, crypt_r(first, "$6$rounds=1000$salt", &work[0]),
             crypt_r(second, "$5$rounds=1000$pepper", &work[1]));
     assert_int_equal(fclose(file), 0);
@@ -466,6 +467,17 @@ static void a_file_that_is_wrong_missing_or_half_written_changes_nothing(void **
     assert_int_equal(users_count(door_users(f.door)), 1);
 }
 
+static void a_file_counts_when_its_writer_has_closed_it(void **state)
+{
+    (void)state;
+    open_door();
+    FILE *file = fopen(settings.users_path, "we");
+    assert_true(file && fputs("# whole lines, but not all\n", file) >= 0 && fflush(file) == 0);
+    assert_int_equal(log_in(call_from(1), "bob", "birch"), 0);
+    assert_int_equal(fclose(file), 0);
+    loop_until(&f.loop, f.callers[0].is_closed);
+}
+
 static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(void **state)
 {
     (void)state;
@@ -532,6 +544,7 @@ int main(void)
         DOOR_TEST(a_full_server_drops_a_stranger_of_the_largest_crowd),
         DOOR_TEST(a_change_of_the_file_counts_for_connections_that_exist),
         DOOR_TEST(a_file_that_is_wrong_missing_or_half_written_changes_nothing),
+        DOOR_TEST(a_file_counts_when_its_writer_has_closed_it),
         DOOR_TEST(where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried),
         DOOR_TEST(a_certificate_alone_lets_a_long_first_request_in),
         cmocka_unit_test(only_required_certificates_stand_in_for_a_password),

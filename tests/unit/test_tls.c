@@ -7,6 +7,7 @@
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -196,6 +197,9 @@ static void a_renewed_certificate_serves_new_links_and_a_broken_one_does_not(voi
     certificates_make(&(struct certificate){.name = "renewed", .signer = "ca", .hosts = "DNS:second"});
     expect(meet(client, server, "second", 999), NULL, NULL);
     expect(meet(client, server, "first", 999), "wrong name", "wrong name");
+    certificates_make(&(struct certificate){"renewed", "ca", "DNS:second", .from_day = -9, .to_day = -2});
+    expect(meet(client, server, "second", 999), NULL, NULL);
+    assert_in_range(server->expires_s - time(NULL), 6 * 86400, 7 * 86400);
     assert_int_equal(truncate(certificates_path("renewed"), 100), 0);
     expect(meet(client, server, "second", 999), NULL, NULL);
     assert_int_equal(unlink(certificates_path("renewed")), 0);
