@@ -12,6 +12,7 @@ struct clearance {
     bool has_looked;    /* the decision rests on the tree, not on the request alone */
     bool may_lapse;     /* the removal of a node could change it, so it is made again right before the handler runs */
     bool is_past_gate;  /* this is that second time */
+    bool will_fail;     /* a ref leads nowhere, so no right was checked for it, and nothing may be evicted */
     bool is_passage;    /* the request's node is a directory of which the user sees only a part */
     bool is_on_the_way; /* it is a directory above what the user may write */
 };

@@ -228,7 +228,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         if (store->backing && !store->follows) /* the answer may rest on any change so far */
             outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
-        if (info->flags & KV_OP_W)
+        if (info->flags & KV_OP_W && !clearance.will_fail)
             store_make_room(store, request);
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;

@@ -368,7 +368,7 @@ static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right rig
     bool is_passed_on = ref == &exec->request->target && gate_stale_stamp(exec->store) && is_elsewhere(exec, ref);
     if (rc == IS_UNKNOWN && !is_passed_on)
         return refuse_unknown(&trial, ref, right);
-    exec->clearance.may_lapse = true;
+    exec->clearance.may_lapse = exec->clearance.will_fail = true;
     return 0;
 }
 

@@ -392,6 +392,19 @@ static void a_key_that_renames_have_made_too_long_keeps_its_right(void **state)
     EXPECT(0, al, WRITE, ID(file));
 }
 
+static void a_request_that_must_fail_evicts_nothing(void **state)
+{
+    struct session *nobody = site_login(&site, "nobody");
+    const struct bytes value = bytes_make(site.watches.spots, 4096);
+    (void)state;
+    evict_init(&site.store.evict, EVICT_LRU);
+    site.store.options.memory_bytes_max = (1 << 16) + 4096; /* so that a request evicts everything first */
+    EXPECT(-EINVAL, nobody, SET, KEY("no//key"), .value = value);
+    EXPECT(-EINVAL, nobody, SET, .node = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
+    EXPECT(-ENOTDIR, al, SET, .node = kv_ref_name(site_id(&site, "ro/f"), bytes_of("x")), .value = value);
+    assert_int_equal(site.store.evicted, 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -413,6 +426,7 @@ int main(void)
         TEST(locks_are_listed_to_the_admin_of_their_prefix),
         TEST(a_large_passage_is_listed_whole_and_in_order),
         TEST(a_key_that_renames_have_made_too_long_keeps_its_right),
+        TEST(a_request_that_must_fail_evicts_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
