@@ -101,8 +101,8 @@ static bool is_hash(const char *word)
 /* What is wrong with the decoded prefix; NULL: nothing. */
 static const char *prefix_flaw(struct bytes prefix, bool is_open)
 {
-    if (prefix.len > KEY_BYTES_MAX)
-        return "is longer than a key can be";
+    if (prefix.len > PREFIX_BYTES_MAX)
+        return "is longer than 512 bytes: give the right for a directory above it";
     for (size_t start = 0, end; prefix.len && start <= prefix.len; start = end + 1) {
         const char *slash = memchr(prefix.data + start, '/', prefix.len - start);
         end = slash ? (size_t)(slash - prefix.data) : prefix.len;

@@ -82,6 +82,7 @@
 #define USER_NAME_BYTES            64  /* with its end */
 #define USER_HASH_BYTES            384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
 #define USER_GRANTS_MAX            256 /* rights of one user */
+#define PREFIX_BYTES_MAX           512 /* of one right; a node without a name keeps so much of its last key */
 #define USERS_FILE_BYTES_MAX       (64u << 20)
 #define PASSWORD_BYTES             256 /* with its end */
 #define PASSWORD_UNGUESSABLE_BYTES 24  /* a right password of this length does not wait behind wrong ones */
@@ -157,7 +158,7 @@ static_assert((LISTING_MAX + HISTORY_EVENTS_OF_INDEX_MAX) * 13ull < MESSAGE_ITEM
 static_assert(FAREWELL_NODES_MAX <= REFS_MAX, "the answer to a question about nodes is one request");
 static_assert(READ_BYTES_MAX < MESSAGE_BYTES_MAX, "the longest read fits a message with its envelope");
 static_assert(CLIENT_HELD_BYTES_MAX >= MESSAGE_BYTES_MAX, "a client can hold the longest request");
-static_assert(RECORD_BYTES_MAX / 2 > MESSAGE_BYTES_MAX + REFS_MAX * (NAME_BYTES_MAX + 256u),
+static_assert(RECORD_BYTES_MAX / 2 > MESSAGE_BYTES_MAX + REFS_MAX * (NAME_BYTES_MAX + PREFIX_BYTES_MAX + 256u),
               "a record holds all that one request can bring: its bytes and, for each key, what else an effect has");
 static_assert(COPY_BYTES_MAX % CHUNK_BYTES == 0 && COPY_BYTES_MAX > CHUNK_BYTES, "a copy ends with a chunk");
 static_assert(INLINE_BYTES_MAX < CHUNK_BYTES, "inline values are shorter than a chunk");

@@ -179,7 +179,7 @@ static int apply_noting_key(struct exec *exec, struct effect *effect)
         way_down(&way, renames ? effect->to_name : effect->name);
     int rc = exec_apply(exec, effect);
     if (rc == 0 && has_key && effect->ret_held)
-        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, way_key(&way));
+        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, way_deciding_part(&way));
     return rc;
 }
 

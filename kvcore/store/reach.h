@@ -4,7 +4,7 @@
  * A NODE WITHOUT A NAME goes by its last key, which it keeps in the xattr REACH_LAST_KEY. So the log, the snapshots and
  * the replicas have it without a format of their own. No client can read, set or list that xattr, and only a store with
  * users writes it. A file from `tmpfile` has there the key of its directory, a NUL, and the name of the user who made
- * it.
+ * it. Of a long key only the beginning is kept (way_deciding_part), since one record may hold thousands of them.
  */
 #ifndef KV_STORE_REACH_H
 #define KV_STORE_REACH_H
@@ -28,6 +28,12 @@ bool way_begin_at(struct way *way, const struct node *dir);
 void way_down(struct way *way, struct bytes name);
 void way_up(struct way *way);
 static inline struct bytes way_key(const struct way *way) { return bytes_make(way->key, way->len); }
+
+/* The beginning of the key that is longer than any prefix, and so has the same rights as the whole. */
+static inline struct bytes way_deciding_part(const struct way *way)
+{
+    return bytes_make(way->key, way->len > PREFIX_BYTES_MAX ? PREFIX_BYTES_MAX + 1 : way->len);
+}
 
 /* The right for a name in a directory, whatever has that name. */
 enum right reach_name(const struct user *user, const struct node *dir, struct bytes name);

@@ -1,5 +1,7 @@
 /* Tests what users may do in a store, case by case. test_rights_model.c has random requests. */
 #include "kvcore/store/exec.h"
+#include "kvcore/store/reach.h"
+#include "kvcore/tree/xattr.h"
 #include "tests/unit/rights_fixture.h"
 
 static struct site site;
@@ -405,6 +407,29 @@ static void a_request_that_must_fail_evicts_nothing(void **state)
     assert_int_equal(site.store.evicted, 0);
 }
 
+/* One of the longest keys below `top`, of about 500 components. */
+static const char *deep_key(const char *top)
+{
+    static char key[KEY_BYTES_MAX + 1];
+    size_t len = (size_t)sprintf(key, "%s", top);
+    while (len + 16 < KEY_BYTES_MAX - 16)
+        len += (size_t)sprintf(key + len, "/%015d", 0);
+    return key;
+}
+
+static void a_long_last_key_keeps_its_right_and_fits_the_record(void **state)
+{
+    struct session *mount = site_mount(&site, "al", 0);
+    const char *key = deep_key("rw");
+    uint64_t file = put(key);
+    struct bytes kept;
+    (void)state;
+    EXPECT(0, mount, UNLINK, KEY(key), .options = KV_OPT_HOLD);
+    EXPECT(0, mount, WRITE, ID(file));
+    assert_true(xattrs_get(node_ext(tree_find(site.store.state.tree, file))->xattrs, bytes_of(REACH_LAST_KEY), &kept));
+    assert_true(kept.len * REFS_MAX < RECORD_BYTES_MAX / 4); /* one `del` may remove so many */
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -427,6 +452,7 @@ int main(void)
         TEST(a_large_passage_is_listed_whole_and_in_order),
         TEST(a_key_that_renames_have_made_too_long_keeps_its_right),
         TEST(a_request_that_must_fail_evicts_nothing),
+        TEST(a_long_last_key_keeps_its_right_and_fits_the_record),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -64,6 +64,18 @@ static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
     }
 }
 
+static void a_prefix_has_a_greatest_length(void **state)
+{
+    char text[2 * PREFIX_BYTES_MAX], why[ERROR_TEXT_BYTES];
+    struct users *users = NULL;
+    (void)state;
+    sprintf(text, "al " ANY_HASH " read=%0200d/%0200d/%0*d", 1, 2, PREFIX_BYTES_MAX - 402, 3);
+    users_free(parse(text));
+    strcat(text, "x");
+    assert_int_equal(users_parse(bytes_of(text), &users, why, sizeof why), -EINVAL);
+    assert_non_null(strstr(why, "longer than 512 bytes"));
+}
+
 static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state)
 {
     static const struct {
@@ -92,6 +104,7 @@ int main(void)
         cmocka_unit_test(a_file_is_read_as_editors_save_it),
         cmocka_unit_test(a_slip_is_named_with_its_line_and_without_the_password),
         cmocka_unit_test(a_prefix_is_whole_components_unless_it_ends_with_a_star),
+        cmocka_unit_test(a_prefix_has_a_greatest_length),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
