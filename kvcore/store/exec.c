@@ -4,6 +4,8 @@
 #include "kvcore/store/export.h"
 #include "kvcore/store/logins.h"
 
+enum { EFFECT_BASE_BYTES = 64 }; /* about what an effect takes in a record, beside its name and value */
+
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply)
 {
@@ -80,6 +82,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exporter)
         export_after(exporter, effect);
     exec->changed = exec->has_effects = true;
+    exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->found = NULL; /* the effect may have moved or freed the node */
     if (exec->tells_touched && exec->session)
@@ -99,6 +102,12 @@ int exec_apply(struct exec *exec, struct effect *effect)
 int exec_admit(struct exec *exec, uint64_t more_bytes)
 {
     uint64_t used = store_used(exec->store), max = exec->store->options.memory_bytes_max;
+    /* Missing parents and inherited ACLs can make a record much longer than its request. */
+    if (exec->effect_bytes > RECORD_BYTES_MAX / 2)
+        return kv_reply_fail(exec->reply, -E2BIG,
+                             "%s: the changes are too many for one request, and only the first keys were set; send "
+                             "fewer keys at a time",
+                             kv_op_info(exec->request->op)->name);
     if (more_bytes <= max && used <= max - more_bytes)
         return 0;
     exec->store->refused++;

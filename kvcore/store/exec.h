@@ -31,6 +31,7 @@ struct exec {
     uint64_t index;                /* of this request's record, if it changes anything */
     uint64_t seen;                 /* version of the newest change that the request has read, or a later one */
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
+    uint64_t effect_bytes;         /* about what its effects take in the record */
     struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
     bool changed;
     bool has_effects;   /* it has changed the tree, not only sessions */
@@ -174,7 +175,7 @@ int exec_check_children_expired(const struct exec *exec, const struct node *dir)
 /* Applies an effect and tells the sinks. KV_READONLY: the store follows, so its changes come from the primary alone. */
 int exec_apply(struct exec *exec, struct effect *effect);
 
-/* Is there memory for this many more bytes? -ENOSPC with a text. */
+/* Is there memory for this many more bytes? -ENOSPC with a text; -E2BIG if the request's record is full. */
 int exec_admit(struct exec *exec, uint64_t more_bytes);
 
 /* Is there memory for this write to a file? -ENOSPC with a text. Overwriting memory that belongs to this file alone is

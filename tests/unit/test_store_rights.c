@@ -430,6 +430,21 @@ static void a_long_last_key_keeps_its_right_and_fits_the_record(void **state)
     assert_true(kept.len * REFS_MAX < RECORD_BYTES_MAX / 4); /* one `del` may remove so many */
 }
 
+/* The values stand in for the directories and inherited ACLs that a request of a few megabytes can make. */
+static void a_request_is_refused_before_its_record_is_too_long(void **state)
+{
+    enum { VALUE_BYTES = 1 << 20, COUNT = RECORD_BYTES_MAX / 2 / VALUE_BYTES + 2 };
+    static char value[VALUE_BYTES];
+    static struct kv_ref keys[COUNT];
+    static struct bytes values[COUNT];
+    (void)state;
+    for (size_t i = 0; i < COUNT; i++) {
+        keys[i] = key_ref(i + 1 < COUNT ? "rw/f" : "rw/new");
+        values[i] = bytes_make(value, sizeof value);
+    }
+    EXPECT(-E2BIG, al, MSET, .nodes = keys, .values = values, .node_count = COUNT);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -453,6 +468,7 @@ int main(void)
         TEST(a_key_that_renames_have_made_too_long_keeps_its_right),
         TEST(a_request_that_must_fail_evicts_nothing),
         TEST(a_long_last_key_keeps_its_right_and_fits_the_record),
+        TEST(a_request_is_refused_before_its_record_is_too_long),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
