@@ -61,20 +61,22 @@ static void note_if_lost(const struct loss *loss, uint64_t id)
     (void)hash_set_add(&session->lost, session_lost_hash(id));
 }
 
-static bool is_within(const struct node *node, const struct node *top)
+/* True for every file with several names, since these may be too many to look at. */
+static bool may_be_within(const struct node *node, const struct node *top)
 {
-    for (const struct dentry *name = node_first_dentry(node); name && node != top; name = node_next_dentry(name))
-        for (const struct dentry *up = name; up; up = node_dir_dentry(up->dir))
-            if (up->dir == top)
-                return true;
-    return node == top;
+    if (node == top || (!node_is_dir(node) && node_nlink(node) > 1))
+        return true;
+    for (const struct dentry *up = node_first_dentry(node); up; up = node_dir_dentry(up->dir))
+        if (up->dir == top)
+            return true;
+    return false;
 }
 
 static bool is_recalled(void *user, uint64_t id)
 {
     const struct loss *loss = user;
     const struct node *node = tree_find(loss->store->state.tree, id);
-    if (loss->below && !(node && is_within(node, loss->below)))
+    if (loss->below && !(node && may_be_within(node, loss->below)))
         return false;
     if (node)
         note_if_lost(loss, id);

@@ -3,6 +3,10 @@
 #include "kvcore/base/id.h"
 #include "kvcore/tree/xattr.h"
 
+/* A file may have any number of names. A search among them ends when their keys add up to SEARCH_BYTES_MAX, which takes
+ * some milliseconds, and the remaining names give no right. */
+enum { SEARCH_BYTES_MAX = 4 << 20, NAME_COST_BYTES = 64 };
+
 /* --- ways --- */
 
 void way_down(struct way *way, struct bytes name)
@@ -48,8 +52,11 @@ bool way_begin_at(struct way *way, const struct node *dir)
     size_t end = 0;
     for (; (dentry = node_dir_dentry(top)); top = dentry->dir)
         end += dentry->name_len + 1u;
-    if (top->id != ROOT_ID && !find_last_key(top, &base, &maker))
+    if (top->id != ROOT_ID && !find_last_key(top, &base, &maker)) {
+        way->len = 0;
+        way->beyond = end;
         return false;
+    }
     end = base.len ? end + base.len : end - (end > 0);
     way->beyond = 0;
     for (; (dentry = node_dir_dentry(dir)) && end > KEY_BYTES_MAX + 1u + dentry->name_len; dir = dentry->dir) {
@@ -84,6 +91,26 @@ enum right reach_name(const struct user *user, const struct node *dir, struct by
     return right_of_name(user, dir, name, &way);
 }
 
+/* A search among the names of a node. */
+struct search {
+    const struct user *user;
+    const struct dentry *next; /* NULL: all names were looked at */
+    size_t cost_bytes;
+    struct way *way; /* gets the key of each name */
+};
+
+/* The right for the next name. False: there is none, or the search has taken too long. */
+static bool search_step(struct search *search, enum right *ret_right)
+{
+    const struct dentry *name = search->next;
+    if (!name || search->cost_bytes > SEARCH_BYTES_MAX)
+        return false;
+    *ret_right = right_of_name(search->user, name->dir, dentry_name(name), search->way);
+    search->cost_bytes += NAME_COST_BYTES + search->way->len + search->way->beyond;
+    search->next = node_next_dentry(name);
+    return true;
+}
+
 static enum right right_without_name(const struct user *user, const struct node *node)
 {
     struct bytes key = {0}, maker = {0};
@@ -97,27 +124,29 @@ static enum right right_without_name(const struct user *user, const struct node 
 
 enum right reach_node(const struct user *user, const struct node *node, enum right enough)
 {
-    const struct dentry *name = node_first_dentry(node);
-    enum right best = name ? RIGHT_NONE : reach_as(right_without_name(user, node), node);
-    for (; name && best < enough; name = node_next_dentry(name)) {
-        enum right right = reach_as(reach_name(user, name->dir, dentry_name(name)), node);
-        best = right > best ? right : best;
-    }
+    struct way way;
+    struct search search = {.user = user, .next = node_first_dentry(node), .way = &way};
+    enum right right, best = search.next ? RIGHT_NONE : reach_as(right_without_name(user, node), node);
+    while (best < enough && search_step(&search, &right))
+        best = reach_as(right, node) > best ? right : best;
     return best;
 }
 
 bool reach_has_all_names(const struct user *user, const struct node *node, enum right right)
 {
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name))
-        if (reach_name(user, name->dir, dentry_name(name)) < right)
+    struct way way;
+    struct search search = {.user = user, .next = node_first_dentry(node), .way = &way};
+    for (enum right found; search_step(&search, &found);)
+        if (found < right)
             return false;
-    return true;
+    return !search.next;
 }
 
 bool reach_find_key(const struct user *user, const struct node *node, enum right right, struct way *ret_way)
 {
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name))
-        if (right_of_name(user, name->dir, dentry_name(name), ret_way) >= right)
+    struct search search = {.user = user, .next = node_first_dentry(node), .way = ret_way};
+    for (enum right found; search_step(&search, &found);)
+        if (found >= right)
             return true;
     return false;
 }

@@ -445,6 +445,23 @@ static void a_request_is_refused_before_its_record_is_too_long(void **state)
     EXPECT(-E2BIG, al, MSET, .nodes = keys, .values = values, .node_count = COUNT);
 }
 
+static void the_search_among_the_names_of_a_file_ends(void **state)
+{
+    uint64_t file = site_id(&site, "rw/f");
+    char name[16];
+    (void)state;
+    EXPECT(0, al, MKDIR, KEY(deep_key("rw")), .options = KV_OPT_PARENTS);
+    uint64_t dir = site.reply.attr.id;
+    for (unsigned i = 0; i < 1000; i++) {
+        sprintf(name, "%u", i);
+        EXPECT(0, al, LINK, ID(file), .target = kv_ref_name(dir, bytes_of(name)));
+        if (i == 10)
+            EXPECT(0, al, EXPIRE, ID(file), .ttl_ms = 100000);
+    }
+    EXPECT(-EACCES, al, EXPIRE, ID(file), .ttl_ms = 100000);
+    EXPECT(0, al, WRITE, ID(file));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -469,6 +486,7 @@ int main(void)
         TEST(a_request_that_must_fail_evicts_nothing),
         TEST(a_long_last_key_keeps_its_right_and_fits_the_record),
         TEST(a_request_is_refused_before_its_record_is_too_long),
+        TEST(the_search_among_the_names_of_a_file_ends),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
