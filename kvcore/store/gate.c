@@ -333,6 +333,16 @@ static uint32_t shard_of_target(const struct exec *exec, int slot)
     return to != placement->number && slot_map_shard(placement->map, to) ? to : 0;
 }
 
+/* As gate_judge. An id that is hidden from the user counts as one that is not here. */
+static bool is_target_elsewhere(const struct exec *exec, int *ret_slot)
+{
+    const struct kv_ref *target = &exec->request->target;
+    *ret_slot = -1;
+    if (exec->user && target->kind != KV_REF_KEY && !exec_may_see(exec, tree_find(exec->tree, target->id)))
+        return true;
+    return gate_judge(exec->store, target, ret_slot) == GATE_ELSEWHERE;
+}
+
 static int judge_two(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -342,7 +352,7 @@ static int judge_two(struct exec *exec)
     rc = judge_one(exec, &request->node);
     if (rc != PASSES)
         return rc;
-    if (gate_judge(exec->store, &request->target, &slot) != GATE_ELSEWHERE || placement_of(exec)->has_all) {
+    if (!is_target_elsewhere(exec, &slot) || placement_of(exec)->has_all) {
         rc = judge_one(exec, &request->target);
         return rc == PASSES && ties_move(exec)
                    ? refuse_across(exec, "one of the two names is on its way to another shard")

@@ -356,6 +356,15 @@ static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum
     return 0;
 }
 
+/* In a cluster an unknown target may be another shard's, which then judges it (warden_judge_new_name). The gate does
+ * the same with a hidden one, so that the two cannot be told apart. */
+static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
+{
+    if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->clearance.is_past_gate)
+        return false;
+    return is_elsewhere(exec, ref) || !hash_set_has(exec->session->lost, session_lost_hash(ref->id));
+}
+
 static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right right, unsigned flags)
 {
     struct trial trial;
@@ -364,9 +373,7 @@ static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right rig
     int rc = follow_ref(&trial, ref, follows(exec->request));
     if (rc == 0)
         return judge_place(&trial, ref, right, flags);
-    /* The shard that has the target judges it (warden_judge_new_name). */
-    bool is_passed_on = ref == &exec->request->target && gate_stale_stamp(exec->store) && is_elsewhere(exec, ref);
-    if (rc == IS_UNKNOWN && !is_passed_on)
+    if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
         return refuse_unknown(&trial, ref, right);
     exec->clearance.may_lapse = exec->clearance.will_fail = true;
     return 0;

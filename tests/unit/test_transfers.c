@@ -300,6 +300,45 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
 }
 
+static int run_to_end(struct side *side, struct session *session, struct kv_request request)
+{
+    int rc = run_as(side, session, request);
+    if (!side->pair->outcome.parks)
+        return rc;
+    pair_settle(side->pair);
+    return run_as(side, session, request);
+}
+
+static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
+{
+    struct pair *pair = *state;
+    struct side *side = pair->sides;
+    struct grant grant = {.right = RIGHT_WRITE, .prefix = bytes_of("mine")};
+    const struct user user = {.name = "al", .rights = {&grant, 1}};
+    struct session session;
+    char text[ERROR_TEXT_BYTES];
+    move_key(pair, "far");
+    put(pair, "mine/f", "v");
+    put(pair, "hidden/f", "v");
+    uint64_t hidden = attr_of(pair, "hidden/f").id, missing = attr_of(pair, "hidden").id;
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "hidden/f", "kept")), 0);
+    assert_int_equal(ask(pair, on_key(KV_OP_RMDIR, "hidden")), 0);
+    store_session_begin(&side->store, &session);
+    store_session_login(&side->store, &session, &user);
+    for (uint32_t shard = 1; shard <= 2; shard++) {
+        struct kv_request rename = on_key(KV_OP_RENAME, "mine/f");
+        rename.options = KV_OPT_SHARD;
+        rename.shard = shard;
+        rename.target = kv_ref_name(missing, bytes_of("x"));
+        assert_int_equal(run_to_end(side, &session, rename), -ESTALE);
+        strcpy(text, pair->reply.text);
+        rename.target.id = hidden;
+        assert_int_equal(run_to_end(side, &session, rename), -ESTALE);
+        assert_string_equal(pair->reply.text, text);
+    }
+    store_session_end(&side->store, &session);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -317,6 +356,7 @@ int main(void)
         PAIR_TEST(the_last_piece_waits_for_a_cache_that_has_read_meanwhile),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
         PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
+        PAIR_TEST(a_hidden_target_is_answered_like_one_that_no_shard_has),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
