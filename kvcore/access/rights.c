@@ -44,6 +44,14 @@ bool rights_write_below(const struct rights *rights, struct bytes dir)
     return false;
 }
 
+bool rights_may_fall(const struct rights *rights, struct bytes from, struct bytes to)
+{
+    enum right before = rights_at(rights, from), after = rights_at(rights, to);
+    if (before == RIGHT_NONE || after >= RIGHT_WRITE)
+        return false;
+    return after < RIGHT_READ || before >= RIGHT_WRITE || rights_write_below(rights, from);
+}
+
 bool rights_is_admin(const struct rights *rights) { return rights_at(rights, (struct bytes){0}) == RIGHT_ADMIN; }
 
 bool rights_equal(const struct rights *a, const struct rights *b)

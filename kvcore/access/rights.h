@@ -39,6 +39,9 @@ enum right rights_at(const struct rights *rights, struct bytes key);
 /* Is there a right to write for a prefix below the directory? */
 bool rights_write_below(const struct rights *rights, struct bytes dir);
 
+/* Might something in a directory that is renamed be read or written under the old key only? */
+bool rights_may_fall(const struct rights *rights, struct bytes from, struct bytes to);
+
 /* Is it admin of `/`? */
 bool rights_is_admin(const struct rights *rights);
 

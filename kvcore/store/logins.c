@@ -120,6 +120,25 @@ static void judge_locks(struct store *store, const struct node *node)
         locks_end_unentitled(store, node_is_dir(node) ? 0 : node->id);
 }
 
+/* Has a session with locks or waiting requests fewer rights in this directory than under its old name? */
+static bool weakens_a_locker(struct store *store, const struct node *dir, uint64_t from_id, struct bytes from)
+{
+    struct session *session;
+    struct way before, now;
+    if (!store->locks.held && TAILQ_EMPTY(&store->early_locks))
+        return false;
+    if (!way_begin_at(&before, tree_find(store->state.tree, from_id)) || !way_begin_at(&now, dir))
+        return true;
+    way_down(&before, from);
+    TAILQ_FOREACH(session, &store->all_sessions, all) {
+        if (!session->restricted || (!session->locker.count && LIST_EMPTY(&session->deferred.all)))
+            continue;
+        if (rights_may_fall(&session->restricted->rights, way_key(&before), way_key(&now)))
+            return true;
+    }
+    return false;
+}
+
 /* The node of this id has lost a name. */
 static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, struct bytes name)
 {
@@ -128,7 +147,8 @@ static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, stru
         return;
     if (store->coherence)
         after_move(store, node, dir, name);
-    judge_locks(store, node);
+    if (!node_is_dir(node) || weakens_a_locker(store, node, dir, name)) /* for a directory all locks are looked at */
+        judge_locks(store, node);
 }
 
 void logins_after_effect(struct store *store, const struct effect *effect)

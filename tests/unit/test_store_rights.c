@@ -4,6 +4,8 @@
 #include "kvcore/tree/xattr.h"
 #include "tests/unit/rights_fixture.h"
 
+#include <time.h>
+
 static struct site site;
 static struct session *al;
 
@@ -462,6 +464,26 @@ static void the_search_among_the_names_of_a_file_ends(void **state)
     EXPECT(0, al, WRITE, ID(file));
 }
 
+/* Each lock on the deep file takes a thousand steps to judge. */
+static void a_rename_that_takes_no_right_away_looks_at_no_lock(void **state)
+{
+    uint64_t file = put(deep_key("rw"));
+    (void)state;
+    clock_t begun = clock();
+    for (uint64_t i = 0; i < 200; i++)
+        EXPECT(0, al, LOCK, ID(file), .options = KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH, .name = bytes_of("posix"),
+               .offset = 2 * i, .length = 1);
+    clock_t locking = clock() - begun;
+    EXPECT(0, al, MKDIR, KEY("rw/a"));
+    begun = clock();
+    for (int i = 0; i < 20; i++)
+        EXPECT(0, al, RENAME, KEY(i % 2 ? "rw/b" : "rw/a"), TO(i % 2 ? "rw/a" : "rw/b"));
+    assert_true(clock() - begun <= locking);
+    assert_int_equal(al->locker.count, 200);
+    EXPECT(0, site.root, RENAME, KEY("rw"), TO("ro/d"));
+    assert_int_equal(al->locker.count, 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -487,6 +509,7 @@ int main(void)
         TEST(a_long_last_key_keeps_its_right_and_fits_the_record),
         TEST(a_request_is_refused_before_its_record_is_too_long),
         TEST(the_search_among_the_names_of_a_file_ends),
+        TEST(a_rename_that_takes_no_right_away_looks_at_no_lock),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
