@@ -15,6 +15,7 @@
 
 enum {
     LOOK_MS = 1000,
+    READS_MAX = 8,
     SETTLE_MS = 200,   /* for a file without a last line end */
     WRITER_MS = 10000, /* for one that its writer has not closed */
 };
@@ -106,6 +107,11 @@ static void read_again(struct users_file *file, bool is_settled)
     struct buf text = {0};
     char why[sizeof file->complaint] = "";
     int rc = read_text(file->path, &text, why, sizeof why);
+    for (int i = 0; i < READS_MAX && take_events(file); i++) { /* it has changed under the read */
+        text.len = 0;
+        why[0] = '\0';
+        rc = read_text(file->path, &text, why, sizeof why);
+    }
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
     bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
     file->is_unsettled =

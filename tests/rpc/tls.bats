@@ -131,7 +131,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_secure --users-file users
     cp users proxied
     start_proxy p "${SERVER[@]}" --users-file proxied "$KV_STORE"
-    export KV_STORE=kvs://$(address_of p)
+    KV_STORE=kvs://$(address_of p)
     for _ in 1 2; do
         [ "$(KV_PASSWORD=apple kv --user alice --json whoami | jq -r '.[0].user')" = alice ]
         [ "$(KV_PASSWORD=birch kv --user bob --json whoami | jq -r '.[0].user')" = bob ]
