@@ -77,6 +77,18 @@ static const struct answered *find_answer(struct store *store, struct session *s
     return NULL;
 }
 
+/* Is the stored answer a 0? A rename over an expired file says so, although its record leaves that without a name. */
+static bool tells_of_no_node(const struct answered *answered, const struct kv_request *request)
+{
+    const struct kv_reply zero = {.kind = KV_REPLY_UINT,
+                                  .tells_touched = kv_tells_touched(request->op, request->options)};
+    struct buf answer = {0};
+    bool is = encode_reply(&answer, (uint32_t)answered->message, &zero) == 0 &&
+              bytes_equal(buf_bytes(&answer), buf_bytes(&answered->answer));
+    buf_close(&answer);
+    return is;
+}
+
 /* Answers a request that was carried out over a connection which broke. The answer must wait for the same things as
  * then. It is no longer known which recalls these were, so it waits for all open ones. */
 static void repeat(struct store *store, const struct answered *answered, enum durability level,
@@ -214,7 +226,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     }
     const struct answered *answered = find_answer(store, session, request->op);
     if (answered) {
-        store_take_reserved(store, session, request, answered->held);
+        if (answered->held && !tells_of_no_node(answered, request))
+            store_take_reserved(store, session, request, answered->held);
         repeat(store, answered, level, &outcome);
         return outcome;
     }

@@ -4,6 +4,7 @@
 #include "kvcore/base/host.h"
 #include "kvcore/engine/session_log.h"
 #include "kvcore/engine/session_walk.h"
+#include "kvcore/rpc/message.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/store.h"
 
@@ -355,11 +356,11 @@ enum { STORED_MESSAGE = 0x10003 };
 
 /* A mount that is back after a restart and has claimed nothing. Its stored answer is that of the change which has left
  * `id` without a name. */
-static struct session *return_to_answer(struct fixture *f, uint64_t id)
+static struct session *return_to(struct fixture *f, uint64_t id, struct bytes answer)
 {
     struct sessions sessions;
     struct lasting *lasting;
-    const struct record record = {.head = {.session = 99, .message = STORED_MESSAGE}, .result = bytes_of("answer")};
+    const struct record record = {.head = {.session = 99, .message = STORED_MESSAGE}, .result = answer};
     sessions_init(&sessions);
     assert_int_equal(sessions_begin(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
@@ -371,6 +372,8 @@ static struct session *return_to_answer(struct fixture *f, uint64_t id)
     assert_int_equal(release_orphans(&f->store), 0);
     return mount;
 }
+
+static struct session *return_to_answer(struct fixture *f, uint64_t id) { return return_to(f, id, bytes_of("answer")); }
 
 static void ask_again(struct fixture *f, struct session *mount, struct kv_request request)
 {
@@ -432,6 +435,19 @@ static void a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold(void *
     assert_null(tree_find(f->store.state.tree, id));
 }
 
+static void a_repeated_rename_does_not_hold_an_expired_target_that_its_answer_omits(void **state)
+{
+    struct fixture *f = *state;
+    struct buf answer = {0};
+    uint64_t id = leave_orphan(f);
+    assert_int_equal(encode_reply(&answer, STORED_MESSAGE, &(struct kv_reply){.kind = KV_REPLY_UINT}), 0);
+    struct session *mount = return_to(f, id, buf_bytes(&answer));
+    buf_close(&answer);
+    ask_again(f, mount, (struct kv_request){.op = KV_OP_RENAME, .options = KV_OPT_HOLD});
+    stay_for_a_term(f, mount);
+    assert_null(tree_find(f->store.state.tree, id));
+}
+
 static void the_node_of_a_stored_answer_goes_with_its_session(void **state)
 {
     struct fixture *f = *state;
@@ -462,6 +478,7 @@ int main(void)
         TEST(a_release_that_is_sent_again_ends_the_node_of_a_stored_answer),
         TEST(the_node_of_an_answer_that_nobody_asks_for_again_goes),
         TEST(a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold),
+        TEST(a_repeated_rename_does_not_hold_an_expired_target_that_its_answer_omits),
         TEST(the_node_of_a_stored_answer_goes_with_its_session),
     };
     return cmocka_run_group_tests_name("the store's sessions", tests, NULL, NULL);
