@@ -215,8 +215,10 @@ static int follow_name(struct trial *trial, const struct kv_ref *ref)
     if (!node_is_dir(dir) || name_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
     go_down(trial, ref->name);
-    if (trial->right == RIGHT_NONE || is_elsewhere(exec, ref))
+    if (trial->right == RIGHT_NONE)
         return 0;
+    if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
+        return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     exec->clearance.has_looked = true;
     const struct node *node = tree_lookup(dir, ref->name);
     trial->node = node && !node_has_expired(node, exec->timeline_ns) ? node : NULL;

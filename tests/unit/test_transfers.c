@@ -339,6 +339,26 @@ static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
     store_session_end(&side->store, &session);
 }
 
+static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(void **state)
+{
+    struct pair *pair = *state;
+    struct grant grants[] = {{.right = RIGHT_READ, .prefix = bytes_of("{far}r")},
+                             {.right = RIGHT_WRITE, .prefix = bytes_of("{far}w")}};
+    const struct user user = {.name = "al", .rights = {grants, 2}};
+    const struct kv_request write = {
+        .op = KV_OP_WRITE, .node = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
+    put(pair, "{far}r", "v");
+    assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "{far}r", "{far}w")), 0);
+    move_key(pair, "{far}r");
+    for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
+        struct session session;
+        store_session_begin(&side->store, &session);
+        store_session_login(&side->store, &session, &user);
+        assert_int_equal(run_as(side, &session, write), side == pair->sides ? KV_MOVED : 0);
+        store_session_end(&side->store, &session);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -357,6 +377,7 @@ int main(void)
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
         PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
         PAIR_TEST(a_hidden_target_is_answered_like_one_that_no_shard_has),
+        PAIR_TEST(a_name_at_another_shard_is_judged_there_with_its_files_other_names),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
