@@ -10,6 +10,7 @@ enum {
     STALLED_POLL_MS = 1000,
     READ_MOVING_MS = 500,
     READ_ARRIVED_MS = 100, /* the source tells the target; this is in case it has failed */
+    READ_BEHIND_MS = 100,  /* while clients name a shard that the map lacks */
     HEDGE_MS = 150,        /* then a swap goes to another sentinel as well */
     CONSULTS_MAX = 3,
     REGISTER_FAILED_MS = 50,
@@ -228,9 +229,11 @@ static void mind_register(struct mover *mover)
         return;
     }
     int64_t period_ms = placement->stage == STAGE_ARRIVED ? READ_ARRIVED_MS
+                        : mover->store->cluster.is_behind ? READ_BEHIND_MS
                         : placement->move                 ? READ_MOVING_MS
                                                           : MOVER_READ_MS;
     if (mover->consults < (placement->move ? CONSULTS_MAX - 1 : 1) && is_due(mover, mover->consulted_ms + period_ms)) {
+        mover->store->cluster.is_behind = false;
         consult(mover, NULL);
         mover_wake_in(mover, period_ms);
     }

@@ -29,6 +29,7 @@ struct cluster {
     struct exporter *exporter; /* NULL: no slots are being sent; borrowed */
     bool is_closing;           /* the moving slots are about to freeze, so no transfer from them begins */
     bool rests;                /* a transfer has met another one; none begins for a moment */
+    bool is_behind;            /* a client has named a shard that is newer than the map; the mover reads that anew */
     bool is_crowded;           /* set by the owner: it has no room to park more requests */
     struct {
         uint64_t move, run; /* whose stream is being received; 0: none */

@@ -333,6 +333,19 @@ static uint32_t shard_of_target(const struct exec *exec, int slot)
     return to != placement->number && slot_map_shard(placement->map, to) ? to : 0;
 }
 
+/* For a target at a shard that the map does not have. One that is newer than the map may well have the directory. */
+static int refuse_target(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    const struct placement *placement = placement_of(exec);
+    if (!(request->options & KV_OPT_SHARD) || request->shard < placement->map->next_number)
+        return send_away(exec, -1);
+    exec->store->cluster.is_behind = true;
+    kv_reply_fail(exec->reply, KV_MOVED, "%s: this shard has not heard of shard %u yet; try again", op_name(exec),
+                  request->shard);
+    return name_owner(exec, placement->number);
+}
+
 /* As gate_judge. An id that is hidden from the user counts as one that is not here. */
 static bool is_target_elsewhere(const struct exec *exec, int *ret_slot)
 {
@@ -360,7 +373,7 @@ static int judge_two(struct exec *exec)
     }
     uint32_t to = shard_of_target(exec, slot);
     if (!to)
-        return send_away(exec, -1);
+        return refuse_target(exec);
     if (request->op == KV_OP_COPY)
         return refuse_across(exec, "the two files lie on different shards; read the one and write the other");
     rc = transfer_begin(exec, to);

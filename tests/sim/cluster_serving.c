@@ -269,6 +269,7 @@ static void step_mover(struct primary *primary)
 void primary_settle(struct primary *primary)
 {
     if (!primary->is_dead) {
+        primary->is_mover_due |= primary->store.cluster.is_behind; /* a real node steps its mover periodically */
         for (unpark(primary); primary->is_mover_due; unpark(primary))
             step_mover(primary);
         send_deferred(&primary->store);

@@ -359,6 +359,28 @@ static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(v
     }
 }
 
+static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void **state)
+{
+    struct pair *pair = *state;
+    struct side *side = pair->sides;
+    struct kv_request rename = on_key(KV_OP_RENAME, "m");
+    put(pair, "far/f", "v");
+    put(pair, "m", "v");
+    move_key(pair, "far");
+    pair->map->version++;
+    assert_int_equal(slot_map_add(pair->map, "c:3"), 3);
+    rename.options = KV_OPT_SHARD;
+    rename.shard = 3;
+    rename.target = kv_ref_name(attr_of(pair, "far").id, bytes_of("x"));
+    assert_int_equal(run_at(side, rename), KV_MOVED);
+    assert_int_equal(pair->reply.stamp, pair->map->version - 1);
+    for (int ms = 0; ms < MOVER_READ_MS / 10; ms++)
+        pair_step(pair);
+    run_at(side, rename);
+    assert_true(pair->outcome.parks);
+    assert_int_equal(side->store.state.placement.intents[0].to, 3);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -378,6 +400,7 @@ int main(void)
         PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
         PAIR_TEST(a_hidden_target_is_answered_like_one_that_no_shard_has),
         PAIR_TEST(a_name_at_another_shard_is_judged_there_with_its_files_other_names),
+        PAIR_TEST(a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map),
     };
     return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
 }
