@@ -94,6 +94,19 @@ void client_recalled(struct client *client, uint64_t ticket)
         channel_recalled(client->seed->channel, ticket);
 }
 
+static void claim_at(const struct member *member, struct kv_request claim)
+{
+    struct buf copy = {0};
+    if (member->shard && buf_append(&copy, claim.nodes, claim.node_count * sizeof *claim.nodes) == 0) {
+        struct kv_ref *nodes = (struct kv_ref *)(void *)copy.data;
+        claim.node_count = router_filter_claim(member->shard, nodes, claim.node_count);
+        claim.nodes = nodes;
+    }
+    if (claim.node_count) /* an empty claim would end the list */
+        channel_tell(member->channel, &claim);
+    buf_close(&copy);
+}
+
 void client_tell(struct client *client, const struct kv_request *request)
 {
     if (client->closing)
@@ -103,7 +116,9 @@ void client_tell(struct client *client, const struct kv_request *request)
         return;
     }
     struct kv_request rooted = root_request(client->root, request);
-    if (client->restarted)
+    if (client->restarted && rooted.op == KV_OP_CLAIM && rooted.node_count)
+        claim_at(client->restarted, rooted);
+    else if (client->restarted)
         channel_tell(client->restarted->channel, &rooted);
     else
         router_tell(client->router, &rooted);

@@ -176,7 +176,7 @@ static void on_gone(void *user, const struct kv_gone *gone)
     client->options.on_gone(client->options.user, &shown);
 }
 
-/* All that the user claims goes to this node, which passes over what it does not have. */
+/* What the user claims goes to this node, which passes over what it does not have; see also router_filter_claim. */
 static void on_restart(void *user)
 {
     struct member *member = user;

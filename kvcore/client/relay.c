@@ -153,6 +153,19 @@ static struct router_shard *hold_take(struct router *router, uint64_t id)
     return shard ? shard : router->origin;
 }
 
+/* A file that was linked to another shard may have lost its name there. A claim would hold it where no release goes. */
+size_t router_filter_claim(const struct router_shard *shard, struct kv_ref *nodes, size_t count)
+{
+    size_t kept = 0;
+    for (size_t i = 0; i < count; i++) {
+        const struct place *held = places_find(&shard->router->holds, nodes[i].id);
+        const struct router_shard *holder = held ? router_shard(shard->router, held->shard) : NULL;
+        if (!holder || holder == shard)
+            nodes[kept++] = nodes[i];
+    }
+    return kept;
+}
+
 void relay_learn(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply)
 {
     if (op == KV_OP_TMPFILE)

@@ -143,6 +143,8 @@ uint64_t router_gone(struct router_shard *shard, const struct kv_gone *gone);
 void router_shard_lapsed(struct router_shard *shard);
 /* The answer to a change has come after its call had ended. */
 void router_late(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
+/* Leaves those of the caller's held nodes that it may claim at this shard, and returns their number. */
+size_t router_filter_claim(const struct router_shard *shard, struct kv_ref *nodes, size_t count);
 /* Sends a request that gets no answer to the shard of its node. */
 void router_tell(struct router *router, const struct kv_request *request);
 

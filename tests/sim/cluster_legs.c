@@ -106,10 +106,10 @@ static void on_look(void *subject, uint64_t number, struct bytes bytes)
 static void claim(struct leg *leg)
 {
     const struct actor *user = leg->user;
-    const struct kv_ref held = kv_ref_id(user->held);
+    struct kv_ref held = kv_ref_id(user->held);
     if (user->locked && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_LOCK, .node = kv_ref_id(user->locked)});
-    if (user->held)
+    if (user->held && router_filter_claim(leg->entry, &held, 1))
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .nodes = &held, .node_count = 1});
     line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM});
 }

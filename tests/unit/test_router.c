@@ -717,6 +717,18 @@ static void a_node_is_kept_and_released_at_the_shard_that_asked(void **state)
     assert_queues(0, 1, 1);
 }
 
+static void a_node_is_claimed_only_where_it_will_be_released(void **state)
+{
+    const uint64_t id = id_at(1), unknown = id + 1;
+    struct kv_ref nodes[] = {kv_ref_id(id), kv_ref_id(unknown)};
+    (void)state;
+    begin(7, true);
+    router_late(world.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
+    assert_int_equal(router_filter_claim(world.fakes[3].shard, nodes, 2), 2);
+    assert_int_equal(router_filter_claim(world.fakes[1].shard, nodes, 2), 1);
+    assert_int_equal(nodes[0].id, unknown);
+}
+
 static void a_node_must_be_the_shard_that_the_map_says(void **state)
 {
     (void)state;
@@ -765,6 +777,7 @@ int main(void)
         TEST(statfs_counts_a_silent_shard_as_it_last_was),
         TEST(each_shard_gets_its_own_tickets_back),
         TEST(a_node_is_kept_and_released_at_the_shard_that_asked),
+        TEST(a_node_is_claimed_only_where_it_will_be_released),
         TEST(a_node_must_be_the_shard_that_the_map_says),
         TEST(freeing_ends_each_call_once),
     };
