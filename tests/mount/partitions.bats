@@ -94,6 +94,11 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     start_node n1a
     wait "$reader"
     is "$(printf '%s\n' "$K1" "$K3" | sort)" ls "$M"
+    # A shard that is started anew gets the claim for the file that it has held.
+    stop_node n2a
+    start_node n2a
+    wait_until holds_some n2a
+    is two cat "/proc/$BASHPID/fd/$near"
     exec {far}<&- {near}<&-
 }
 
