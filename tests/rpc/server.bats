@@ -303,7 +303,7 @@ CONF
 
 @test "what the configuration shows behind a # counts without it, as it stands" {
     sed -E 's/^# ([a-z-]+ = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
-        grep -vE '^(listen|unix|dir|password-file|sentinel) = ' >"$T/conf"
+        grep -vE '^(listen|unix|dir|[a-z-]*-file|sentinel) = ' >"$T/conf"
     grep -q '^persistence = log+snapshots$' "$T/conf"
     start_server --config "$T/conf"
     export KV_PASSWORD='a secret'

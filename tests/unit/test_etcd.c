@@ -133,6 +133,7 @@ static struct answer change(struct registers *registers, bool add, const char *a
 /* Writes the key of the id, or with NULL deletes it. The registers' loop stands still meanwhile. */
 static void overwrite_id(const char *text)
 {
+    static const struct tls_settings no_tls;
     struct etcd_layout layout = {0};
     struct answer answer = {0};
     struct http *http;
@@ -147,7 +148,7 @@ static void overwrite_id(const char *text)
     free(value);
     struct http_post post = {url, bytes_of(body), .answer_bytes_max = 4096, .on_done = on_posted, .user = &answer};
     uv_loop_init(&other);
-    assert_int_equal(http_new(&other, &http), 0);
+    assert_int_equal(http_new(&other, &no_tls, &http), 0);
     assert_int_equal(http_post(http, &post, &request), 0);
     while (!answer.done)
         uv_run(&other, UV_RUN_ONCE);
