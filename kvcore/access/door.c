@@ -356,6 +356,7 @@ void door_finish(struct door *door)
 {
     if (!door->timer_is_closed || !TAILQ_EMPTY(&door->hashing))
         return;
+    CHECK(!door->hashing_addresses); /* one that stays would never have a turn again */
     throttle_close(&door->throttle);
     hash_set_free(&door->right_ones);
     tls_free(door->tls);

@@ -271,7 +271,7 @@ void trials_review(struct door *door)
     TAILQ_CONCAT(&all, &door->waiting, list);
     while ((trial = TAILQ_FIRST(&all))) {
         TAILQ_REMOVE(&all, trial, list);
-        if (trial->state == TRIAL_WAITS)
+        if (trial->state == TRIAL_WAITS && !trial->visitor->conn->closing)
             examine(trial);
         conclude(trial);
     }

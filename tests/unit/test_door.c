@@ -7,6 +7,7 @@
 
 #include <arpa/inet.h>
 #include <crypt.h>
+#include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -419,6 +420,21 @@ static void a_known_password_does_not_overtake_a_guess_that_hashes(void **state)
     /* The teardown closes a door whose hash is still in the pool. */
 }
 
+static void a_client_that_leaves_just_before_its_turn_does_not_keep_it(void **state)
+{
+    (void)state;
+    struct pollfd hashed = {.fd = uv_backend_fd(&f.loop), .events = POLLIN};
+    open_door();
+    struct caller *first = call_from(2), *leaving = call_from(2);
+    assert_false(passes_at_once(first, "alice", "apple"));
+    assert_false(passes_at_once(leaving, "bob", "birch"));
+    assert_int_equal(poll(&hashed, 1, PATIENCE_MS), 1);
+    conn_close(visitor_of(leaving)->conn, -ECONNRESET); /* the loop takes the verdict before it tells of that */
+    first->answered = UINT32_MAX;                       /* its answer has the id 0 */
+    loop_until(&f.loop, first->answered == 0);
+    assert_int_equal(log_in(call_from(2), "bob", "birch"), 0);
+}
+
 static void a_full_server_drops_a_stranger_of_the_largest_crowd(void **state)
 {
     (void)state;
@@ -541,6 +557,7 @@ int main(void)
         DOOR_TEST(a_long_password_does_not_wait_behind_guesses),
         DOOR_TEST(many_names_hold_up_neither_other_addresses_nor_the_servers_password),
         DOOR_TEST(a_known_password_does_not_overtake_a_guess_that_hashes),
+        DOOR_TEST(a_client_that_leaves_just_before_its_turn_does_not_keep_it),
         DOOR_TEST(a_full_server_drops_a_stranger_of_the_largest_crowd),
         DOOR_TEST(a_change_of_the_file_counts_for_connections_that_exist),
         DOOR_TEST(a_file_that_is_wrong_missing_or_half_written_changes_nothing),
