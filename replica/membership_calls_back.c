@@ -26,6 +26,10 @@ struct call_back {
 static void take_reply(struct feeder *feeder, const struct kv_reply *reply)
 {
     bool is_refused = reply->error == KV_TLS && strstr(reply->text, ERROR_REFUSES_SERVER_TEXT);
+    if (reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED || reply->error == -ECONNRESET) {
+        feeder->call_back_ms = member_now_ms() + PATIENCE_MS; /* that tells nothing of its certificate */
+        return;
+    }
     if (is_refused && !feeder->refusal[0])
         log_warning("%s cannot take over: %s", feeder->who.address, reply->text);
     else if (!is_refused && feeder->refusal[0])

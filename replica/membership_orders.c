@@ -323,12 +323,15 @@ static void await_handed(struct membership *membership)
 static void find_obstacle(const struct membership *membership, char text[ERROR_TEXT_BYTES])
 {
     const struct shard_member *member = shard_config_find(&membership->shard.config, membership->heir);
+    const struct feeder *feeder = feeders_of_node(&membership->feeders, membership->heir);
     text[0] = '\0';
     if (member_misses_register(membership))
         member_explain_register(membership, text);
     else if (!member_leads(membership) || member_now_ms() > membership->heir_until_ms || !member || !member->in_sync ||
-             !feeders_of_node(&membership->feeders, membership->heir))
+             !feeder)
         snprintf(text, ERROR_TEXT_BYTES, "the replica does not have everything yet, or does not answer");
+    else
+        memcpy(text, feeder->refusal, ERROR_TEXT_BYTES);
 }
 
 /* The heir has to answer a heartbeat first: it may have been stopped. So has the register, without which nobody would
