@@ -177,7 +177,8 @@ bool door_make_room(struct door *door, const struct visitor *newcomer)
 {
     struct visitor *stranger = TAILQ_FIRST(&door->strangers);
     for (int looks = 0; stranger && looks < ROOM_LOOKS_MAX; looks++, stranger = TAILQ_NEXT(stranger, list))
-        if (*crowd_of(stranger) > *crowd_of(newcomer)) {
+        if (*crowd_of(stranger) > *crowd_of(newcomer) ||
+            (stranger != newcomer && stranger->address == newcomer->address)) {
             dismiss(stranger, "max-connections is reached, and its address has many that have not logged in");
             return true;
         }

@@ -12,7 +12,8 @@
  *
  * A guesser and a rightful client with the same address and name cannot be told apart, so they share the turns. The
  * newest trial goes first, and one that the throttle has held for long is told to try again: a burst of guesses then
- * costs later clients one turn. A long password that is known to be right needs no turn, since nobody can guess it.
+ * costs later clients one turn. A long password that is known to be right needs no turn: it has to withstand guessing
+ * by itself.
  */
 #include "kvcore/access/door_parts.h"
 
@@ -233,6 +234,10 @@ static bool is_over(const struct trial *trial)
 static bool announce(struct trial *trial, const struct message *hello)
 {
     CHECK(trial->state != TRIAL_PASSED || !trial->is_for_user || user_of(trial)); /* no user would be all rights */
+    if (trial->state == TRIAL_PUT_OFF) {
+        trial->door->dismissed++;
+        door_complain(trial->visitor, "it is put off, since many wrong passwords come from its address");
+    }
     if (trial->state == TRIAL_PASSED)
         door_admit(trial->visitor, user_of(trial), &hello->request);
     else if (hello->type == MESSAGE_REQUEST && trial->state == TRIAL_PUT_OFF)
@@ -339,8 +344,11 @@ bool trial_begin(struct visitor *visitor, const struct message *hello)
     }
     if (trial->is_for_user)
         users_file_look(visitor->door->users_file);
-    if (strlen(trial->password) >= PASSWORD_UNGUESSABLE_BYTES && is_known_right(trial))
+    bool is_long = strlen(trial->is_for_user ? trial->password : visitor->door->password) >= PASSWORD_UNGUESSABLE_BYTES;
+    if (is_long && is_known_right(trial))
         trial->state = TRIAL_PASSED;
+    else if (is_long && !trial->is_for_user)
+        find_wrong(trial);
     else
         examine(trial);
     if (is_over(trial)) {

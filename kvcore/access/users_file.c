@@ -17,7 +17,7 @@ enum {
     LOOK_MS = 1000,
     READS_MAX = 8,
     SETTLE_MS = 200,   /* for a file without a last line end */
-    WRITER_MS = 10000, /* for one that its writer has not closed */
+    WRITER_MS = 10000, /* for one that its writer has not closed, if it ends with a line end */
 };
 
 struct users_file {
@@ -27,6 +27,7 @@ struct users_file {
     struct file_stamp stamp;                     /* when the file was last read */
     uint64_t writer_until_ms;                    /* somebody is writing it; 0: nobody is known to */
     bool is_unsettled;                           /* it is to be read again, even if the stamp is the same */
+    bool is_unread;                              /* the last read has failed */
     char complaint[PATH_MAX + ERROR_TEXT_BYTES]; /* the last one in the log; "": the file is fine */
     users_file_on_change *on_change;
     void *owner;
@@ -91,6 +92,7 @@ static bool take_events(struct users_file *file)
         for (const char *at = events; at < events + len;) {
             const struct inotify_event *event = (const void *)at;
             at += sizeof *event + event->len;
+            has_news |= event->mask & IN_Q_OVERFLOW;
             if (!event->len || strcmp(event->name, name) != 0)
                 continue;
             has_news = true;
@@ -106,6 +108,9 @@ static void read_again(struct users_file *file, bool is_settled)
 {
     struct buf text = {0};
     char why[sizeof file->complaint] = "";
+    file->is_unsettled = true;
+    if (uv_now(file->timer.loop) < file->writer_until_ms)
+        return;
     int rc = read_text(file->path, &text, why, sizeof why);
     for (int i = 0; i < READS_MAX && take_events(file); i++) { /* it has changed under the read */
         text.len = 0;
@@ -114,8 +119,9 @@ static void read_again(struct users_file *file, bool is_settled)
     }
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
     bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
-    file->is_unsettled =
-        take_events(file) || uv_now(file->timer.loop) < file->writer_until_ms || (looks_cut && !is_settled);
+    file->is_unsettled = take_events(file) || uv_now(file->timer.loop) < file->writer_until_ms ||
+                         (looks_cut && (!is_settled || file->writer_until_ms));
+    file->is_unread = rc < 0;
     if (file->is_unsettled) {
         uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
     } else {
@@ -139,11 +145,11 @@ static bool look(struct users_file *file)
 
 void users_file_look(struct users_file *file) { look(file); }
 
-/* After an error the file is tried again, too: the reason may have been a lack of descriptors. */
+/* A file that could not be read is tried again, too: the reason may have been a lack of descriptors. */
 static void on_timer(uv_timer_t *timer)
 {
     struct users_file *file = timer->data;
-    if (!look(file) && (file->is_unsettled || file->complaint[0]))
+    if (!look(file) && (file->is_unsettled || file->is_unread))
         read_again(file, true);
 }
 

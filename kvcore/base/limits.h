@@ -85,7 +85,7 @@
 #define PREFIX_BYTES_MAX           512 /* of one right; a node without a name keeps so much of its last key */
 #define USERS_FILE_BYTES_MAX       (64u << 20)
 #define PASSWORD_BYTES             256 /* with its end */
-#define PASSWORD_UNGUESSABLE_BYTES 24  /* a right password of this length does not wait behind wrong ones */
+#define PASSWORD_UNGUESSABLE_BYTES 32  /* a right password of this length does not wait behind wrong ones */
 
 /* Connections that have not logged in (kvcore/access/door.h) */
 #define STRANGER_MS           10000

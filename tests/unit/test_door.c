@@ -20,7 +20,7 @@
 
 enum { CLIENTS = 80 };
 
-static const char long_password[] = "nobody will ever guess this one";
+static const char long_password[] = "Zk3vQ8rT1mXc7LpW0yHn5BdJ9sGe2UaF";
 
 struct guest {
     struct conn conn;
@@ -388,7 +388,7 @@ static void a_long_password_does_not_wait_behind_guesses(void **state)
     struct caller *daemon = call_from(2), *alice = call_from(2);
     guess_at_once(2, "", 10);
     guess_at_once(2, "alice", 10);
-    loop_until(&f.loop, f.door->wrong_passwords >= 2 * (THROTTLE_FREE + 2));
+    loop_until(&f.loop, f.door->wrong_passwords >= 10 + THROTTLE_FREE + 2);
     assert_true(passes_at_once(daemon, "", long_password));
     assert_true(passes_at_once(alice, "alice", long_password));
 }
@@ -441,9 +441,12 @@ static void a_full_server_drops_a_stranger_of_the_largest_crowd(void **state)
     f.open_max = 4;
     open_door();
     struct caller *lone = call_from(3), *crowd[3] = {call_from(2), call_from(2), call_from(2)}, *more = call_from(2);
-    loop_until(&f.loop, more->is_closed);
-    assert_int_equal(log_in(call_from(4), "", "sesame"), 0);
     loop_until(&f.loop, crowd[0]->is_closed);
+    assert_int_equal(log_in(more, "", "sesame"), 0);
+    assert_int_equal(log_in(call_from(4), "", "sesame"), 0);
+    loop_until(&f.loop, crowd[1]->is_closed);
+    struct caller *last = call_from(5);
+    loop_until(&f.loop, last->is_closed);
     assert_int_equal(log_in(lone, "", "sesame"), 0);
 }
 
