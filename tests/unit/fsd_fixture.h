@@ -167,7 +167,7 @@ static inline int end(void **state)
 
 static inline struct kv_reply attr_of(uint64_t id, uint32_t mode)
 {
-    return (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = {.id = id, .mode = mode, .nlink = 1}};
+    return (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = {.id = id, .mode = mode, .nlink = S_ISDIR(mode) ? 2 : 1}};
 }
 
 static inline struct kv_reply number(uint64_t value) { return (struct kv_reply){.kind = KV_REPLY_UINT, .uint = value}; }
