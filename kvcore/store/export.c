@@ -343,13 +343,24 @@ bool export_walk(struct exporter *exporter, size_t bytes)
 
 /* --- the stream --- */
 
+/* A lost shard's heir is aligned by the loan of one slot, and then gets slots without a move. The lost shard may have
+ * gone on from the same sequence as the lender, and files that it made may live on other shards. */
+static uint64_t id_gap(const struct placement *placement)
+{
+    struct slot_set owned;
+    if (!placement->move || slot_set_count(&placement->move->slots) != 1)
+        return 0;
+    slot_map_slots_of(placement->map, placement->move->to, &owned);
+    return slot_set_count(&owned) ? 0 : 1u << 26;
+}
+
 static void put_alignment(struct exporter *exporter)
 {
     const struct tree *tree = exporter->state->tree;
     put(exporter, &(struct effect){.kind = EFFECT_ALIGN,
                                    .offset = tree->hash_seed,
                                    .length = tree->origin,
-                                   .source_offset = tree_next_sequence(tree)});
+                                   .source_offset = tree_next_sequence(tree) + id_gap(&exporter->state->placement)});
 }
 
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots)

@@ -44,6 +44,14 @@ static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **
     expect_contents(pair, "m", "second");
 }
 
+static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **state)
+{
+    struct pair *pair = *state;
+    uint64_t shared = tree_next_sequence(pair->sides[0].store.state.tree);
+    move_key(pair, "far");
+    assert_true(tree_next_sequence(pair->sides[1].store.state.tree) > shared + 1000000);
+}
+
 /* --- sessions that come along --- */
 
 static uint64_t field(const struct kv_reply *reply, const char *name)
@@ -386,6 +394,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
         PAIR_TEST(a_shard_that_begins_anew_is_not_answered_by_its_old_receipts),
+        PAIR_TEST(the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards),
         PAIR_TEST(a_session_learns_of_its_lapse_although_it_has_come_along_since),
         PAIR_TEST(a_forgotten_session_is_not_resumed_although_it_has_come_along_since),
         PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
