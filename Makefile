@@ -93,6 +93,7 @@ help:
 	@echo 'make run        mount a store of your own at ./mnt, until make stop'
 	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover; SHARDS=3: with a cluster of shards'
 	@echo 'make check      all tests; TESTS="tests/mount/x.bats build/tests/unit/test_y" for some of them'
+	@echo 'make check LONG=yes      with those that take seconds each, too'
 	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
 	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
 	@echo 'make coherence SECONDS=n SEED=n   what several mounts and key clients see at once must be explained;'

@@ -31,6 +31,9 @@ setup_kvfs() {
     unset KV_STORE SERVER_PID KV_USER KV_TLS_CA_CERT_FILE KV_TLS_CERT_FILE KV_TLS_KEY_FILE
 }
 
+# is_long: the test takes seconds, and a shorter one or a simulation covers the same code.
+is_long() { [ -n "${LONG:-}" ] || skip "takes seconds: make check LONG=yes runs it"; }
+
 # wait_until COMMAND...: until it succeeds, for WAIT_S (default 30) seconds; fails when it never did.
 wait_until() {
     local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0

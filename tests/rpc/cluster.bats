@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv cluster, and the sentinels that nodes run for it. KV_CLUSTER_LONG=yes adds the tests that wait for seconds.
+# kv cluster, and the sentinels that nodes run for it.
 
 load ../lib
 load ../expect
@@ -13,8 +13,6 @@ setup() {
 }
 
 teardown() { teardown_nodes; }
-
-is_long() { [ -n "${KV_CLUSTER_LONG:-}" ] || skip "takes seconds: KV_CLUSTER_LONG=yes runs it"; }
 
 fill() { seq 300 | sed 's!.*!k&/v &!' | kv import --lines; }
 
@@ -410,7 +408,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     for _ in {1..17}; do head -c 4M /dev/urandom | tee -a "$T/long" | kv append "${keys[0]}" >/dev/null; done
     nodes=$(cluster_status '[.shards[].nodes] | add')
     victims=(0)
-    [ -z "${KV_CLUSTER_LONG:-}" ] || victims+=(1 2 2 1)
+    [ -z "${LONG:-}" ] || victims+=(1 2 2 1)
     for victim in "${victims[@]}"; do
         wait_until status_is '.shards[].state' 'ok ok ok'
         ((victim == 0)) || name=$(primary_of "$victim")

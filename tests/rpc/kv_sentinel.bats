@@ -41,6 +41,7 @@ answers() {
 }
 
 @test "a client that is connected outlasts all sentinels" {
+    is_long
     start_watched
     kv -s "$WATCHED" watch >"$T/seen" 3>&- &
     FOLLOWER=$!
@@ -136,6 +137,7 @@ answers() {
 alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
 @test "a sentinel that has lost its disk replaces the member at its address, however that is spelt" {
+    is_long
     start_watched
     kv -s "$WATCHED" sentinel add "$(alias_of s3)"
     kill_node s3
@@ -146,6 +148,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 }
 
 @test "a sentinel that answers at two addresses is told of, and counts once" {
+    is_long
     start_node a
     SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1 'quorum = 3'
     configure_sentinel s2
@@ -156,6 +159,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 }
 
 @test "status shows a removal at once, and the removed sentinel says that it is no member" {
+    is_long
     start_watched
     kv -s "$WATCHED" sentinel remove "$(address_of s1)"
     [ "$(ask s2 sentinels "" address | wc -l)" = 2 ]

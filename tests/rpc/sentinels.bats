@@ -49,6 +49,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "the last of three nodes serves alone, and has everything" {
+    is_long
     start_watched
     store incr count
     kill_node a
@@ -114,6 +115,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a replica that comes back ends the wait of a primary without sentinels" {
+    is_long
     start_watched
     for name in s1 s2 s3 c; do kill_node $name; done
     wait_until says 3 "none answers: start .*$(address_of s1)" on a --timeout 300ms set key 1
@@ -145,6 +147,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "fewer sentinels than the quorum fail nothing over" {
+    is_long
     start_watched 'quorum = 3'
     kill_node s3
     kill_node a
@@ -193,6 +196,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "sentinels are replaced one by one, and the nodes follow" {
+    is_long
     start_watched
     SENTINELS=$SENTINELS,$(address_of s4),$(address_of s5)
     configure_sentinel s4
@@ -223,6 +227,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a store that is set up anew at the same addresses is watched under the same name" {
+    is_long
     start_watched
     for name in a b c; do pause $name; done
     for name in a b c; do
@@ -272,6 +277,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a release needs every member in sync, or --force" {
+    is_long
     start_watched
     store set key v
     for name in s1 s2 s3 a; do kill_node $name; done
@@ -294,6 +300,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a primary whose log is broken hands over" {
+    is_long
     start_watched
     store set key old
     strace -f -q -e trace=pwrite64,pwritev,fdatasync -e inject=pwrite64,pwritev,fdatasync:error=EIO -o "$T/calls" \
@@ -317,6 +324,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a replica that loads its store anew is named only when it is through" {
+    is_long
     start_node a
     start_node b --replica-of "$(address_of a)" --priority 1
     start_node c --replica-of "$(address_of a)"
