@@ -5,11 +5,11 @@
 #include "kvcore/base/credential.h"
 #include "kvcore/base/duration.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/why.h"
 #include "kvcore/rpc/password.h"
 #include "kvcore/tls/options.h"
 
 #include <argp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -50,15 +50,6 @@ struct reading {
     bool listen_given;
 };
 
-__attribute__((format(printf, 3, 4))) static int wrong(char *why, size_t why_bytes, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(why, why_bytes, format, args);
-    va_end(args);
-    return -EINVAL;
-}
-
 static int set_store(struct reading *reading, const char *text, char *why, size_t why_bytes)
 {
     struct address *store = &reading->settings->store;
@@ -66,10 +57,11 @@ static int set_store(struct reading *reading, const char *text, char *why, size_
     if (rc < 0)
         return rc;
     if (store->kind == ADDRESS_DIRECTORY)
-        return wrong(why, why_bytes, "'%s' is no address of a server; write kv://HOST:PORT or kv+unix://PATH", text);
+        return why_invalid(why, why_bytes, "'%s' is no address of a server; write kv://HOST:PORT or kv+unix://PATH",
+                           text);
     if (store->kind == ADDRESS_TCP && store->path[0])
-        return wrong(why, why_bytes, "%s: a proxy serves a whole store; let its clients name the directory",
-                     store->text);
+        return why_invalid(why, why_bytes, "%s: a proxy serves a whole store; let its clients name the directory",
+                           store->text);
     reading->has_store = true;
     return 0;
 }
@@ -77,9 +69,9 @@ static int set_store(struct reading *reading, const char *text, char *why, size_
 static int add_listen(struct proxy_settings *settings, const char *text, char *why, size_t why_bytes)
 {
     if (!text[0])
-        return wrong(why, why_bytes, "listen takes HOST:PORT, and is empty");
+        return why_invalid(why, why_bytes, "listen takes HOST:PORT, and is empty");
     if (settings->listen_count == PROXY_LISTEN_MAX)
-        return wrong(why, why_bytes, "more than %d addresses to listen on", PROXY_LISTEN_MAX);
+        return why_invalid(why, why_bytes, "more than %d addresses to listen on", PROXY_LISTEN_MAX);
     struct address *address = &settings->listen[settings->listen_count];
     int rc = address_parse_with_port(text, PROXY_PORT_DEFAULT, address, why, why_bytes);
     settings->listen_count += rc == 0;
@@ -90,7 +82,7 @@ static int set_timeout(struct proxy_settings *settings, const char *text, char *
 {
     int64_t ms;
     if (duration_parse(text, &ms) < 0 || ms < 1 || ms > SESSION_KEPT_MS)
-        return wrong(why, why_bytes, "timeout takes a time from 1ms to 1h, such as 5s, not '%s'", text);
+        return why_invalid(why, why_bytes, "timeout takes a time from 1ms to 1h, such as 5s, not '%s'", text);
     settings->timeout_ms = (uint32_t)ms;
     return 0;
 }
@@ -100,7 +92,7 @@ static int set_connections(struct proxy_settings *settings, const char *text, ch
     char *end;
     long number = strtol(text, &end, 10);
     if (end == text || *end || number < 1 || number > 1000000)
-        return wrong(why, why_bytes, "max-connections takes a number from 1 to 1000000, not '%s'", text);
+        return why_invalid(why, why_bytes, "max-connections takes a number from 1 to 1000000, not '%s'", text);
     settings->connections_max = (uint32_t)number;
     return 0;
 }
@@ -109,7 +101,7 @@ static int set_eject(struct proxy_settings *settings, const char *text, char *wh
 {
     settings->ejects = strcmp(text, "yes") == 0;
     if (!settings->ejects && strcmp(text, "no") != 0)
-        return wrong(why, why_bytes, "eject takes yes or no, not '%s'", text);
+        return why_invalid(why, why_bytes, "eject takes yes or no, not '%s'", text);
     return 0;
 }
 

@@ -3,23 +3,14 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/config_words.h"
 #include "kvcore/base/home.h"
+#include "kvcore/base/why.h"
 
 #include <errno.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 #include <unistd.h>
-
-__attribute__((format(printf, 3, 4))) static int wrong(char *why, size_t why_bytes, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(why, why_bytes, format, args);
-    va_end(args);
-    return -EINVAL;
-}
 
 /* The file is read again later, when the working directory may be another. Symlinks stay: renewals often move them. */
 static int set_path(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
@@ -27,13 +18,13 @@ static int set_path(struct tls_settings *settings, const struct tls_word *word, 
 {
     char here[PATH_MAX] = "", path[PATH_MAX];
     if (!text[0])
-        return wrong(why, why_bytes, "%s takes the name of a file, and is empty", word->word);
+        return why_invalid(why, why_bytes, "%s takes the name of a file, and is empty", word->word);
     if (home_check(text, why, why_bytes) < 0)
         return -EINVAL;
     if (text[0] != '/' && !getcwd(here, sizeof here))
-        return wrong(why, why_bytes, "%s: the working directory has no name: %s", word->word, strerror(errno));
+        return why_invalid(why, why_bytes, "%s: the working directory has no name: %s", word->word, strerror(errno));
     if ((size_t)snprintf(path, sizeof path, "%s%s%s", here, here[0] && here[1] ? "/" : "", text) >= sizeof path)
-        return wrong(why, why_bytes, "%s: the path is too long", word->word);
+        return why_invalid(why, why_bytes, "%s: the path is too long", word->word);
     strcpy((char *)settings + word->path_at, path);
     return 0;
 }
@@ -53,7 +44,7 @@ static int set_auth(struct tls_settings *settings, const struct tls_word *word, 
     static const enum tls_auth meanings[] = {TLS_AUTH_NO, TLS_AUTH_OPTIONAL, TLS_AUTH_REQUIRED, TLS_AUTH_REQUIRED};
     int choice = choice_of(text, (const char *const[]){"no", "optional", "required", "yes", NULL});
     if (choice < 0)
-        return wrong(why, why_bytes, "%s takes no, optional or required, not '%s'", word->word, text);
+        return why_invalid(why, why_bytes, "%s takes no, optional or required, not '%s'", word->word, text);
     settings->auth = meanings[choice];
     return 0;
 }
@@ -63,7 +54,7 @@ static int set_plaintext(struct tls_settings *settings, const struct tls_word *w
 {
     int choice = choice_of(text, (const char *const[]){"loopback", "nowhere", "anywhere", NULL});
     if (choice < 0)
-        return wrong(why, why_bytes, "%s takes loopback, nowhere or anywhere, not '%s'", word->word, text);
+        return why_invalid(why, why_bytes, "%s takes loopback, nowhere or anywhere, not '%s'", word->word, text);
     settings->plaintext = (enum tls_plaintext)choice;
     return 0;
 }
@@ -73,7 +64,7 @@ static int set_replication(struct tls_settings *settings, const struct tls_word 
 {
     int choice = choice_of(text, (const char *const[]){"yes", "no", NULL});
     if (choice < 0)
-        return wrong(why, why_bytes, "%s takes yes or no, not '%s'", word->word, text);
+        return why_invalid(why, why_bytes, "%s takes yes or no, not '%s'", word->word, text);
     settings->calls_in_plaintext = choice;
     return 0;
 }
@@ -93,7 +84,7 @@ static int set_protocols(struct tls_settings *settings, const struct tls_word *w
         at += len;
     }
     if (has_other || (!has_1_2 && !has_1_3))
-        return wrong(why, why_bytes, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'", word->word, text);
+        return why_invalid(why, why_bytes, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'", word->word, text);
     settings->allows_1_2 = has_1_2;
     settings->refuses_1_3 = !has_1_3;
     return 0;
@@ -180,11 +171,12 @@ int tls_settings_check(const struct tls_settings *settings, bool calls, char *wh
 {
     const char *lonely = settings->cert[0] ? NULL : needs_certificate(settings, calls);
     if (lonely)
-        return wrong(why, why_bytes, "%s needs a certificate: give tls-cert-file", lonely);
+        return why_invalid(why, why_bytes, "%s needs a certificate: give tls-cert-file", lonely);
     if (settings->client_key[0] && !settings->client_cert[0])
-        return wrong(why, why_bytes, "tls-client-key-file needs its certificate: give tls-client-cert-file");
+        return why_invalid(why, why_bytes, "tls-client-key-file needs its certificate: give tls-client-cert-file");
     if (settings->auth > TLS_AUTH_NO && !settings->ca[0])
-        return wrong(why, why_bytes,
-                     "tls-auth-clients needs the authority that signs clients' certificates: give tls-ca-cert-file");
+        return why_invalid(
+            why, why_bytes,
+            "tls-auth-clients needs the authority that signs clients' certificates: give tls-ca-cert-file");
     return 0;
 }
