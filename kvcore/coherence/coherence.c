@@ -177,6 +177,9 @@ void coherence_heard(struct coherence *coherence, struct member *member)
     if (member->listens)
         return;
     member->listens = true;
+    if (member->missed_root)
+        on_tell(coherence, &member->lessee, &(struct kv_change){.id = ROOT_ID, .kind = KV_CHANGE_ALL},
+                member->lessee.ticket);
     while (member->farewell.joined &&
            (farewell = farewells_unanswered(&coherence->farewells, &member->farewell, farewell)))
         ask(coherence, member, farewell);
@@ -220,13 +223,18 @@ static bool is_entry_hidden(void *user, const struct lessee *lessee)
 }
 
 /* Recalls everything below a directory. The leases do not say which nodes lie below it. So every member is told, and
- * drops all entries. Unless it is the root, coherence->entry is the directory's name. */
+ * drops all entries. Unless it is the root, coherence->entry is the directory's name.
+ *
+ * A member that has only said hello has nothing to drop, and a recall could overtake the answer, which waits for the
+ * log. It hears of the root with its next message, since that recall also announces a new slot map. */
 static void recall_below(struct coherence *coherence, uint64_t dir)
 {
     struct kv_change all = {.id = dir, .kind = KV_CHANGE_ALL};
     struct member *member;
     TAILQ_FOREACH(member, &coherence->members, list)
-        if (dir == ROOT_ID || !is_entry_hidden(coherence, &member->lessee))
+        if (!member->listens && !member->unknown && !member->lessee.count)
+            member->missed_root |= dir == ROOT_ID;
+        else if (dir == ROOT_ID || !is_entry_hidden(coherence, &member->lessee))
             on_tell(coherence, &member->lessee, &all, member->lessee.ticket);
 }
 

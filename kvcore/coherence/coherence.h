@@ -60,6 +60,7 @@ struct member {
     struct wait_party party;
     struct farewell_party farewell; /* joined if the session lasts; stays until the session ends */
     bool listens;                   /* a message has come since it joined, so it can be asked */
+    bool missed_root;               /* the root was recalled before it listened */
     struct buf changes;             /* encoded recalls under the open ticket */
     size_t change_count;
     struct buf messages; /* complete messages to send */

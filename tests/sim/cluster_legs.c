@@ -193,7 +193,10 @@ static void on_message(struct line *line, struct bytes frame)
     }
     leg->heard_ms = universe.now_ms;
     CHECK(message_decode(universe.decoder, frame, &message) == 0);
-    if (message.is_recall)
+    if (!leg->is_up && message.type != MESSAGE_RESPONSE) /* the real client takes the node for a stranger */
+        universe_fail("shard %u tells user %u something before it has answered hello", leg->shard->number,
+                      leg->user->number);
+    else if (message.is_recall)
         on_recall(leg, &message.recall);
     else if (message.is_gone)
         on_gone(leg, &message.gone);

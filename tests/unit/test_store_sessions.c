@@ -132,6 +132,20 @@ static void only_who_lasts_is_asked_what_is_open(void **state)
     assert_int_equal(f->coherence.farewells.parties, 1);
 }
 
+static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **state)
+{
+    struct fixture *f = *state;
+    struct member *mount = &hello(f, 0, "elsewhere")->member;
+    struct buf messages;
+    coherence_recall_root(&f->coherence);
+    assert_null(coherence_next_to_tell(&f->coherence, &messages));
+    assert_null(coherence_outstanding(&f->coherence));
+    coherence_heard(&f->coherence, mount);
+    assert_ptr_equal(coherence_next_to_tell(&f->coherence, &messages), mount);
+    assert_true(messages.len);
+    buf_close(&messages);
+}
+
 static void a_session_whose_kernel_may_show_the_old_makes_no_room(void **state)
 {
     struct fixture *f = *state;
@@ -463,6 +477,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(only_who_lasts_is_asked_what_is_open),
+        TEST(a_recall_of_the_root_does_not_overtake_the_answer_to_hello),
         TEST(a_session_whose_kernel_may_show_the_old_makes_no_room),
         TEST(a_session_that_is_away_keeps_its_leases_until_it_is_back),
         TEST(nobody_waits_for_it_longer_than_a_term),
