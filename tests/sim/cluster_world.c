@@ -33,9 +33,19 @@ static void choose_weather(void)
     universe.skew_ms = sim_below(4) ? 0 : 100;
 }
 
+/* A deposed primary that learns of a move drives it too, and the target refuses the second stream. */
+static bool are_deposed_dead(void)
+{
+    for (unsigned number = 1; universe.shards[number]; number++)
+        if (universe.shards[number]->former && !universe.shards[number]->former->is_dead)
+            return false;
+    return true;
+}
+
 /* Locks and hard links do not keep it from moving: nobody has any on this slot. */
 static void move_once_more(void)
 {
+    sim_await(are_deposed_dead, "a deposed primary lives on");
     unsigned slot = key_slot(bytes_of("b0"));
     uint32_t from = universe.map->owners[slot],
              to = universe.map->shards[universe.map->shards[0].number == from].number;
