@@ -102,7 +102,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
                             .tells_touched = kv_tells_touched(request->op, request->options),
                             .session = exec->session->lasting ? exec->session->id : 0,
                             .message = exec->session->message};
-    bool is_long = node_stored_bytes(from.node) > FIRST_PIECE_BYTES;
+    bool is_readable = node_stored_bytes(from.node) > FIRST_PIECE_BYTES && node_expires_ns(from.node) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.floor = floor_of(&store->state.placement, &intent);
@@ -114,7 +114,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
         export_withdraw(store->cluster.exporter, intent.id);
     struct intent *logged = &store->state.placement.intents[store->state.placement.intent_count - 1];
     logged->asker = exec->session->id;
-    logged->readable_term = is_long ? store->cluster.terms + 1 : 0;
+    logged->readable_term = is_readable ? store->cluster.terms + 1 : 0;
     return 0;
 }
 

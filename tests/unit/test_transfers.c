@@ -303,7 +303,7 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
     pair_step(pair);
     pair->now_ms += 10;
-    assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_GET, "m")), -ENOENT);
+    assert_true(waits(pair, on_key(KV_OP_GET, "m"))); /* ENOENT would say that the rename has happened */
     pair_settle(pair);
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
 }
