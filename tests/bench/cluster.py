@@ -27,6 +27,8 @@ from stores import PER_DIRECTORY, VALUE, fill, key_of
 CASES = [(test, pipeline) for pipeline in (1, 16) for test in ("set", "get")]
 KEYSPACE = 100000
 SHARDS = 3
+# In one round two sides take short turns, since the speed of a shared machine drifts by more than their difference.
+TURNS = (0, 1, 1, 0) * 2
 MOVED_KEYS, MOVE_ROUNDS_MAX, LOAD_SECONDS = 100000, 3, 3
 USERS_RATE = 1000  # of those who use the slot that moves
 PROXY_BAR, TRIPS_BAR, TIME_BAR, MOVE_BAR, CALM_BAR, PAUSE_BAR_MS = 0.8, 1.001, 1.05, 3, 0.5, 100
@@ -87,7 +89,11 @@ def proxies(rig: Rig, disk: Disk, options: Namespace, report: Report) -> None:
     for _, (test, pipeline) in itertools.product(range(options.rounds), CASES):
         progress(f"cluster: {test} through a proxy, pipeline {pipeline}")
         words = load_words(test, pipeline, count_of(pipeline, options))
-        seen[test, pipeline].append([kv_rate(rig, through, words), kv_rate(rig, direct, words),
+        turn = load_words(test, pipeline, count_of(pipeline, options) // 2 + 1)
+        rates: tuple[list[float], list[float]] = [], []
+        for side in TURNS:
+            rates[side].append(kv_rate(rig, (through, direct)[side], turn))
+        seen[test, pipeline].append([*map(statistics.harmonic_mean, rates),
                                      redis_rate(rig, their_through, words), redis_rate(rig, their_direct, words)])
     for (test, pipeline), rounds in seen.items():
         ours, ours_direct, theirs, theirs_direct = zip(*rounds)
@@ -147,6 +153,12 @@ def round_trips(rig: Rig, cluster: Cluster) -> float:
     return trips
 
 
+def server_ns(rig: Rig, address: str, process: subprocess.Popen, words: list[str]) -> int:
+    before = processor_ns(process)
+    kv_rate(rig, address, words)
+    return processor_ns(process) - before
+
+
 def requests(rig: Rig, disk: Disk, cluster: Cluster, options: Namespace, report: Report) -> None:
     """All keys lie in one slot, so that both nodes get the same requests in the same batches."""
     first = len(report.rows)
@@ -157,11 +169,14 @@ def requests(rig: Rig, disk: Disk, cluster: Cluster, options: Namespace, report:
     seen: dict[tuple[str, int], tuple[list[float], list[float]]] = {case: ([], []) for case in CASES}
     for _, (test, pipeline) in itertools.product(range(options.rounds), CASES):
         progress(f"cluster: {test} at a shard, pipeline {pipeline}")
-        count = count_of(pipeline, options)
-        for (address, process), times in zip(subjects, seen[test, pipeline]):
-            before = processor_ns(process)
-            kv_rate(rig, address, load_words(test, pipeline, count) + prefix)
-            times.append((processor_ns(process) - before) / count / 1000)
+        count = count_of(pipeline, options) // 2 + 1
+        spent: tuple[list[float], list[float]] = [], []
+        for side in TURNS:
+            # The shorter run takes off what it costs to connect and to read the map.
+            short, long = (server_ns(rig, *subjects[side], load_words(test, pipeline, n) + prefix) for n in (50, 50 + count))
+            spent[side].append((long - short) / count / 1000)
+        for times, turns in zip(seen[test, pipeline], spent):
+            times.append(statistics.mean(turns))
     for (test, pipeline), both in seen.items():
         report.add(f"server time, us: shard / single node: {test}, pipeline {pipeline}", *both, 1 / TIME_BAR)
     report.at_most("round trips for a request", round_trips(rig, cluster), TRIPS_BAR, digits=3)
