@@ -268,11 +268,17 @@ static void note_listing(struct call call)
 }
 
 /* A restricted user's lock ends when the file is renamed out of reach. */
+/* A rename may end the lock of a restricted user. The product does not tell that user, who could take the lock from its
+ * next holder by claiming it after a failover (docs/users.md). Here the user forgets it, so that case is not played. */
 static void note_lock(struct actor *user)
 {
-    for (const struct actor *other = universe.users; other < universe.users + SIM_USERS; other++)
-        if (other->locked == user->call.id && !users_login_of(&other->host))
+    for (struct actor *other = universe.users; other < universe.users + SIM_USERS; other++) {
+        if (other->locked != user->call.id)
+            continue;
+        if (!users_login_of(&other->host))
             universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
+        other->locked = 0;
+    }
     user->locked = user->call.id;
     universe.result.counts.locks++;
 }
