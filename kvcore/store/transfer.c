@@ -62,8 +62,8 @@ static bool is_early(const struct store *store, const struct node *node)
     return is_closing || store->cluster.rests || placement->intent_count == TRANSFERS_MAX;
 }
 
-/* Both parts only rise. The map's lifts it above the numbers of a shard that had this one's place and lost its disks,
- * whose receipts others still have. */
+/* Both parts only rise. The map's lifts it above the numbers that this shard gave before it lost its disks, whose
+ * receipts others still have. */
 static uint64_t next_number(const struct store *store, uint64_t index)
 {
     return (store->state.placement.map->version << 36) + state_version(&store->state, index);
@@ -102,7 +102,8 @@ int transfer_begin(struct exec *exec, uint32_t to)
                             .tells_touched = kv_tells_touched(request->op, request->options),
                             .session = exec->session->lasting ? exec->session->id : 0,
                             .message = exec->session->message};
-    bool is_readable = node_stored_bytes(from.node) > FIRST_PIECE_BYTES && node_expires_ns(from.node) == INT64_MAX;
+    bool is_readable =
+        node_stored_bytes(from.node) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.node) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.floor = floor_of(&store->state.placement, &intent);

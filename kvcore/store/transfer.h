@@ -15,8 +15,10 @@
  * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming). It drops
  * them, and refuses, when no more come. It cannot take the file without the last piece, so until that is due the source
  * still answers reads and listings, and only then recalls the leases. This is not logged: a new primary assumes that
- * the last piece has been sent. A file with an expiry is hidden from the start: a reader that saw it expire would take
- * the rename for done or failed, and it is neither.
+ * the last piece has been sent.
+ *
+ * EXPIRY. A reader that saw the file expire would take the rename for done or failed, and it is neither. So a file that
+ * can expire, also with a directory above it, is hidden from the start, and requests that find either expired wait.
  *
  * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
  * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a

@@ -49,7 +49,18 @@ static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **sta
     struct pair *pair = *state;
     uint64_t shared = tree_next_sequence(pair->sides[0].store.state.tree);
     move_key(pair, "far");
-    assert_true(tree_next_sequence(pair->sides[1].store.state.tree) > shared + 1000000);
+    uint64_t lost = tree_next_sequence(pair->sides[1].store.state.tree);
+    assert_true(lost > shared + 1000000);
+
+    side_close(pair->sides + 1); /* a shard that began so is lost in turn */
+    side_open(pair->sides + 1, pair, 11, 0);
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        pair->map->owners[slot] = 1;
+    pair->map->version++;
+    pair_tell_map(pair);
+    move_key(pair, "far");
+    uint64_t heir = tree_next_sequence(pair->sides[1].store.state.tree);
+    assert_true(heir > lost + 1000000 || heir + 1000000 < lost);
 }
 
 /* --- sessions that come along --- */
@@ -308,6 +319,24 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
 }
 
+static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request by_name = {.op = KV_OP_STAT};
+    move_key(pair, "far");
+    put(pair, "m/f", "new");
+    by_name.node = kv_ref_name(attr_of(pair, "m").id, bytes_of("f"));
+    expire_in(pair, "m", 10);
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m/f", "far"));
+    pair->now_ms += 10;
+    assert_int_equal(store_expire(&pair->sides->store, 10), 0);
+    assert_true(waits(pair, on_key(KV_OP_GET, "m/f")));
+    assert_true(waits(pair, by_name));
+    pair_settle(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "m/f")), -ENOENT);
+    assert_int_equal(attr_of(pair, "far").size, 3);
+}
+
 static int run_to_end(struct side *side, struct session *session, struct kv_request request)
 {
     int rc = run_as(side, session, request);
@@ -403,6 +432,7 @@ int main(void)
         PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
         PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
         PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
+        PAIR_TEST(a_file_is_not_seen_to_expire_with_its_directory_on_its_way),
         PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
         PAIR_TEST(the_last_piece_waits_for_a_cache_that_has_read_meanwhile),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
