@@ -344,14 +344,16 @@ bool export_walk(struct exporter *exporter, size_t bytes)
 /* --- the stream --- */
 
 /* A lost shard's heir is aligned by the loan of one slot, and then gets slots without a move. The lost shard may have
- * gone on from the same sequence as the lender, and files that it made may live on other shards. */
+ * gone on from the same sequence as the lender, and files that it made may live on other shards. The gap differs
+ * from move to move, since the lost shard may itself have begun with one slot. */
 static uint64_t id_gap(const struct placement *placement)
 {
     struct slot_set owned;
     if (!placement->move || slot_set_count(&placement->move->slots) != 1)
         return 0;
     slot_map_slots_of(placement->map, placement->move->to, &owned);
-    return slot_set_count(&owned) ? 0 : 1u << 26;
+    uint64_t scattered = (placement->map->cluster + placement->move->number) * 0x9e3779b97f4a7c15ull;
+    return slot_set_count(&owned) ? 0 : (1ull << 26) + (scattered >> 30); /* less than 2^35 */
 }
 
 static void put_alignment(struct exporter *exporter)

@@ -3,7 +3,7 @@
  *
  * A member that sentinels watch serves only after it has read its roster in their register, and is promoted only by a
  * swap of that. So the roster is replaced by a vacant one (roster.h) before the new node joins. The former members keep
- * their data, and wait for ever. A new number for the shard would not do: a former primary would serve until it has
+ * their data, and wait for ever. A new number alone would not do: a former primary would serve until it has
  * read the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
