@@ -67,6 +67,8 @@ void channel_lease_up(struct channel *channel)
     if (lease_begin(&channel->lease, uplink->lease_ms, uplink->hello_sent_ms, lease_now_ms()))
         channel->options.on_lease(channel->options.user, true);
     tell_trust(channel);
+    if (uplink->served.cluster) /* a shard announces a new map only to a client that has spoken since its hello */
+        lease_ping(channel);
     lease_alarm_set(channel);
 }
 

@@ -148,7 +148,8 @@ struct wait *coherence_fence(struct coherence *coherence, const struct footprint
 void coherence_await_all(struct coherence *coherence);
 /* The same, and until all members are back whose leases are unknown. */
 void coherence_await_everybody(struct coherence *coherence);
-/* Recalls the root and all its entries from every member, whether or not it has such a lease. No answer waits. */
+/* Recalls the root and all its entries from every member, whether or not it has such a lease. No answer waits. A
+ * member that has only said hello is told when it is next heard. */
 void coherence_recall_root(struct coherence *coherence);
 /* As coherence_await_all, for a deferred answer. NULL: there is nothing to wait for. */
 struct wait *coherence_outstanding(struct coherence *coherence);

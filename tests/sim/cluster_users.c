@@ -267,7 +267,6 @@ static void note_listing(struct call call)
     }
 }
 
-/* A restricted user's lock ends when the file is renamed out of reach. */
 /* A rename may end the lock of a restricted user. The product does not tell that user, who could take the lock from its
  * next holder by claiming it after a failover (docs/users.md). Here the user forgets it, so that case is not played. */
 static void note_lock(struct actor *user)
