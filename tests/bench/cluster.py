@@ -88,13 +88,13 @@ def proxies(rig: Rig, disk: Disk, options: Namespace, report: Report) -> None:
     seen: dict[tuple[str, int], list[list[float]]] = {case: [] for case in CASES}
     for _, (test, pipeline) in itertools.product(range(options.rounds), CASES):
         progress(f"cluster: {test} through a proxy, pipeline {pipeline}")
-        words = load_words(test, pipeline, count_of(pipeline, options))
-        turn = load_words(test, pipeline, count_of(pipeline, options) // 2 + 1)
-        rates: tuple[list[float], list[float]] = [], []
+        words = load_words(test, pipeline, count_of(pipeline, options) // 2 + 1)
+        rates: list[list[float]] = [[], [], [], []]
         for side in TURNS:
-            rates[side].append(kv_rate(rig, (through, direct)[side], turn))
-        seen[test, pipeline].append([*map(statistics.harmonic_mean, rates),
-                                     redis_rate(rig, their_through, words), redis_rate(rig, their_direct, words)])
+            rates[side].append(kv_rate(rig, (through, direct)[side], words))
+        for side in TURNS:
+            rates[2 + side].append(redis_rate(rig, (their_through, their_direct)[side], words))
+        seen[test, pipeline].append([statistics.harmonic_mean(turns) for turns in rates])
     for (test, pipeline), rounds in seen.items():
         ours, ours_direct, theirs, theirs_direct = zip(*rounds)
         report.add(f"kvproxy / direct: {test} 64 B, pipeline {pipeline}", ours, ours_direct, PROXY_BAR, better="more",
