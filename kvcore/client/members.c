@@ -80,8 +80,9 @@ static const char *refusal(void *user, const struct identity *willing, bool is_s
         return willing->cluster ? "belongs to a cluster, whose address is kv://HOST:PORT of any of its nodes" : NULL;
     if (router_shard_accepts(member->shard, &claim, is_same_node))
         return NULL;
-    return willing->cluster ? "is another shard than the slot map says, or of another cluster"
-                            : "does not belong to the cluster";
+    return willing->cluster
+               ? "is another shard than the slot map says, or of another cluster"
+               : "does not belong to the cluster; if that was dissolved, `kv cluster status` names the store";
 }
 
 static void on_down(void *user)

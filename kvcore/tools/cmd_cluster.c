@@ -5,6 +5,7 @@
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/commands.h"
 #include "kvcore/tools/output.h"
+#include "kvcore/tree/key.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -44,6 +45,16 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     return count;
 }
 
+/* The empty key is the root. Only the first component counts, so only that is judged. */
+static unsigned parse_slot_of(const struct args *args, const char *key)
+{
+    const char *why;
+    size_t len = strcspn(key, "/");
+    if (*key && key_check(bytes_make(key, len ? len : strlen(key)), &why) < 0)
+        args_fail(args, "the key '%s' %s", key, why);
+    return key_slot(bytes_of(key));
+}
+
 static void parse_sentinels(struct line *line, const char *list)
 {
     struct buf all = {0};
@@ -56,6 +67,15 @@ static void parse_sentinels(struct line *line, const char *list)
     buf_close(&all);
 }
 
+static void refuse_repeated(const struct line *line, const struct slot_map *named, const char *addresses)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    while (addresses_next(&addresses, address))
+        for (uint32_t i = 0; i < named->shard_count; i++)
+            if (addresses_have(named->shards[i].addresses, address))
+                args_fail(&line->args, "%s is named for two shards", address);
+}
+
 /* The shards that the words name, as a map that the caller frees. */
 static struct slot_map *parse_shards(const struct line *line)
 {
@@ -65,6 +85,7 @@ static struct slot_map *parse_shards(const struct line *line)
         struct buf all = {0};
         if (parse_addresses(&line->args, line->words[i], KV_PORT_DEFAULT, &all) > SHARD_MEMBERS_MAX)
             args_fail(&line->args, "a shard has at most %d members", SHARD_MEMBERS_MAX);
+        refuse_repeated(line, named, all.data);
         if (slot_map_add(named, all.data) < 0)
             args_fail(&line->args, "a cluster has at most %d shards", SHARDS_MAX);
         buf_close(&all);
@@ -247,7 +268,7 @@ static int verb_locate(struct cluster *cluster, const struct line *line)
     json_t *rows = json_array();
     for (int i = 0; i < line->count; i++) {
         struct bytes key = bytes_of(line->words[i]);
-        unsigned slot = key_slot(key), shard = cluster->map->owners[slot];
+        unsigned slot = parse_slot_of(&line->args, line->words[i]), shard = cluster->map->owners[slot];
         struct bytes primary = map_shard_primary(slot_map_shard(cluster->map, shard));
         json_array_append_new(rows, json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard",
                                               (int)shard, "primary", output_json_bytes(primary)));
@@ -304,7 +325,7 @@ static void parse_options(struct line *line)
         else if (with == WITH_TO)
             line->to = optarg;
         else if (with == WITH_KEY)
-            slot_set_add(&line->slots, key_slot(bytes_of(optarg)));
+            slot_set_add(&line->slots, parse_slot_of(&line->args, optarg));
     }
 }
 

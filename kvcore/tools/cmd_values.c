@@ -329,5 +329,7 @@ int run_mset(struct tool *tool, int argc, char **argv)
     int exit_code = tool_check(tool, key, &answer);
     if (exit_code == EXIT_OK)
         puts(tool->json ? "true" : "OK");
+    else if (split && count > 1)
+        fputs("kv: with --split, the keys of other shards may have been set\n", stderr);
     return exit_code;
 }

@@ -69,7 +69,7 @@ int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply)
 
 /* Has the client found the store to be a cluster? Then this is the advice where a shard does not answer. */
 bool tool_in_cluster(const struct tool *tool);
-#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` tells which, and what to do"
+#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` tells what to do"
 
 /* The same for a command with two names: "kv: mv FROM -> TO: ...". */
 int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply);
