@@ -353,7 +353,7 @@ static uint64_t id_gap(const struct placement *placement)
         return 0;
     slot_map_slots_of(placement->map, placement->move->to, &owned);
     uint64_t scattered = (placement->map->cluster + placement->move->number) * 0x9e3779b97f4a7c15ull;
-    return slot_set_count(&owned) ? 0 : (1ull << 26) + (scattered >> 30); /* less than 2^35 */
+    return slot_set_count(&owned) ? 0 : (1ull << 26) + (scattered >> 33); /* 2^30 on average */
 }
 
 static void put_alignment(struct exporter *exporter)

@@ -41,32 +41,13 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
     return gate;
 }
 
-static bool is_within(const struct node *node, const struct node *above)
-{
-    while (node && node != above) {
-        const struct dentry *name = node_first_dentry(node);
-        node = name ? name->dir : NULL;
-    }
-    return node;
-}
-
-/* Is the node on its way to another shard, or a file below it? */
-static bool holds_transfer(const struct store *store, const struct node *node)
-{
-    const struct placement *placement = &store->state.placement;
-    for (uint32_t i = 0; node && i < placement->intent_count; i++)
-        if (is_within(tree_find(store->state.tree, placement->intents[i].id), node))
-            return true;
-    return false;
-}
-
 bool gate_is_open(const struct store *store, const struct node *node)
 {
     const struct placement *placement = &store->state.placement;
     if (!placement->map)
         return true;
     int slot = tree_home(node);
-    return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !holds_transfer(store, node);
+    return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
 }
 
 /* --- refusals --- */
@@ -153,6 +134,28 @@ static bool claims_lock(const struct exec *exec)
     return exec->request->op == KV_OP_LOCK && exec->session->lasting && exec->session->lasting->expected;
 }
 
+static bool is_within(const struct node *dir, const struct node *above)
+{
+    while (dir && dir != above) {
+        const struct dentry *name = node_first_dentry(dir);
+        dir = name ? name->dir : NULL;
+    }
+    return dir;
+}
+
+/* Could the ref be this name, whose directory has expired? The directory's key may be gone, so only the last component
+ * is compared. */
+static bool may_be_lapsed_name(struct exec *exec, const struct kv_ref *ref, const struct dentry *name)
+{
+    const char *slash = ref->name.len ? memrchr(ref->name.data, '/', ref->name.len) : NULL;
+    size_t skipped = slash ? (size_t)(slash + 1 - ref->name.data) : 0;
+    if (ref->kind == KV_REF_ID || (ref->kind == KV_REF_NAME && ref->id != name->dir->id))
+        return false;
+    return ref->name.len &&
+           bytes_equal(bytes_make(ref->name.data + skipped, ref->name.len - skipped), dentry_name(name)) &&
+           exec_is_gone(exec, name->dir);
+}
+
 /* Does the request meet a file that is on its way to another shard? */
 static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
 {
@@ -164,21 +167,19 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     struct tree_place place;
     int rc = exec_place(exec, ref, follows, &place);
     exec->reply->error = 0;
-    const struct node *node = rc < 0 ? NULL : place.node;
-    bool is_id_gone = rc == -ENOENT && ref->kind != KV_REF_KEY;
-    const struct node *lapsed = is_id_gone ? tree_find(exec->tree, ref->id) : rc == 0 ? place.expired : NULL;
+    const struct node *node = rc < 0 ? NULL : place.node ? place.node : place.expired;
     bool went_astray = ref->kind == KV_REF_KEY &&
                        (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
     for (uint32_t i = 0; i < placement->intent_count; i++) {
+        if (only_reads && transfer_is_readable(exec->store, &placement->intents[i]))
+            continue;
         const struct node *file = tree_find(exec->tree, placement->intents[i].id);
         const struct dentry *name = file ? node_first_dentry(file) : NULL;
         if (name && exec->user && reach_node(exec->user, file, RIGHT_READ) == RIGHT_NONE)
-            continue;                          /* no request of this user's can meet it */
-        if (lapsed && is_within(file, lapsed)) /* "no such file" would say that the rename is over */
-            return true;
-        if (only_reads && transfer_is_readable(exec->store, &placement->intents[i]))
-            continue;
+            continue; /* no request of this user's can meet it */
         if (file && (file == node || (name && sees_entries && name->dir == node)))
+            return true;
+        if (name && (rc < 0 || !place.node) && may_be_lapsed_name(exec, ref, name))
             return true;
         if (name && op == KV_OP_RENAME && is_within(name->dir, node)) /* the old name must stay what it is */
             return true;

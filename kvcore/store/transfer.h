@@ -18,7 +18,8 @@
  * the last piece has been sent.
  *
  * EXPIRY. A reader that saw the file expire would take the rename for done or failed, and it is neither. So a file that
- * can expire, also with a directory above it, is hidden from the start, and requests that find either expired wait.
+ * can expire, also with a directory above it, is hidden from the start, and its old name waits even when it has
+ * expired. The rest of an expired directory goes on time, since a target that is down would hold it for long.
  *
  * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
  * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a

@@ -329,9 +329,12 @@ static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **st
     expire_in(pair, "m", 10);
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/f", "far"));
     pair->now_ms += 10;
-    assert_int_equal(store_expire(&pair->sides->store, 10), 0);
-    assert_true(waits(pair, on_key(KV_OP_GET, "m/f")));
-    assert_true(waits(pair, by_name));
+    for (size_t due = 1, round = 0; round < 2; round++, due = 0) { /* before the directory is detached, and after */
+        assert_true(waits(pair, on_key(KV_OP_GET, "m/f")));
+        assert_true(waits(pair, by_name));
+        assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_GET, "m/other")), -ENOENT);
+        assert_int_equal(store_expire(&pair->sides->store, 10), due);
+    }
     pair_settle(pair);
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "m/f")), -ENOENT);
     assert_int_equal(attr_of(pair, "far").size, 3);
