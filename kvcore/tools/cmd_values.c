@@ -330,6 +330,6 @@ int run_mset(struct tool *tool, int argc, char **argv)
     if (exit_code == EXIT_OK)
         puts(tool->json ? "true" : "OK");
     else if (split && count > 1)
-        fputs("kv: with --split, the keys of other shards may have been set\n", stderr);
+        fputs("kv: --split: if the keys lie on several shards, some may have been set\n", stderr);
     return exit_code;
 }

@@ -51,7 +51,7 @@ interrupt() {
     says 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
     says 2 "the key '/k1' begins with '/'" kv cluster move --to 2 --key /k1
     says 2 "the key './k1' " kv cluster locate ./k1
-    says 4 'other shards may have been set' kv mset --split k1 1 k2 2
+    says 4 'some may have been set' kv mset --split k1 1 k2 2
     status_is '.shards[].slot_count, ([.shards[].nodes] | min > 100), .sentinels[].state' '5462 5461 5461 true up up up'
     is_filled
     says 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
