@@ -173,7 +173,8 @@ def requests(rig: Rig, disk: Disk, cluster: Cluster, options: Namespace, report:
         spent: tuple[list[float], list[float]] = [], []
         for side in TURNS:
             # The shorter run takes off what it costs to connect and to read the map.
-            short, long = (server_ns(rig, *subjects[side], load_words(test, pipeline, n) + prefix) for n in (50, 50 + count))
+            address, process = subjects[side]
+            short, long = (server_ns(rig, address, process, load_words(test, pipeline, n) + prefix) for n in (50, 50 + count))
             spent[side].append((long - short) / count / 1000)
         for times, turns in zip(seen[test, pipeline], spent):
             times.append(statistics.mean(turns))
