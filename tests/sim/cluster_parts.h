@@ -108,6 +108,7 @@ struct actor {
     struct call call;
     struct kv_call pending;
     uint64_t held, locked; /* a file without a name; one whose lock it has; 0: none */
+    int64_t locked_ms;     /* when the answer came that gave it the lock */
     struct cached {
         struct leg *from; /* NULL: nothing is cached */
         enum call_outcome outcome;

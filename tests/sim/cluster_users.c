@@ -274,11 +274,14 @@ static void note_lock(struct actor *user)
     for (struct actor *other = universe.users; other < universe.users + SIM_USERS; other++) {
         if (other->locked != user->call.id)
             continue;
+        if (users_login_of(&user->host) && other->locked_ms >= user->call.begun_ms && !users_login_of(&other->host))
+            return; /* the answer was late, and a rename may have ended the lock meanwhile */
         if (!users_login_of(&other->host))
             universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
         other->locked = 0;
     }
     user->locked = user->call.id;
+    user->locked_ms = universe.now_ms;
     universe.result.counts.locks++;
 }
 
