@@ -103,10 +103,10 @@ class Rig:
         process = self.start(os.path.join(BIN, "kvcored"), "--listen", "127.0.0.1:0", *options)
         return process.stdout.readline().split()[-1], process
 
-    def redis(self):
+    def redis(self, *options, program="redis-server"):
         port = free_port()
-        process = self.start("redis-server", "--port", str(port), "--save", "", "--appendonly", "no")
-        await_for(lambda: answers(port), process, "redis-server does not listen")
+        process = self.start(program, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", *options)
+        await_for(lambda: answers(port), process, f"{program} does not listen")
         return port
 
     def sshd(self):
