@@ -67,6 +67,10 @@
 #define FAREWELL_NODES_MAX    (1u << 14) /* nodes in one such question */
 #define FAREWELL_BYTES_MAX    (128u << 20) /* memory of such nodes that counts as free while mounts are asked */
 
+/* Inodes that mounts report as in use (kvcore/store/open_inodes.h) */
+#define OPEN_INODES_MAX       (1u << 14) /* in one mount's report */
+#define OPEN_INODES_TOTAL_MAX (1u << 20) /* in all reports together; further ids are ignored */
+
 /* Sessions that outlive their connections (kvcore/store/sessions.h) */
 #define SESSIONS_MAX        65536
 #define SESSION_ANSWERS_MAX (1u << 20) /* answers kept for all sessions together */
@@ -156,6 +160,7 @@ static_assert(DEFERRED_MAX <= CLIENT_INFLIGHT_MAX / 2, "a client that waits for 
 static_assert((LISTING_MAX + HISTORY_EVENTS_OF_INDEX_MAX) * 13ull < MESSAGE_ITEMS_MAX,
               "a page of events fits a message");
 static_assert(FAREWELL_NODES_MAX <= REFS_MAX, "the answer to a question about nodes is one request");
+static_assert(OPEN_INODES_MAX <= REFS_MAX, "a report of open inodes is one request");
 static_assert(READ_BYTES_MAX < MESSAGE_BYTES_MAX, "the longest read fits a message with its envelope");
 static_assert(CLIENT_HELD_BYTES_MAX >= MESSAGE_BYTES_MAX, "a client can hold the longest request");
 static_assert(RECORD_BYTES_MAX / 2 > MESSAGE_BYTES_MAX + REFS_MAX * (NAME_BYTES_MAX + PREFIX_BYTES_MAX + 256u),

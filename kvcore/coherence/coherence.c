@@ -491,6 +491,12 @@ void coherence_ask(struct coherence *coherence)
     }
 }
 
+void coherence_query_open_inodes(struct coherence *coherence, struct member *member)
+{
+    if (member->listens && inuse_query_encode(&member->messages) == 0)
+        enqueue(coherence, member);
+}
+
 struct farewell *coherence_next_parted(struct coherence *coherence)
 {
     return farewells_next_done(&coherence->farewells, now_of(coherence), coherence->term_ms);

@@ -173,6 +173,9 @@ static inline bool coherence_parts(const struct coherence *coherence)
     return !STAILQ_EMPTY(&coherence->farewells.sealed);
 }
 
+/* Sends the query `inuse?` (kvcore/store/open_inodes.h), unless the member has not spoken since its hello. */
+void coherence_query_open_inodes(struct coherence *coherence, struct member *member);
+
 /* A member whose session is lost; NULL: none. The caller ends the session, which must make the member leave, and calls
  * again. */
 struct member *coherence_next_lost(struct coherence *coherence);

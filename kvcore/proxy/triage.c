@@ -10,6 +10,7 @@ enum triage triage_of(const struct kv_request *request)
     case KV_OP_CLAIM:
     case KV_OP_RECALLED:
     case KV_OP_KEEP:
+    case KV_OP_INUSE:
     case KV_OP_CANCEL:
     case KV_OP_INFO:
     case KV_OP_SLOT_LIST:

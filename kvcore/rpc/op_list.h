@@ -118,6 +118,7 @@
     X(COPY, "copy", "notpl", KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I, UINT)                \
     X(SYNC, "sync", "?n", 0, KV_OP_I, NIL)                                                                             \
     X(KEEP, "keep", "k?N", 0, 0, NIL)                                                                                  \
+    X(INUSE, "inuse", "?N", 0, KV_OP_I, NIL)                                                                           \
     X(RELEASE, "release", "N", 0, KV_OP_W, NIL)                                                                        \
     X(LOCK, "lock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID, KV_OP_I | KV_OP_F | KV_OP_T, NIL) \
     X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS, KV_OP_I | KV_OP_F, NIL)                                                  \

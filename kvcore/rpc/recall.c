@@ -59,3 +59,17 @@ int gone_encode(struct buf *out, uint64_t number, const struct buf *ids)
     writer_end(&writer, out);
     return 0;
 }
+
+int inuse_query_encode(struct buf *out)
+{
+    struct writer writer;
+    int rc = writer_begin(&writer, out, 6 * WRITER_HEADER_BYTES);
+    if (rc < 0)
+        return rc;
+    writer_array(&writer, 3);
+    writer_uint32(&writer, MESSAGE_NOTIFICATION);
+    writer_text(&writer, bytes_of("inuse?"));
+    writer_array(&writer, 0);
+    writer_end(&writer, out);
+    return 0;
+}

@@ -51,4 +51,7 @@ int recall_encode(struct buf *out, uint64_t ticket, const struct buf *changes, s
 /* Appends the message `gone`; `ids` holds one uint64_t for each node. -ENOMEM: `out` is untouched. */
 int gone_encode(struct buf *out, uint64_t number, const struct buf *ids);
 
+/* Appends the message `inuse?`. -ENOMEM: `out` is untouched. */
+int inuse_query_encode(struct buf *out);
+
 #endif

@@ -318,7 +318,7 @@ int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, 
     store_session_begin(&local->engine.store, &local->session);
     local->sink.on_effect = on_effect;
     store_add_sink(&local->engine.store, &local->sink);
-    local->keeper = (struct store_keeper){wants, &local->session};
+    local->keeper = (struct store_keeper){.wants = wants, .session = &local->session};
     local->engine.store.keeper = &local->keeper;
     *ret_local = local;
     return 0;

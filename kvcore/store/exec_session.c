@@ -36,6 +36,7 @@ static void let_go(struct store *store, struct session *session, enum session_ev
     deferred_list_drop(&session->deferred);
     locks_end(&store->locks, &session->locker);
     hash_set_free(&session->lost);
+    open_inodes_end_session(store, session);
     if (store->coherence)
         coherence_end_session(store->coherence, &session->member);
     struct exec exec = exec_begin(store, session, NULL, NULL);
@@ -79,6 +80,7 @@ void store_drop_sessions(struct store *store)
         if (store->coherence)
             coherence_end_session(store->coherence, &lasting->session.member);
         hash_set_free(&lasting->session.lost);
+        open_inodes_end_session(store, &lasting->session);
         radix_close(&lasting->session.held, &store->state.tree->mem);
         radix_close(&lasting->session.reserved, &store->state.tree->mem);
         sessions_forget(&store->state.sessions, lasting);

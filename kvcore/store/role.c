@@ -80,6 +80,7 @@ static void take_everything(struct store *store, struct session *session)
     radix_close(&session->held, &store->state.tree->mem);
     radix_close(&session->reserved, &store->state.tree->mem);
     hash_set_free(&session->lost);
+    open_inodes_end_session(store, session);
 }
 
 void store_retire(struct store *store, struct lasting *lasting)

@@ -42,6 +42,7 @@
 #include "kvcore/base/locks.h"
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/store/deferred.h"
+#include "kvcore/store/open_inodes.h"
 #include "kvcore/tree/radix.h"
 
 #include <sys/queue.h>
@@ -66,6 +67,7 @@ struct session {
     void *connection;              /* for the server; NULL: not connected */
     char address[48];              /* the client's last address, filled in by the server */
     int64_t begun_ms, heard_ms;
+    struct open_report open_report;
     TAILQ_ENTRY(session) all; /* in store->all_sessions */
 };
 

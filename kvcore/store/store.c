@@ -29,6 +29,7 @@ void store_close(struct store *store)
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
+    radix_close(&store->open_inodes.counts, &store->open_inodes.mem);
     state_close(&store->state);
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
         buf_close(&store->scratch[i]);

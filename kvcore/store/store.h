@@ -72,6 +72,8 @@ struct store_backing {
  * effect. */
 struct store_keeper {
     bool (*wants)(struct store_keeper *keeper, uint64_t id);
+    /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
+    void (*query_open_inodes)(struct store_keeper *keeper);
     struct session *session; /* the session that then holds these nodes */
 };
 
@@ -144,6 +146,7 @@ struct store {
     struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
     struct cluster cluster;
     struct evict evict;
+    struct open_inodes open_inodes;
     int64_t started_ms;
     struct timeline timeline;
     uint64_t next_session;

@@ -35,6 +35,7 @@ static const struct rule rules[KV_OP_COUNT] = {
     [KV_OP_INFO] = {.flags = ANYBODY},
     [KV_OP_WATCH] = {.flags = ANYBODY},
     [KV_OP_KEEP] = {.flags = ANYBODY},
+    [KV_OP_INUSE] = {.flags = ANYBODY},
     [KV_OP_RELEASE] = {.flags = ANYBODY},
     [KV_OP_STATFS] = {.flags = ANYBODY},
     [KV_OP_SLOT_MAP] = {.flags = ANYBODY},

@@ -1,0 +1,56 @@
+/* The inodes that programs on the mounts use, which eviction must spare. Pure.
+ *
+ * The server is not told of an open or a chdir, so while memory is short it queries the mounts:
+ *
+ *   open_inodes_query ──> inuse? [] ──> each mount scans /proc ──> inuse [id, ...] ──> open_inodes_has
+ *
+ * A report replaces the session's previous one, and ends with the session's leases and locks. Reports are not logged:
+ * a mount repeats its last report on each new connection. Only sessions that have sent a report are queried, because
+ * an older mount closes the connection on an unknown notification.
+ *
+ * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
+ */
+#ifndef KV_STORE_OPEN_INODES_H
+#define KV_STORE_OPEN_INODES_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/tree/radix.h"
+
+#include <sys/queue.h>
+
+struct session;
+struct store;
+
+/* A session's last report. Zeroed: the session has sent none. */
+struct open_report {
+    bool received;
+    struct buf ids; /* one uint64_t for each inode */
+    LIST_ENTRY(open_report) list;
+};
+
+/* The reports of all sessions. Zeroed: there are none. */
+struct open_inodes {
+    struct mem mem;      /* separate from the tree's, so that a report never causes an eviction */
+    struct radix counts; /* id -> how often the reports name it (as a pointer) */
+    size_t total;        /* sum of the counts */
+    LIST_HEAD(, open_report) reports;
+    bool has_queried;
+    int64_t queried_ms;
+};
+
+/* Memory is short: asks the mounts which inodes their programs use. Cheap enough for every write: it limits its own
+ * rate, and no reply waits for it. */
+void open_inodes_query(struct store *store);
+
+/* Queries at a low rate while the store is nearly full, so that the first write after an idle period does not evict by
+ * old reports. The owner calls it about once a second. */
+void open_inodes_refresh(struct store *store);
+
+/* By the mounts' last reports: is this directory open or a process's working directory, or this file open for writing?
+ * Cheap enough for each eviction candidate. */
+bool open_inodes_has(const struct store *store, uint64_t id);
+
+/* Discards the session's report, if it has one. */
+void open_inodes_end_session(struct store *store, struct session *session);
+
+#endif
