@@ -86,7 +86,8 @@ static void a_user_without_rights_may_only_what_clients_need(void **state)
         if (site_run(&site, nobody, request) != -EACCES && !(kv_op_info(op)->flags & KV_OP_S))
             strcat(strcat(allowed, kv_op_info(op)->name), " ");
     }
-    assert_string_equal(allowed, "hello bye whoami claim ping recalled cancel info keep release statfs map slots ");
+    assert_string_equal(allowed,
+                        "hello bye whoami claim ping recalled cancel info keep inuse release statfs map slots ");
     EXPECT(0, nobody, INFO);
     assert_int_equal(site.reply.count, 2);
     EXPECT(-EACCES, nobody, INFO, .name = bytes_of("keyspace"));
