@@ -123,6 +123,17 @@ static void on_gone(void *user, const struct kv_gone *gone)
         feed->gone_before = gone->number; /* the mount is not up yet, so no file is open here */
 }
 
+static void on_unpinned(uv_timer_t *timer) { gone_unpinned(&((struct feed *)timer->data)->fs->gone); }
+
+static bool unpin(void *user, uint64_t id)
+{
+    struct feed *feed = user;
+    if (uv_is_closing((uv_handle_t *)&feed->unpin_timer) || !fs_unpin(feed->fs, id))
+        return false;
+    uv_timer_start(&feed->unpin_timer, on_unpinned, GONE_UNPIN_MS, 0);
+    return true;
+}
+
 static void on_kept(struct kv_call *call, const struct kv_reply *reply)
 {
     (void)reply;
@@ -163,7 +174,8 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
     *feed = (struct feed){.fs = fs, .soft = options->timeout_ms};
     recalls_init(&feed->recalls, loop, fs, &feed->notifier, acknowledge, feed);
     uv_timer_init(loop, &feed->gone_timer);
-    feed->gone_timer.data = feed;
+    uv_timer_init(loop, &feed->unpin_timer);
+    feed->gone_timer.data = feed->unpin_timer.data = feed;
     options->on_state = on_state;
     options->on_lease = on_lease;
     options->on_trust = on_trust;
@@ -185,6 +197,7 @@ void feed_attach(struct feed *feed)
     fs->recalls = feed->client ? &feed->recalls : NULL;
     fs->notifier = &feed->notifier;
     fs->gone.keep = keep;
+    fs->gone.unpin = unpin;
     fs->gone.user = feed;
     if (feed->gone_before)
         keep(feed, feed->gone_before, NULL, 0);
@@ -196,6 +209,8 @@ static void on_told(void *user)
     fs_told(feed->fs);
     if (feed->client) {
         recalls_told(&feed->recalls);
+        if (uv_timer_get_due_in(&feed->unpin_timer) > GONE_FORGET_MS && uv_is_active((uv_handle_t *)&feed->unpin_timer))
+            uv_timer_start(&feed->unpin_timer, on_unpinned, GONE_FORGET_MS, 0);
         return;
     }
     own_watch_told(feed->fs);
@@ -251,4 +266,5 @@ void feed_end(struct feed *feed)
     }
     recalls_close(&feed->recalls);
     uv_close((uv_handle_t *)&feed->gone_timer, NULL);
+    uv_close((uv_handle_t *)&feed->unpin_timer, NULL);
 }

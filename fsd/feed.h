@@ -29,6 +29,7 @@ struct feed {
     int64_t trusted_until_ms; /* when the leases end, as the server said; a time of clock_mono_ms */
     uint64_t gone_before;     /* the number of a server's question that came before the mount was up; 0: none */
     uv_timer_t gone_timer;    /* runs while questions of several shards wait (gone_hurry) */
+    uv_timer_t unpin_timer;   /* runs until gone_unpinned is due */
     void (*on_stopped)(void *user);
     void *stopped_user;
 };

@@ -25,6 +25,7 @@
 
 #include "fsd/attr.h"
 #include "fsd/busy_poll.h"
+#include "fsd/dentries.h"
 #include "fsd/gone.h"
 #include "fsd/inodes.h"
 #include "fsd/kernel.h"
@@ -64,6 +65,14 @@ struct fs_question {
     bool again;      /* the server was asked once more (refresh.h) */
 };
 
+/* A dentry that an operation names. The name is a copy, since the kernel's message is gone when the reply arrives. */
+struct fs_dentry {
+    uint64_t dir; /* 0: the operation names none, or this mount records no dentries */
+    uint64_t id;  /* rename: the inode that the kernel has under this name */
+    uint8_t name_len;
+    char name[NAME_BYTES_MAX];
+};
+
 /* One request of the kernel under way. */
 struct fs_call {
     struct kv_call call; /* first: what the backend hands back */
@@ -78,7 +87,7 @@ struct fs_call {
     bool tells; /* the answer may tell of a node; counted in `era` (struct gone) */
     unsigned era;
     struct fs_question question;
-    int flags;                  /* create: open(2)'s; readdir: whether with attributes */
+    int flags;                  /* create: open(2)'s; rename: renameat2(2)'s; readdir: whether with attributes */
     bool waits;                 /* waits for a lock, for any time; a signal withdraws the request at once */
     bool awaits_kernel;         /* waits for the notifier, not the store: see fs_await_kernel */
     bool given_up;              /* ended without an answer: the store may still carry it out */
@@ -90,6 +99,7 @@ struct fs_call {
     int64_t deadline_ms;
     struct fs_call *next, *previous; /* in the list of deadlines, or (next) in the free list */
     struct fs_call *next_awaiting;
+    struct fs_dentry dentry, target; /* as `node` and `target` of the first request */
 };
 
 /* Lists a directory of the daemon's own accord, for struct known. */
@@ -131,6 +141,7 @@ struct fs {
     uint64_t setid_left; /* a node whose set-id bits the next write to it has to take off (ops_node.c) */
     bool asks_unnamed;   /* the request being run creates a file without a name (O_TMPFILE) */
     struct inodes inodes;
+    struct dentries dentries;
     struct refresh refresh; /* of a server */
     struct releases releases;
     struct gone gone;
@@ -204,6 +215,14 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups);
 /* The store holds this node for us, since it has lost its last name and the kernel may have it open. The hold ends when
  * the kernel has forgotten the node. */
 void fs_hold(struct fs *fs, uint64_t id);
+/* Only a server leaves dentries in the kernel without a recall, and only a primary holds inodes for a mount. */
+static inline bool fs_records_dentries(const struct fs *fs) { return fs->recalls && !fs->from_replica; }
+/* Records that the kernel has this name for inode `id`, or as a negative dentry (0). */
+void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
+void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);
+/* Invalidates the dentries that pin an unlinked inode, so that the kernel forgets it as soon as no program uses it.
+ * False: there are none. */
+bool fs_unpin(struct fs *fs, uint64_t id);
 /* Does the kernel know the inode, or is it about to make it from an answer of ours? */
 static inline bool fs_kernel_knows(const struct fs *fs, uint64_t id)
 {

@@ -44,6 +44,26 @@ static void answer(struct gone *gone)
     batch_close(&asked);
 }
 
+/* Invalidates the dentries of the inodes in `asked`. False: they have none. */
+static bool unpin_asked(struct gone *gone)
+{
+    bool any = false;
+    uint64_t id;
+    for (size_t at = 0; gone->unpin && at < gone->asked.ids.len; at += sizeof id) {
+        memcpy(&id, gone->asked.ids.data + at, sizeof id);
+        if (inodes_lookups(gone->inodes, id))
+            any |= gone->unpin(gone->user, id);
+    }
+    return any;
+}
+
+static void unpin_or_reply(struct gone *gone)
+{
+    gone->asked.unpinning = unpin_asked(gone);
+    if (!gone->asked.unpinning)
+        answer(gone);
+}
+
 /* Takes up the questions that came since, as long as no request of the older era is under way. */
 static void go_on(struct gone *gone)
 {
@@ -52,7 +72,7 @@ static void go_on(struct gone *gone)
         gone->next = (struct gone_batch){0};
         gone->era = !gone->era;
         if (gone->telling[!gone->era] == 0)
-            answer(gone);
+            unpin_or_reply(gone);
     }
 }
 
@@ -66,8 +86,10 @@ void gone_take(struct gone *gone, const struct kv_gone *question)
 
 bool gone_hurry(struct gone *gone)
 {
-    if (gone->asked.number && gone->asked.number <= gone->overdue)
+    if (gone->asked.number && gone->asked.number <= gone->overdue && !gone->asked.unpinning) {
+        unpin_asked(gone);
         answer(gone);
+    }
     if (!gone->asked.number) { /* the old era goes on, so no new one can begin for these */
         gone->asked = gone->next;
         gone->next = (struct gone_batch){0};
@@ -89,6 +111,14 @@ void gone_told(struct gone *gone, unsigned era)
     if (era == gone->era || gone->telling[era])
         return;
     if (gone->asked.number)
-        answer(gone);
+        unpin_or_reply(gone);
+    go_on(gone);
+}
+
+void gone_unpinned(struct gone *gone)
+{
+    if (!gone->asked.unpinning)
+        return;
+    answer(gone);
     go_on(gone);
 }

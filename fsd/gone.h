@@ -8,6 +8,11 @@
  *   question 7 ──> a new era begins ──> ... the last request of the old one is answered ──> keep [7, ...]
  *                       question 8, 9 ──> wait for that, and then begin the next ──> ...
  *
+ * The kernel also knows an inode that no program uses, as long as a cached dentry pins it (dentries.h). So those
+ * dentries are invalidated first, and the reply waits until the kernel has forgotten what it can. Otherwise the server
+ * would count the memory of those inodes as used until their release, and evict files or reject writes meanwhile. The
+ * wait is bounded, since an invalidation needs the directory's lock; an inode that is forgotten later is released then.
+ *
  * With several shards a request may wait long for one that is down, while the others would give up on their questions
  * and remove files that are open here. So a question then waits for about twice GONE_PATIENCE_MS at most.
  */
@@ -19,12 +24,17 @@
 #include "kvcore/rpc/recall.h"
 #include "kvcore/rpc/request.h"
 
-enum { GONE_PATIENCE_MS = 250 };
+enum {
+    GONE_PATIENCE_MS = 250,
+    GONE_UNPIN_MS = 100, /* the longest wait for the invalidation of dentries */
+    GONE_FORGET_MS = 1,  /* after it, to read the kernel's FORGET messages */
+};
 
 /* Questions that are answered together. */
 struct gone_batch {
     uint64_t number; /* of the last question; 0: there are none */
     struct buf ids;  /* uint64_t each */
+    bool unpinning;  /* waits for gone_unpinned */
 };
 
 struct gone {
@@ -32,6 +42,9 @@ struct gone {
     /* Tells the server which nodes it holds for us from now on, and that all questions up to `number` are answered; 0:
      * none yet, more nodes follow. */
     void (*keep)(void *user, uint64_t number, const struct kv_ref *nodes, size_t count);
+    /* Starts to invalidate the dentries that pin the inode. True: there are some, and gone_unpinned will be called.
+     * May be NULL. */
+    bool (*unpin)(void *user, uint64_t id);
     void *user;
     struct gone_batch asked; /* these wait for the requests of the other era */
     struct gone_batch next;  /* these came since */
@@ -49,6 +62,8 @@ void gone_take(struct gone *gone, const struct kv_gone *question);
 /* To be called each GONE_PATIENCE_MS: answers the questions that have waited since the last call, whatever is under
  * way. False: no question waits. */
 bool gone_hurry(struct gone *gone);
+/* The kernel has forgotten the inodes that only dentries had pinned, or GONE_UNPIN_MS have passed. */
+void gone_unpinned(struct gone *gone);
 /* The session has ended, and with it all questions. */
 void gone_forget(struct gone *gone);
 

@@ -121,6 +121,12 @@ bool inodes_hold(struct inodes *inodes, uint64_t id)
     return true;
 }
 
+bool inodes_is_held(const struct inodes *inodes, uint64_t id)
+{
+    const struct inode_slot *slot = find(inodes, id);
+    return slot && slot->held;
+}
+
 bool inodes_let_go(struct inodes *inodes, uint64_t id)
 {
     struct inode_slot *slot = find(inodes, id);

@@ -65,6 +65,7 @@ bool inodes_forget(struct inodes *inodes, uint64_t id, uint64_t lookups);
 /* Notes that the store holds this node for us. False: the hold is to be released at once, because the kernel does not
  * know the node (any more), or because it was noted before and this one is once too often. */
 bool inodes_hold(struct inodes *inodes, uint64_t id);
+bool inodes_is_held(const struct inodes *inodes, uint64_t id);
 
 /* The node has a name again and need not be held any more. True: it was held, so release it. */
 bool inodes_let_go(struct inodes *inodes, uint64_t id);

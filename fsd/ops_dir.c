@@ -103,11 +103,18 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     struct listing listing = {call->req, fs->scratch.data, 0, call->size, call->flags};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
-    if (!listing.len && reply->count)
+    if (!listing.len && reply->count) {
         fuse_reply_err(call->req, ENOMEM); /* an empty answer would mean the end */
-    else if (fuse_reply_buf(call->req, listing.data, listing.len) < 0 && listing.plus)
-        for (ssize_t i = 0; i < shown; i++)
-            fs_forget(fs, reply->entries[i].attr.id, 1);
+        return NULL;
+    }
+    bool received = fuse_reply_buf(call->req, listing.data, listing.len) == 0;
+    for (ssize_t i = 0; i < shown && listing.plus; i++) {
+        const struct kv_entry *entry = &reply->entries[i];
+        if (received)
+            fs_record_name(fs, call->id, entry->name, entry->attr.id);
+        else
+            fs_forget(fs, entry->attr.id, 1);
+    }
     return NULL;
 }
 

@@ -44,6 +44,8 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     static const struct kv_reply gone = {.error = -ENOENT};
     if (call->id && !reply->error && !reply->attr.nlink)
         reply = &gone;
+    if (reply->error == -ENOENT)
+        fs_record_dentry(call->fs, &call->dentry, 0);
     if (reply->error != -ENOENT || call->id || !fs_may_keep(call, reply->leased) ||
         (call->fs->backend->shared && !call->fs->keeps_entries) || call->fs->asks_for_missing)
         return finish_entry(call, reply);
@@ -65,6 +67,7 @@ void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
      * a directory. */
     bool up = strcmp(name, "..") == 0, by_id = up || strcmp(name, ".") == 0;
     if (!by_id && fs_knows(fs_of(req)) && known_absent(&fs_of(req)->known, id_of_ino(parent), bytes_of(name))) {
+        fs_record_name(fs_of(req), id_of_ino(parent), bytes_of(name), 0);
         fuse_reply_err(req, ENOENT);
         return;
     }
@@ -106,6 +109,8 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
     struct fuse_file_info file = {.flags = call->flags, .keep_cache = 1, .noflush = 1};
     if (fuse_reply_create(call->req, &entry, &file) < 0)
         fs_forget(fs, reply->attr.id, 1);
+    else
+        fs_record_dentry(fs, &call->dentry, reply->attr.id);
     return NULL;
 }
 
@@ -248,6 +253,8 @@ void op_readlink(fuse_req_t req, fuse_ino_t ino)
 /* unlink, rmdir, rename: err. reply->uint is the id of the node that has thereby lost its last name; 0: none has. */
 static const struct kv_request *finish_removal(struct fs_call *call, const struct kv_reply *reply)
 {
+    if (!reply->error) /* only an exchange leaves an inode under the old name */
+        fs_record_dentry(call->fs, &call->dentry, call->flags & RENAME_EXCHANGE ? call->target.id : 0);
     if (!reply->error && reply->uint)
         fs_hold(call->fs, reply->uint);
     return finish_none(call, reply);
@@ -257,6 +264,8 @@ static const struct kv_request *finish_rename(struct fs_call *call, const struct
 {
     if (!reply->error && call->fs->recalls)
         recalls_before_renamed(call->fs->recalls);
+    if (!reply->error)
+        fs_record_dentry(call->fs, &call->target, call->dentry.id);
     return finish_removal(call, reply);
 }
 
@@ -291,5 +300,9 @@ void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t n
         .node = named(parent, name),
         .target = named(new_parent, new_name),
     };
-    fs_run(req, finish_rename, 0, &request);
+    struct fs_call *call = fs_call(req, finish_rename);
+    if (!call)
+        return;
+    call->flags = (int)flags;
+    fs_submit(call, &request);
 }

@@ -122,6 +122,8 @@ static int write_stats(struct fs *fs, struct buf *text)
         rc = buf_printf(text, "calls.known: %llu\nrecalls.received: %llu\nrecalls.stuck: %llu\nleases.lost: %llu\n",
                         (unsigned long long)fs->known.answered, (unsigned long long)fs->recalls->received,
                         (unsigned long long)fs->recalls->stuck, (unsigned long long)fs->recalls->lost);
+    if (rc == 0 && fs_records_dentries(fs))
+        rc = buf_printf(text, "cache.dentries: %zu\n", fs->dentries.count);
     return rc;
 }
 

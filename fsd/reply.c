@@ -69,12 +69,46 @@ void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
 {
     if (inodes_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
+    if (fs->dentries.count && !fs_kernel_knows(fs, id))
+        dentries_forget(&fs->dentries, id);
 }
 
+static void invalidate_dentry(void *user, uint64_t dir, struct bytes name)
+{
+    struct fs *fs = user;
+    if (fs->notifier)
+        notifier_entry(fs->notifier, dir, name);
+}
+
+/* The kernel has dropped the name that it removed, and the dentries below it. It may still have a name that another
+ * host removed earlier. */
 void fs_hold(struct fs *fs, uint64_t id)
 {
-    if (!inodes_hold(&fs->inodes, id))
+    if (inodes_hold(&fs->inodes, id))
+        dentries_visit_aliases(&fs->dentries, id, invalidate_dentry, fs);
+    else
         releases_add(&fs->releases, id);
+}
+
+bool fs_unpin(struct fs *fs, uint64_t id)
+{
+    size_t children = dentries_visit_children(&fs->dentries, id, invalidate_dentry, fs);
+    return dentries_visit_aliases(&fs->dentries, id, invalidate_dentry, fs) + children > 0;
+}
+
+/* An inode may be pinned again after fs_unpin: by a reply that was delayed, or by a lookup in a removed directory. */
+void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
+{
+    if (!dir || !fs_records_dentries(fs))
+        return;
+    dentries_set(&fs->dentries, dir, name, id);
+    if (inodes_is_held(&fs->inodes, dir) || (id && inodes_is_held(&fs->inodes, id)))
+        invalidate_dentry(fs, dir, name);
+}
+
+void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id)
+{
+    fs_record_name(fs, dentry->dir, bytes_make(dentry->name, dentry->name_len), id);
 }
 
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
@@ -85,6 +119,8 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
         fuse_reply_err(call->req, -rc);
     else if (fuse_reply_entry(call->req, &entry) < 0)
         fs_forget(call->fs, attr->id, 1); /* the kernel had given up the request */
+    else
+        fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
 /* The answer to a getattr; it may have to wait until the kernel's inode has it. */

@@ -211,14 +211,30 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
     call->req = req;
     call->finish = finish;
     call->id = 0;
+    call->flags = 0;
     call->waits = call->awaits_kernel = call->given_up = false;
     call->question = (struct fs_question){.asks_birth = fs->asks_birth};
     return call;
 }
 
+static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
+{
+    ret_dentry->dir = ret_dentry->id = ret_dentry->name_len = 0;
+    if (ref->kind != KV_REF_NAME || !fs_records_dentries(fs))
+        return;
+    CHECK(ref->name.len <= NAME_BYTES_MAX);
+    ret_dentry->dir = ref->id;
+    ret_dentry->name_len = (uint8_t)ref->name.len;
+    memcpy(ret_dentry->name, ref->name.data, ref->name.len);
+    if (op == KV_OP_RENAME) /* not at the reply, which a lookup that finds the name missing may overtake */
+        ret_dentry->id = dentries_find(&fs->dentries, ref->id, ref->name);
+}
+
 bool fs_submit(struct fs_call *call, const struct kv_request *request)
 {
     static const struct kv_reply refused = {.error = -EPERM};
+    copy_dentry(call->fs, request->op, &request->node, &call->dentry);
+    copy_dentry(call->fs, request->op, &request->target, &call->target);
     if (own_concerns(request))
         return advance(call, &refused);
     if (!advance(call, ask(call, request)))
@@ -263,6 +279,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
         return rc;
     *fs = (struct fs){.backend = backend, .view = *view};
     known_init(&fs->known, seed);
+    dentries_init(&fs->dentries, seed);
     fs->lister = (struct fs_lister){.call.on_reply = on_page, .fs = fs};
     fs->root = attr_unknown_root(clock_real_ns(clock_system()));
     gone_init(&fs->gone, &fs->inodes);
@@ -289,6 +306,7 @@ void fs_close(struct fs *fs)
     refresh_end(&fs->refresh);
     refresh_close(&fs->refresh);
     inodes_close(&fs->inodes);
+    dentries_close(&fs->dentries);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
     uv_close((uv_handle_t *)&fs->timer, NULL);

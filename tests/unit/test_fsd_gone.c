@@ -14,7 +14,7 @@ struct fixture {
     struct gone gone;
     uint64_t number;  /* answered so far */
     uint64_t kept[8]; /* of the last answer */
-    size_t count, total;
+    size_t count, total, unpinned;
 };
 
 static void on_keep(void *user, uint64_t number, const struct kv_ref *nodes, size_t count)
@@ -135,6 +135,49 @@ static void a_request_that_never_ends_holds_questions_up_for_two_hurries(void **
     gone_told(&fixture->gone, era);
 }
 
+static bool on_unpin(void *user, uint64_t id)
+{
+    struct fixture *fixture = user;
+    assert_true(inodes_lookups(&fixture->inodes, id) > 0);
+    fixture->unpinned++;
+    return true;
+}
+
+static void an_inode_that_only_a_dentry_pins_is_not_kept(void **state)
+{
+    struct fixture *fixture = *state;
+    uint64_t ids[] = {5, 6, 7};
+    fixture->gone.unpin = on_unpin;
+    inodes_add(&fixture->inodes, 5);
+    inodes_add(&fixture->inodes, 6);
+    gone_take(&fixture->gone, &(struct kv_gone){1, ids, 3});
+    ask(fixture, 2, 8);
+    assert_true(gone_hurry(&fixture->gone) && gone_hurry(&fixture->gone));
+    assert_int_equal(fixture->unpinned, 2);
+    assert_int_equal(fixture->number, 0);
+    assert_false(inodes_forget(&fixture->inodes, 5, 1));
+    gone_unpinned(&fixture->gone);
+    assert_int_equal(fixture->number, 2);
+    assert_int_equal(fixture->total, 1);
+    assert_int_equal(fixture->kept[0], 6);
+}
+
+static void an_overdue_query_unpins_its_inodes_without_waiting(void **state)
+{
+    struct fixture *fixture = *state;
+    unsigned era = gone_tells(&fixture->gone);
+    fixture->gone.unpin = on_unpin;
+    inodes_add(&fixture->inodes, 5);
+    ask(fixture, 1, 5);
+    assert_true(gone_hurry(&fixture->gone));
+    assert_false(gone_hurry(&fixture->gone));
+    assert_int_equal(fixture->unpinned, 1);
+    assert_int_equal(fixture->number, 1);
+    gone_unpinned(&fixture->gone);
+    gone_told(&fixture->gone, era);
+    assert_int_equal(fixture->total, 1);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)
@@ -145,6 +188,8 @@ int main(void)
         TEST(questions_of_a_session_that_has_ended_are_forgotten),
         TEST(a_request_that_never_ends_holds_questions_up_for_two_hurries),
         TEST(more_than_fit_one_request_are_kept_in_several),
+        TEST(an_inode_that_only_a_dentry_pins_is_not_kept),
+        TEST(an_overdue_query_unpins_its_inodes_without_waiting),
     };
     return cmocka_run_group_tests_name("fsd gone", tests, NULL, NULL);
 }
