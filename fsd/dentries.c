@@ -145,14 +145,18 @@ void dentries_close(struct dentries *dentries)
 void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, uint64_t id)
 {
     struct dentry_record *record = find(dentries, dir, name);
-    if (record)
+    if (record) {
         unlink_inode(dentries, record);
-    else if (!(record = add_record(dentries, dir, name)))
+    } else if (!(record = add_record(dentries, dir, name))) {
+        dentries->incomplete = true;
         return;
+    }
     record->id = id;
     link_inode(dentries, record);
-    if (dentries->negative_count > DENTRIES_NEGATIVE_MAX)
+    if (dentries->negative_count > DENTRIES_NEGATIVE_MAX) {
         remove_record(dentries, TAILQ_FIRST(&dentries->negatives));
+        dentries->incomplete = true;
+    }
 }
 
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name)
@@ -208,4 +212,12 @@ size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, de
         count++;
     }
     return count;
+}
+
+void dentries_visit_all(const struct dentries *dentries, dentries_visitor *visit, void *user)
+{
+    const struct dentry_record *record;
+    for (size_t i = 0; i < dentries->capacity; i++)
+        LIST_FOREACH(record, &dentries->buckets[i].by_name, by_name)
+            visit(user, record->dir, name_of(record));
 }

@@ -21,16 +21,18 @@
 
 #include "kvcore/base/bytes.h"
 
+#include <stdbool.h>
 #include <stdint.h>
 #include <sys/queue.h>
 
 enum {
     DENTRIES_MAX = 1 << 24, /* about 100 bytes each; the kernel spends ten times as much on a dentry and its inode */
-    DENTRIES_NEGATIVE_MAX = 1024,
+    DENTRIES_NEGATIVE_MAX = 1 << 14,
 };
 
 struct dentries {
     size_t count;
+    bool incomplete; /* a name was not recorded, or a negative dentry's record has aged out */
     /* The fields below are private. */
     struct dentry_bucket *buckets;
     size_t capacity; /* a power of two, or 0 */
@@ -57,5 +59,6 @@ void dentries_forget(struct dentries *dentries, uint64_t id);
 /* Visit the dentries that lead to the inode, or those in the directory. Both return how many there are. */
 size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dentries_visitor *visit, void *user);
 size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, dentries_visitor *visit, void *user);
+void dentries_visit_all(const struct dentries *dentries, dentries_visitor *visit, void *user);
 
 #endif

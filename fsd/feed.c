@@ -173,6 +173,7 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
 {
     *feed = (struct feed){.fs = fs, .soft = options->timeout_ms};
     recalls_init(&feed->recalls, loop, fs, &feed->notifier, acknowledge, feed);
+    feed->recalls.guard = &feed->guard;
     uv_timer_init(loop, &feed->gone_timer);
     uv_timer_init(loop, &feed->unpin_timer);
     feed->gone_timer.data = feed->unpin_timer.data = feed;

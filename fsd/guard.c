@@ -37,7 +37,7 @@ struct guard_page {
     pid_t kvfs;
     char mountpoint[PATH_MAX];
     const struct inodes *inodes; /* an address in kvfs's memory */
-    bool names;                  /* the kernel keeps some names */
+    atomic_bool names;           /* the kernel keeps some names */
 };
 
 /* --- kvfs's side --- */
@@ -114,6 +114,12 @@ void guard_trust(struct guard *guard, int64_t until_ms)
 {
     if (guard->page)
         atomic_store(&guard->page->until_ms, until_ms);
+}
+
+void guard_end_epochs(struct guard *guard)
+{
+    if (guard->page)
+        guard->page->names = false;
 }
 
 void guard_stop(struct guard *guard)

@@ -171,13 +171,18 @@ bool notifier_entry(struct notifier *notifier, uint64_t dir, struct bytes name)
     return add(notifier, &(struct notice){.id = dir, .name_bytes = name.len + 1}, name);
 }
 
+bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name)
+{
+    return add(notifier, &(struct notice){.id = dir, .name_bytes = name.len + 1, .stays = true}, name);
+}
+
 bool notifier_change(struct notifier *notifier, const struct kv_change *change)
 {
     if (!kv_change_is_named(change))
         return notifier_inode(notifier, change->id, change->kind == KV_CHANGE_DATA);
-    struct notice notice = {
-        .id = change->id, .name_bytes = change->name.len + 1, .stays = change->kind == KV_CHANGE_RIGHTS};
-    return add(notifier, &notice, change->name);
+    if (change->kind == KV_CHANGE_RIGHTS)
+        return notifier_expire_entry(notifier, change->id, change->name);
+    return notifier_entry(notifier, change->id, change->name);
 }
 
 int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct fuse_session *session,

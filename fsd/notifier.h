@@ -63,6 +63,8 @@ bool notifier_inode(struct notifier *notifier, uint64_t id, bool data);
 bool notifier_range(struct notifier *notifier, uint64_t id, uint64_t offset, uint64_t length);
 /* The name in this directory leads to another node now, or to none, and the directory has changed. */
 bool notifier_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
+/* Makes the kernel look the name up again at its next use, without dropping it. Needs Linux 6.2. */
+bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
 /* Any change, except KV_CHANGE_ALL. */
 bool notifier_change(struct notifier *notifier, const struct kv_change *change);
 

@@ -1,7 +1,15 @@
 #include "fsd/recalls.h"
 
 #include "fsd/epoch.h"
+#include "fsd/guard.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+
+static void begin_epoch(const struct recalls *recalls)
+{
+    if (recalls->uses_epochs)
+        epoch_begins(fuse_session_fd(recalls->fs->session));
+}
 
 /* False: a program has yet to make the inode, from an older answer. */
 static bool attributes_expire(struct fs *fs, uint64_t id)
@@ -40,6 +48,7 @@ void recalls_start(struct recalls *recalls, bool notifies)
     struct fs *fs = recalls->fs;
     recalls->started = notifies;
     fs->keeps_entries = notifies && !fs->submounts && epoch_begins(fuse_session_fd(fs->session));
+    recalls->uses_epochs = recalls->recalls_entries = fs->keeps_entries;
     recalls->notifier->no_epochs = !fs->keeps_entries;
     fs->leased = notifies && recalls->held;
     known_trust(&fs->known, fs->leased);
@@ -69,8 +78,7 @@ static bool attributes_of_waiting_expire(struct recalls *recalls)
  * inode from an older answer, it will look it up again, since its name is of the previous epoch. */
 static void expire_waiting(struct recalls *recalls)
 {
-    if (recalls->fs->keeps_entries)
-        epoch_begins(fuse_session_fd(recalls->fs->session));
+    begin_epoch(recalls);
     attributes_of_waiting_expire(recalls);
     recalls->stuck++;
 }
@@ -80,8 +88,7 @@ static void expire_all(struct recalls *recalls)
     struct fs *fs = recalls->fs;
     if (!recalls->started)
         return;
-    if (fs->keeps_entries)
-        epoch_begins(fuse_session_fd(fs->session));
+    begin_epoch(recalls);
     attributes_expire(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
         if (fs->inodes.slots[i].id)
@@ -155,7 +162,7 @@ void recalls_take(struct recalls *recalls, const struct kv_recall *recall)
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
         const struct kv_change *change = &recall->changes[i];
-        if (!fs_kernel_knows(recalls->fs, change->id) || (kv_change_is_named(change) && !recalls->fs->keeps_entries))
+        if (!fs_kernel_knows(recalls->fs, change->id) || (kv_change_is_named(change) && !recalls->recalls_entries))
             continue;
         noticed = true;
         whole |= change->kind == KV_CHANGE_ALL;
@@ -174,14 +181,54 @@ void recalls_take(struct recalls *recalls, const struct kv_recall *recall)
     }
 }
 
+static void end_epochs(struct recalls *recalls)
+{
+    recalls->uses_epochs = false;
+    recalls->notifier->no_epochs = true;
+    if (recalls->guard)
+        guard_end_epochs(recalls->guard);
+    log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
+}
+
+/* Are the notices of recalls_prepare_overlay still in the queue? */
+static bool expires_entries(const struct recalls *recalls)
+{
+    return recalls->uses_epochs && !recalls->fs->keeps_entries;
+}
+
+static void expire_entry(void *user, uint64_t dir, struct bytes name)
+{
+    struct recalls *recalls = user;
+    if (!notifier_expire_entry(recalls->notifier, dir, name))
+        begin_epoch(recalls);
+}
+
+bool recalls_prepare_overlay(struct recalls *recalls)
+{
+    const struct dentries *dentries = &recalls->fs->dentries;
+    if (!recalls->fs->keeps_entries)
+        return recalls->uses_epochs;
+    recalls->fs->keeps_entries = false;
+    if (dentries->incomplete || dentries->count > RECALLS_EXPIRE_MAX) {
+        begin_epoch(recalls);
+    } else if (dentries->count) {
+        dentries_visit_all(dentries, expire_entry, recalls);
+        return true;
+    }
+    end_epochs(recalls);
+    return false;
+}
+
 void recalls_told(struct recalls *recalls)
 {
+    if (expires_entries(recalls))
+        end_epochs(recalls);
     recalls->fs->pages_late = false;
     acknowledge(recalls);
 }
 
 void recalls_before_renamed(const struct recalls *recalls)
 {
-    if (recalls->entries && recalls->fs->keeps_entries)
-        epoch_begins(fuse_session_fd(recalls->fs->session));
+    if (recalls->entries || expires_entries(recalls))
+        begin_epoch(recalls);
 }

@@ -5,6 +5,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <sys/syscall.h>
+#include <unistd.h>
 
 /* Those in which the kernel asks for attributes without the lock: reading, opening, and looking. Not getdents64(2),
  * which shares the lock of the directory with other readers. */
@@ -17,7 +18,10 @@ static const long without_lock[] = {
 #endif
 };
 
+enum { SLEEP_FIRST_US = 25, SLEEP_LAST_US = 100000 };
+
 struct call {
+    bool running; /* the thread is not asleep, so /proc shows no system call */
     long number;
     unsigned long arguments[6], stack;
 };
@@ -30,6 +34,7 @@ static bool read_call(int thread, struct call *ret_call)
     unsigned long *to = ret_call->arguments;
     bool is_read = file && fscanf(file, "%ld %lx %lx %lx %lx %lx %lx %lx", &ret_call->number, &to[0], &to[1], &to[2],
                                   &to[3], &to[4], &to[5], &ret_call->stack) == 8;
+    ret_call->running = file && !is_read && fgetc(file) == 'r';
     if (file)
         fclose(file);
     return is_read;
@@ -57,4 +62,15 @@ bool system_call_may_lock(int thread)
         if (call.number == without_lock[i])
             return false;
     return true;
+}
+
+bool system_call_mounts(int thread)
+{
+    struct call call = {0};
+    for (unsigned sleep_us = SLEEP_FIRST_US; !read_call(thread, &call); sleep_us *= 2) {
+        if (!call.running || sleep_us > SLEEP_LAST_US)
+            return false;
+        usleep(sleep_us);
+    }
+    return !is_foreign(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
 }

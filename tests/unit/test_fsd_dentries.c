@@ -89,6 +89,7 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
             dentries_forget(&dentries, (uint64_t)id);
         }
     }
+    assert_false(dentries.incomplete);
     dentries_close(&dentries);
 }
 
@@ -108,6 +109,7 @@ static void only_the_most_recent_negative_dentries_are_recorded(void **state)
     for (uint64_t dir = 2; dir <= 3; dir++)
         for (size_t name = 0; name < DENTRIES_NEGATIVE_MAX; name++)
             dentries_set(&dentries, dir, name_of(name), 0);
+    assert_true(dentries.incomplete);
     assert_int_equal(dentries_visit_children(&dentries, 2, expect_recent, NULL), 0);
     assert_int_equal(dentries_visit_children(&dentries, 3, expect_recent, NULL), DENTRIES_NEGATIVE_MAX);
     assert_int_equal(dentries_find(&dentries, 1, bytes_of("positive")), 9);
