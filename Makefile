@@ -84,7 +84,7 @@ SOURCES := $(sort $(foreach folder,kvcore/* fsd replica sentinel tests/*,$(wildc
 
 # --- goals -------------------------------------------------------------------------------------------
 
-.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
+.PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
 
 all: $(PROGRAMS)
 
@@ -99,6 +99,7 @@ help:
 	@echo 'make coherence SECONDS=n SEED=n   what several mounts and key clients see at once must be explained;'
 	@echo '                FAULTS="stop cut link server mount" for some of these meanwhile; USERS=yes'
 	@echo 'make stress SECONDS=n      fio, dbench, bonnie++ and stress-ng on the mounts; ON="embedded fio" for a part'
+	@echo 'make soak SECONDS=n      ccache, npm, joblib and key clients on a full cache, with failovers and moves (1800)'
 	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
 	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
 	@echo 'make cluster-faults  the same with a cluster on six hosts, whose slots move'
@@ -146,6 +147,12 @@ coherence: all
 # ON="embedded fio" runs a part.
 stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
+
+# ON="joblib keys" runs some of the programs.
+soak: SECONDS ?= 1800
+soak: all
+	@KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/run.py --seconds '$(SECONDS)' --logs '$(BUILD)/soak' \
+		$(if $(SEED),--seed '$(SEED)') $(if $(ON),--programs $(ON))
 
 # Long: so many kills of each kind.
 ROUNDS ?= 100
@@ -218,7 +225,7 @@ clean:
 packages:
 	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
-		$(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
+		$(if $(filter soak,$(MAKECMDGOALS)),test soak) $(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 
 # --- how things are made -----------------------------------------------------------------------------
 

@@ -1,0 +1,59 @@
+"""An npm registry on loopback. It generates the tarball of package `soak-N` for any N, with the same bytes each time."""
+import base64
+import gzip
+import hashlib
+import http.server
+import io
+import json
+import random
+import re
+import tarfile
+import threading
+
+PAYLOAD_BYTES = 128 << 10
+
+
+def package_payload(number):
+    return random.Random(f"npm {number}").randbytes(PAYLOAD_BYTES)
+
+
+def package_tarball(number):
+    manifest = json.dumps({"name": f"soak-{number}", "version": "1.0.0"}).encode()
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        for name, data in (("package.json", manifest), ("payload", package_payload(number))):
+            member = tarfile.TarInfo(f"package/{name}")
+            member.size = len(data)
+            tar.addfile(member, io.BytesIO(data))
+    return gzip.compress(archive.getvalue(), compresslevel=1, mtime=0)
+
+
+def lock_entry(url, number):
+    """The package's entry in package-lock.json."""
+    digest = base64.b64encode(hashlib.sha512(package_tarball(number)).digest()).decode()
+    return {"version": "1.0.0", "resolved": f"{url}/soak-{number}/-/soak-{number}-1.0.0.tgz", "integrity": f"sha512-{digest}"}
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        match = re.fullmatch(r"/soak-(\d+)/-/.*\.tgz", self.path)
+        if not match:
+            self.send_error(404)
+            return
+        body = package_tarball(int(match[1]))
+        self.send_response(200)
+        self.send_header("Content-Type", "application/octet-stream")
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Cache-Control", "public, max-age=86400")
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        """Keeps the requests out of the report."""
+
+
+def start_registry():
+    """Serves until the process exits. Returns the URL."""
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.server_port}"

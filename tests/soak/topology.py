@@ -1,0 +1,201 @@
+"""The cluster under the soak test: two shards with a replica each, two mounts, and the events that disturb them.
+
+The nodes of shard 1 are never restarted, since a restart would hide a leak; they fail over by handover and by SIGSTOP. The
+nodes of shard 2 are killed and replaced.
+"""
+import contextlib
+import itertools
+import os
+import random
+import shutil
+import sys
+import types
+from pathlib import Path
+from typing import NamedTuple
+
+sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("coherence", "rpc")]
+from faults import Faults
+from rig import BIN, PASSWORD, await_for
+from shards import ClusterRig
+from stranger import Stranger
+
+__all__ = ["BIN", "PASSWORD", "CacheCluster", "Events", "connect"]
+
+SHARDS, MOUNTS = 2, 2
+DEFAULT_LEASE_S = 10
+SLOTS, RANGE_SLOTS = 16384, 1024
+INFO_TIMEOUT_S = 0.5
+
+
+def connect(address, timeout_s):
+    client = Stranger(f"kv://{address}", timeout_s)
+    client.call("hello", {"password": PASSWORD})
+    return client
+
+
+class CacheCluster(ClusterRig):
+    def __init__(self, store_bytes, with_proxy):
+        super().__init__(types.SimpleNamespace(mounts=MOUNTS, lease=DEFAULT_LEASE_S, replicas=1, shards=SHARDS, proxy=False))
+        self.shard_bytes, self.with_proxy = store_bytes // SHARDS, with_proxy
+        self.node_options = ["--maxmemory", str(self.shard_bytes), "--maxmemory-policy", "allkeys-lru"]
+
+    def users_option(self):
+        """The rig appends the result to the command line of each node, and of the proxy."""
+        return self.node_options
+
+    def start_nodes(self):
+        super().start_nodes()
+        if self.with_proxy:
+            node_options, self.node_options = self.node_options, []
+            self.start_proxy()
+            self.node_options = node_options
+
+    def address_for(self, namespace):
+        """Only key clients use the proxy."""
+        return self.direct()
+
+    def pids(self):
+        """Of every daemon, by a name that survives a restart."""
+        pids = {f"node {node.number}": node.process.pid for node in self.all_nodes()}
+        for mount in self.mounts:
+            pid = pids[f"mount {mount.name}"] = mount.process.pid
+            with contextlib.suppress(OSError):
+                for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+                    pids[f"watchdog {mount.name}"] = int(child)
+        return {**pids, "proxy": self.proxy.pid} if self.proxy else pids
+
+    def measure_resources(self):
+        """{(daemon, resource): value}. A node that is down is left out."""
+        values = {}
+        for name, pid in self.pids().items():
+            with contextlib.suppress(OSError):
+                if pages := int(Path(f"/proc/{pid}/statm").read_text().split()[1]):
+                    values[name, "memory"] = pages * os.sysconf("SC_PAGESIZE")
+                    values[name, "descriptors"] = len(os.listdir(f"/proc/{pid}/fd"))
+        for node in self.all_nodes():
+            values[f"node {node.number}", "disk"] = disk_bytes(f"{self.folder}/data{node.number}")
+        return values
+
+    def primary_infos(self):
+        """The reply to `info` of each shard's primary. A shard that is failing over is left out."""
+        infos = {}
+        for number, shard in enumerate(self.shards):
+            for node in shard:
+                with contextlib.suppress(OSError, AssertionError, TypeError):  # TypeError: the connection was closed
+                    client = connect(node.address, INFO_TIMEOUT_S)
+                    with client.socket:
+                        info = {name: client.call("info", name)[name] for name in ("replication", "memory", "keyspace")}
+                    if info["replication"]["role"] == "primary":
+                        infos[number] = info
+        return list(infos.values())
+
+    def exited_daemons(self):
+        processes = self.processes() + [mount.process for mount in self.mounts]
+        return [f"{os.path.basename(each.args[0])} exited with status {each.returncode}" for each in processes
+                if each.poll() is not None]
+
+
+def disk_bytes(directory):
+    total = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total += os.lstat(os.path.join(parent, name)).st_blocks * 512
+    return total
+
+
+class Move(NamedTuple):
+    name: str
+    slots: str
+    source: int
+    target: int
+
+
+def other_shard(shard):
+    return shard % SHARDS + 1
+
+
+class Events:
+    """Each event returns a description once the cluster is healthy again, or raises SystemExit.
+
+    The programs' directories start evenly spread, and every move is reversed within its cycle. So each shard has the same
+    load in each third of a run, and its memory and disk use are comparable.
+    """
+
+    def __init__(self, cluster, directories, seed):
+        self.cluster, self.random, self.faults = cluster, random.Random(f"{seed} events"), Faults(cluster, (), seed)
+        self.cycle = (self.snapshot, self.move_directory, self.hand_over, self.move_back, self.kill_primary,
+                      self.snapshot, self.move_range, self.pause_primary, self.move_back, self.replace_replica)
+        self.range_starts = set(range(0, SLOTS, RANGE_SLOTS))  # of the ranges that contain none of the directories
+        self.last_move = None
+        moves = []
+        for number, name in enumerate(directories):
+            _, slot, _, shard, *_ = cluster.must("cluster", "locate", name).split()
+            owner = 1 + number % SHARDS
+            if int(shard) != owner:
+                self.move(Move(name, slot, int(shard), owner))
+            moves.append(Move(name, slot, owner, other_shard(owner)))
+            self.range_starts.discard(int(slot) // RANGE_SLOTS * RANGE_SLOTS)
+        self.directory_moves = itertools.cycle(self.random.sample(moves, len(moves)))
+
+    def select_shard(self, number):
+        self.cluster.nodes = self.cluster.shards[number - 1]
+
+    def command(self, node, *command):
+        text, succeeded = node.ask(*command)
+        if not succeeded:
+            raise SystemExit(f"kv {' '.join(command)} on node {node.number}: {text.strip()}")
+
+    def snapshot(self):
+        for node in self.cluster.all_nodes():
+            self.command(node, "snapshot")
+        return "snapshot on every node"
+
+    def move(self, move):
+        self.last_move = move
+        self.cluster.must("cluster", "move", "--to", str(move.target), move.slots)
+        return f"move of {move.name} to shard {move.target}"
+
+    def move_directory(self):
+        return self.move(next(self.directory_moves))
+
+    def move_range(self):
+        first = self.random.choice(sorted(self.range_starts))
+        slots, source = f"{first}-{first + RANGE_SLOTS - 1}", 1 + first * SHARDS // SLOTS
+        return self.move(Move(f"slots {slots}", slots, source, other_shard(source)))
+
+    def move_back(self):
+        return self.move(self.last_move._replace(source=self.last_move.target, target=self.last_move.source))
+
+    def hand_over(self):
+        self.select_shard(1)
+        self.command(self.cluster.primary(), "failover")
+        self.cluster.await_all_in_sync()
+        return "failover of shard 1 by handover"
+
+    def pause_primary(self):
+        self.select_shard(1)
+        self.faults.pause(None)
+        return "failover of shard 1 after SIGSTOP"
+
+    def kill_primary(self):
+        self.select_shard(2)
+        self.faults.primary(None)
+        return "failover of shard 2 after SIGKILL"
+
+    def replace_replica(self):
+        """An empty node joins the full shard by a full sync. It replaces the one node that runs no sentinel."""
+        self.select_shard(2)
+        primary, replica = self.cluster.nodes
+        if self.cluster.primary() is replica:
+            self.command(replica, "failover")
+            self.cluster.await_all_in_sync()
+        replica.kill()
+        shutil.rmtree(f"{self.cluster.folder}/data{replica.number}")
+        try:
+            await_for(lambda: primary.ask("forget", replica.address)[1], "the primary does not forget its dead replica")
+        finally:
+            replica.start()
+        self.cluster.must("cluster", "add", f"{primary.address},{replica.address}")
+        self.cluster.await_all_in_sync()
+        return "full sync of a new replica of shard 2"
