@@ -258,6 +258,7 @@ static void stat_begin(struct route *route)
 {
     struct router *router = route->router;
     const struct kv_request stat = {.op = KV_OP_STAT,
+                                    .node = kv_ref_id(ROOT_ID), /* a shard grants no lease for a key */
                                     .options = (route->request.options & KV_OPT_LEASE) |
                                                (router_in_cluster(router) ? KV_OPT_MAP : 0),
                                     .map_version = router->map->version};
