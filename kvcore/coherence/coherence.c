@@ -5,8 +5,19 @@
 #include "kvcore/base/error.h"
 #include "kvcore/coherence/changes.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/tree/node.h"
+#include "kvcore/tree/tree.h"
 
-enum { ASK_AT_ONCE_BYTES = 1 << 20 };
+enum {
+    ASK_AT_ONCE_BYTES = 1 << 20,
+    PATHS_MAX = 64,  /* hard links of an inode whose paths a write checks one by one */
+    ANY_SYMLINK = 0, /* as the directory of a pending entry: a symlink has changed, which may be on any path */
+};
+
+static struct member *member_of(struct lessee *lessee)
+{
+    return (struct member *)((char *)lessee - offsetof(struct member, lessee));
+}
 
 static int64_t now_of(const struct coherence *coherence) { return clock_mono_ms(coherence->clock); }
 
@@ -31,19 +42,46 @@ static void seal(struct coherence *coherence, struct member *member)
     coherence->messages++;
 }
 
-static void on_tell(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+static void add_recall(struct coherence *coherence, struct member *member, const struct kv_change *change)
 {
-    struct coherence *coherence = user;
-    struct member *member = (struct member *)((char *)lessee - offsetof(struct member, lessee));
-    if (coherence->gathering && member != coherence->current)
-        waits_for(&coherence->waits, &member->party, ticket, now_of(coherence));
-    if (!change)
-        return;
     if (recall_add(&member->changes, change) < 0)
         member->broken = true;
     else if (++member->change_count == RECALL_CHANGES_MAX)
         seal(coherence, member);
     enqueue(coherence, member);
+}
+
+/* Makes the reply to the running request wait for the lessee's acknowledgement. */
+static void await_ticket(void *user, struct lessee *lessee, uint64_t ticket)
+{
+    struct coherence *coherence = user;
+    waits_for(&coherence->waits, &member_of(lessee)->party, ticket, now_of(coherence));
+}
+
+/* The same, unless no request is running or the lessee has sent it. */
+static void await_ticket_of_other(void *user, struct lessee *lessee, uint64_t ticket)
+{
+    struct coherence *coherence = user;
+    if (coherence->gathering && member_of(lessee) != coherence->current)
+        await_ticket(coherence, lessee, ticket);
+}
+
+/* Lists the member as one that may show the old state of the entry being recalled, until it acknowledges `ticket`. */
+static void add_stale_member(struct coherence *coherence, struct member *member, uint64_t ticket)
+{
+    if (!member->stale_ticket)
+        SLIST_INSERT_HEAD(&coherence->stale_members, member, stale_list);
+    member->stale_ticket = ticket > member->stale_ticket ? ticket : member->stale_ticket;
+}
+
+static void on_tell(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+{
+    struct coherence *coherence = user;
+    await_ticket_of_other(coherence, lessee, ticket);
+    if (coherence->is_recalling_entry)
+        add_stale_member(coherence, member_of(lessee), ticket);
+    if (change)
+        add_recall(coherence, member_of(lessee), change);
 }
 
 int coherence_init(struct coherence *coherence, int64_t term_ms, uint64_t seed, struct clock *clock)
@@ -238,7 +276,114 @@ static void recall_below(struct coherence *coherence, uint64_t dir)
             on_tell(coherence, &member->lessee, &all, member->lessee.ticket);
 }
 
-void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect)
+/* The inode that the effect has linked under this one of its entries. NULL: the effect has removed the entry. */
+static const struct node *linked_inode(const struct tree *tree, const struct effect *effect,
+                                       const struct kv_change *entry)
+{
+    if (effect->kind != EFFECT_RENAME)
+        return effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK ? effect->ret_node : NULL;
+    if (entry->id == effect->to_dir && bytes_equal(entry->name, effect->to_name))
+        return effect->ret_node;
+    return effect->flags & EFFECT_EXCHANGE ? tree_find(tree, effect->ret_other) : NULL;
+}
+
+static void add_pending(struct coherence *coherence, struct member *member, uint64_t dir, struct bytes name,
+                        uint64_t ticket)
+{
+    if (!leases_add_pending(&coherence->leases, &member->lessee, dir, name, ticket))
+        member->broken = true;
+}
+
+/* Recalls a changed entry and its directory's listing, and records the entry as pending for each member that may still
+ * show its old state. `linked`: the entry's new inode, or NULL. */
+static void recall_entry(struct coherence *coherence, const struct kv_change *entry, const struct kv_change *listing,
+                         const struct node *linked, struct lessee *by)
+{
+    struct leases *leases = &coherence->leases;
+    struct member *member;
+    coherence->entry = *entry;
+    leases_each_pending(leases, entry->id, entry->name, await_ticket_of_other);
+    coherence->is_recalling_entry = true;
+    leases_recall(leases, entry, by, now_of(coherence));
+    leases_recall_except(leases, listing, by, is_entry_hidden, now_of(coherence));
+    coherence->is_recalling_entry = false;
+    if (coherence->unknown)
+        TAILQ_FOREACH(member, &coherence->members, list)
+            if (member->unknown && (!member->cover || cover_has(member->cover, entry->id)))
+                add_stale_member(coherence, member, member->lessee.ticket); /* never acknowledged: it leaves instead */
+    while ((member = SLIST_FIRST(&coherence->stale_members))) {
+        SLIST_REMOVE_HEAD(&coherence->stale_members, stale_list);
+        add_pending(coherence, member, entry->id, entry->name, member->stale_ticket);
+        if (linked && S_ISLNK(linked->mode))
+            add_pending(coherence, member, ANY_SYMLINK, bytes_of(""), member->stale_ticket);
+        member->stale_ticket = 0;
+    }
+    if (linked && by && leases_has_entry(leases, by, entry->id, entry->name) &&
+        !leases_mark_linker(leases, by, linked->id))
+        member_of(by)->broken = true;
+}
+
+/* A kernel updates the dentry of its own rename or create only when the calling process runs again, and the mount
+ * cannot observe that. So the mount is told to revalidate the name: it acknowledges that only when the kernel has
+ * released the directory's lock, or has invalidated all dentries (fsd/recalls.h). */
+static void revalidate_at_linkers(struct coherence *coherence, const struct node *node, const struct lessee *by)
+{
+    for (struct lessee *linker; (linker = leases_take_linker(&coherence->leases, node->id, by));)
+        for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
+            struct kv_change change = {.id = name->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(name)};
+            if (!leases_has_entry(&coherence->leases, linker, change.id, change.name))
+                continue;
+            add_pending(coherence, member_of(linker), change.id, change.name, linker->ticket);
+            on_tell(coherence, linker, &change, linker->ticket);
+        }
+}
+
+/* Is this the name that a link or rename has just given its inode? */
+static bool is_new_name(const struct effect *effect, const struct dentry *name)
+{
+    if (effect->kind == EFFECT_RENAME)
+        return name->dir->id == effect->to_dir && bytes_equal(dentry_name(name), effect->to_name);
+    return effect->kind == EFFECT_LINK && name->dir->id == effect->dir && bytes_equal(dentry_name(name), effect->name);
+}
+
+/* Waits for the pending entries on every path from the root to a changed inode. The writer's own pending entries count
+ * too: its kernel may have looked up the new name and still have the old listing. */
+static void await_paths(struct coherence *coherence, const struct effect *effect, const struct node *node,
+                        const struct lessee *by)
+{
+    unsigned paths = 0;
+    revalidate_at_linkers(coherence, node, by);
+    for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
+        if (++paths > PATHS_MAX) {
+            coherence_await_all(coherence);
+            return;
+        }
+        if (is_new_name(effect, name)) /* recall_entry waits for that one */
+            continue;
+        for (const struct dentry *step = name; step && step->dir; step = node_first_dentry(step->dir)) {
+            revalidate_at_linkers(coherence, step->dir, by);
+            leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ticket);
+        }
+    }
+}
+
+/* Makes the reply wait until every member resolves the keys of the changed inodes to these inodes (coherence.h). */
+static void await_keys(struct coherence *coherence, const struct tree *tree, const struct effect *effect,
+                       const struct kv_change *changes, size_t count, const struct lessee *by)
+{
+    leases_each_pending(&coherence->leases, ANY_SYMLINK, bytes_of(""), await_ticket_of_other);
+    for (size_t i = 0; i < count; i++) {
+        if (kv_change_is_named(&changes[i]))
+            continue;
+        bool is_result = effect->ret_node && effect->ret_node->id == changes[i].id;
+        const struct node *node = is_result ? effect->ret_node : tree_find(tree, changes[i].id);
+        if (node)
+            await_paths(coherence, effect, node, by);
+    }
+}
+
+void coherence_effect(struct coherence *coherence, const struct tree *tree, struct member *by,
+                      const struct effect *effect)
 {
     struct kv_change changes[CHANGES_MAX];
     if (coherence->unknown && coherence->gathering) {
@@ -246,19 +391,21 @@ void coherence_effect(struct coherence *coherence, const struct member *by, cons
         footprint_add_effect(&changed, effect);
         wait_for_unknown(coherence, &changed);
     }
-    if (!coherence->leases.holder_count)
+    if (!coherence->leases.holder_count && !coherence->unknown)
         return;
     coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
     if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MOVED))
         recall_below(coherence, effect->ret_other);
-    const struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
+    struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
     size_t count = changes_of(effect, changes);
+    if (count && coherence->gathering && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))
+        await_keys(coherence, tree, effect, changes, count, lessee);
     for (size_t i = 0; i < count; i++) {
-        bool is_listing = i && changes[i - 1].kind == KV_CHANGE_ENTRY; /* each entry is followed by its directory */
-        if (is_listing)
-            coherence->entry = changes[i - 1];
-        leases_recall_except(&coherence->leases, &changes[i], lessee, is_listing ? is_entry_hidden : NULL,
-                             now_of(coherence));
+        const struct kv_change *change = &changes[i];
+        if (change->kind == KV_CHANGE_ENTRY) /* each entry is followed by its directory */
+            recall_entry(coherence, change, &changes[++i], linked_inode(tree, effect, change), lessee);
+        else
+            leases_recall(&coherence->leases, change, lessee, now_of(coherence));
     }
 }
 

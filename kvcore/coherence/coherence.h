@@ -12,6 +12,14 @@
  * recalls. If readers waited for each other's kernels, two that read one file at once would wait for ever, each with a
  * page locked that its own recall wants.
  *
+ * BY KEY. Recalling the written inode is not enough: after `mv t f`, a mount that has not acknowledged that recall
+ * still resolves f to the old inode, and would miss `set f`. So a changed entry stays pending for each member that its
+ * recall waits for (leases.h), and a write also waits for the pending entries on all paths from the root to the inodes
+ * that it changes. A symlink may be on any path, so every write waits for a pending symlink. The mount that made the
+ * change gets no recall, yet its kernel may lag as well; the first write by another session there makes it revalidate
+ * the name. Rejected: to let every write wait for all pending entries, by which one dead mount would stop all writers.
+ * kvfs(8), CONSISTENCY, lists the exceptions.
+ *
  * WHAT A MOUNT ADDS. A recall makes a kernel ask; it does not give the kernel the new attributes. The answer is from
  * after the change, but the kernel may drop that answer, and serve the program by what the inode had before. So a mount
  * lets an answer leave only where that does no harm, or when the inode has what the answer says (fsd/refresh.h). This
@@ -49,6 +57,7 @@
 struct clock;
 struct kv_fields;
 struct effect;
+struct tree;
 
 /* A session's part. Zeroed: the session has not asked for leases. */
 struct member {
@@ -66,6 +75,8 @@ struct member {
     struct buf messages; /* complete messages to send */
     int64_t heard_ms;
     bool to_tell;
+    uint64_t stale_ticket; /* the ticket that ends its old view of coherence.entry; 0: it is not in stale_members */
+    SLIST_ENTRY(member) stale_list;
     TAILQ_ENTRY(member) tell_list;
     TAILQ_ENTRY(member) list;
 };
@@ -98,6 +109,8 @@ struct coherence {
     struct grants grants;
     struct member_sight sight;
     struct kv_change entry; /* the name whose change is being recalled */
+    bool is_recalling_entry;
+    SLIST_HEAD(, member) stale_members; /* meanwhile: the members that may still show its old state */
     struct member_list members, to_tell;
     /* Fires when there are recalls to send outside of a request, since a node has expired. May be NULL. */
     void (*on_news)(struct coherence *coherence);
@@ -132,7 +145,8 @@ void coherence_hasten(struct coherence *coherence, struct member *member, int64_
  * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL, and
  * so may `request`, if nothing is to be granted. -ENOMEM: the request must not run. */
 int coherence_begin(struct coherence *coherence, struct member *member);
-void coherence_effect(struct coherence *coherence, const struct member *by, const struct effect *effect);
+void coherence_effect(struct coherence *coherence, const struct tree *tree, struct member *by,
+                      const struct effect *effect);
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply);
 
 /* The answer to a read will leave later, perhaps behind recalls of what it says. So it must not say that it is leased.

@@ -22,6 +22,8 @@ struct lease_holder {
     uint32_t lessee_next, lessee_previous;
     bool attributes;
     bool ended;
+    bool is_pending_entry; /* holds no leases: `node` is the entry_key of an entry that the lessee may still show */
+    bool is_linker;        /* see leases_mark_linker */
 };
 
 static_assert(sizeof(struct lease_holder) <= 60, "with its bucket a holder takes 64 bytes");
@@ -48,6 +50,11 @@ static uint64_t hash_of(const struct leases *leases, struct bytes name)
 {
     uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, leases->seed);
     return hash ? hash : 1;
+}
+
+static uint64_t entry_key(const struct leases *leases, uint64_t dir, struct bytes name)
+{
+    return hash_of(leases, name) + mix(dir);
 }
 
 /* --- holders --- */
@@ -172,6 +179,7 @@ static void holder_free(struct leases *leases, uint32_t index)
     holder->next = leases->free;
     leases->free = index;
     leases->holder_count--;
+    leases->pending_entries -= holder->is_pending_entry;
 }
 
 static void counted(struct leases *leases, struct lessee *lessee, int more)
@@ -237,7 +245,8 @@ void leases_each_node(const struct leases *leases, const struct lessee *lessee,
                       void (*on_node)(void *user, uint64_t id), void *user)
 {
     for (uint32_t index = lessee->first; index; index = at(leases, index)->lessee_next)
-        on_node(user, at(leases, index)->node);
+        if (!at(leases, index)->is_pending_entry)
+            on_node(user, at(leases, index)->node);
 }
 
 /* --- damping --- */
@@ -349,6 +358,64 @@ bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, 
     return holder_find(leases, lessee, id);
 }
 
+bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name)
+{
+    uint32_t index = holder_find(leases, lessee, dir);
+    return index && hash_set_has(at(leases, index)->names, hash_of(leases, name));
+}
+
+/* --- entries that a lessee may still show in their old state --- */
+
+bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, uint64_t ticket)
+{
+    uint64_t key = entry_key(leases, dir, name);
+    uint32_t index = holder_find(leases, lessee, key);
+    if (!index && !(index = holder_new(leases, lessee, key)))
+        return false;
+    struct lease_holder *holder = at(leases, index);
+    leases->pending_entries += !holder->is_pending_entry;
+    holder->is_pending_entry = true;
+    holder->ticket = ticket > holder->ticket ? ticket : holder->ticket;
+    end_if_empty(leases, index);
+    return true;
+}
+
+void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes name,
+                         void (*on_pending)(void *user, struct lessee *lessee, uint64_t ticket))
+{
+    if (!leases->pending_entries)
+        return;
+    uint64_t key = entry_key(leases, dir, name);
+    for (uint32_t index = leases->buckets[mix(key) & (leases->bucket_count - 1)]; index;) {
+        const struct lease_holder *holder = at(leases, index);
+        struct lessee *lessee = leases->lessees[holder->lessee];
+        if (holder->node == key && holder->ticket > lessee->acknowledged)
+            on_pending(leases->user, lessee, holder->ticket);
+        index = holder->next;
+    }
+}
+
+bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t id)
+{
+    if (!leases_grant(leases, lessee, id, true, 0))
+        return false;
+    at(leases, holder_find(leases, lessee, id))->is_linker = true;
+    return true;
+}
+
+struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except)
+{
+    for (uint32_t index = leases->buckets[mix(id) & (leases->bucket_count - 1)]; index;) {
+        struct lease_holder *holder = at(leases, index);
+        if (holder->node == id && holder->is_linker && leases->lessees[holder->lessee] != except) {
+            holder->is_linker = false;
+            return leases->lessees[holder->lessee];
+        }
+        index = holder->next;
+    }
+    return NULL;
+}
+
 /* --- recalls --- */
 
 static void told(struct leases *leases, struct lease_holder *holder, const struct kv_change *change)
@@ -385,7 +452,7 @@ void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_re
 {
     for (uint32_t index = lessee->first, next; index; index = next) {
         next = at(leases, index)->lessee_next;
-        if (is_recalled(user, at(leases, index)->node) && !at(leases, index)->ended)
+        if (!at(leases, index)->ended && is_recalled(user, at(leases, index)->node))
             push_out(leases, index);
     }
 }

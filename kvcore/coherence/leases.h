@@ -18,6 +18,10 @@
  * bytes for each lease. If two names in a directory had the same hash (a chance of 2^-64 for a pair), the recall of one
  * would end the lease of the other unnoticed.
  *
+ * PENDING ENTRIES. Until a lessee has acknowledged the recall of a changed entry, it may resolve that name to the old
+ * inode. The table records such an entry as a holder without leases, under a hash of directory and name, and frees it
+ * with the acknowledgement. coherence.h explains which writes wait for it.
+ *
  * BOUND. At LEASES_MAX everything is recalled from the holder whose last grant is the oldest (KV_CHANGE_ALL).
  *
  * DAMPING. If a node or entry was recalled from a lessee LEASE_DAMP_RECALLS times within LEASE_DAMP_MS, the lessee gets
@@ -59,6 +63,7 @@ struct leases {
     uint64_t seed;
     struct lease_holder **slabs; /* all holders, by index; index 0 means none */
     uint32_t slab_count, holder_count, holder_top, free;
+    uint32_t pending_entries; /* how many of the holders are pending entries */
     uint32_t *buckets;
     uint32_t bucket_count; /* a power of two */
     uint32_t oldest, newest;
@@ -86,6 +91,19 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
 bool leases_has(const struct leases *leases, uint64_t id);
 /* Is the node among those of leases_each_node? */
 bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, uint64_t id);
+bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name);
+
+/* Records that the lessee may show the entry's old state until it acknowledges `ticket`. False: no memory. */
+bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, uint64_t ticket);
+/* Calls on_pending, with the table's `user`, for each lessee that has yet to acknowledge a change of the entry. */
+void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes name,
+                         void (*on_pending)(void *user, struct lessee *lessee, uint64_t ticket));
+
+/* Records that the lessee itself has linked the inode under a name that it had cached. The mark is stored with a lease
+ * of the inode, which this grants. False: no memory. */
+bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t id);
+/* Clears one such mark of the inode and returns its lessee. NULL: only `except`, which may be NULL, has one. */
+struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except);
 
 /* Calls on_node for each node of which the lessee may still show attributes or entries: it has a lease, or has not
  * acknowledged the recall. */

@@ -56,6 +56,7 @@ void waits_for(struct waits *waits, struct wait_party *party, uint64_t ticket, i
     struct wait *wait = waits->next;
     CHECK(wait);
     wait->since_ms = now_ms;
+    party->ticket_max = party->listed && party->ticket_max > ticket ? party->ticket_max : ticket;
     if (party->last && party->last->wait == wait) {
         party->last->ticket = ticket > party->last->ticket ? ticket : party->last->ticket;
         return;
@@ -79,7 +80,7 @@ void waits_for_all(struct waits *waits, const struct wait_party *but, int64_t no
     struct wait_party *party;
     TAILQ_FOREACH(party, &waits->parties, list)
         if (party != but && !party->apart)
-            waits_for(waits, party, TAILQ_LAST(&party->edges, wait_edges)->ticket, now_ms);
+            waits_for(waits, party, party->ticket_max, now_ms);
 }
 
 struct wait *waits_take(struct waits *waits)

@@ -23,6 +23,7 @@ TAILQ_HEAD(wait_edges, wait_edge);
 struct wait_party {
     struct wait_edges edges; /* waiting answers, the oldest first */
     struct wait_edge *last;  /* that of the running request */
+    uint64_t ticket_max;     /* the highest in `edges`; a later reply may wait for an earlier ticket */
     TAILQ_ENTRY(wait_party) list;
     bool listed; /* an answer waits for this party */
     bool apart;  /* waits_for_all leaves it out */

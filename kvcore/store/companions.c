@@ -48,7 +48,7 @@ int store_recall(struct store *store, const struct leaving *leaving, struct wait
     } else { /* to a cache it is as if the file were removed */
         unlink.name = name ? dentry_name(name) : bytes_of("-");
         footprint_add_effect(&changed, &unlink);
-        coherence_effect(coherence, NULL, &unlink);
+        coherence_effect(coherence, store->state.tree, NULL, &unlink);
     }
     coherence_await_all(coherence);
     struct wait *wait = coherence_fence(coherence, &changed);

@@ -90,7 +90,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exec->footprint.bounded)
         footprint_add_effect(&exec->footprint, effect);
     if (exec->store->coherence)
-        coherence_effect(exec->store->coherence, exec->session ? &exec->session->member : NULL, effect);
+        coherence_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->member : NULL, effect);
     if (exec->store->users)
         logins_after_effect(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)

@@ -9,11 +9,12 @@ A *world* is one thing that may have become of the calls so far. Its facts:
 
 A change is one moment: it happens, whole, at some time while its call runs. What a call SEES is judged fact by fact: it
 must have been so at some time while the call ran, or until a change whose own call had not returned when this one began.
-So nobody may see the old once a change has returned: that is what kvfs promises (kvcore/coherence/coherence.h), and no
-more: while a change is under way, one may see the new and another still the old. A path is found step by step, as on a
-local disk, so each step is a fact of its own. So are each attribute, and each token of a file: a read(2) that
-overlaps a write may see a part of it (POSIX promises no more, and a kernel shows its own write before it is done; search.py
-says what more it does while it writes).
+So no call may see the old state once a change has returned (kvfs(8), CONSISTENCY); while the change is in progress, one
+call may see the new state and a later one the old. That holds by key: when a change has returned, its path must lead to what
+it changed, even if the rename or create that made this path has not returned yet (`entries_used`).
+
+Each attribute and each token of a file is a separate fact: a read(2) that overlaps a write may see a part of it (POSIX
+promises no more, and a kernel shows its own write before it is done; search.py says what more it does while it writes).
 """
 import operator
 from typing import NamedTuple, Optional
@@ -87,6 +88,9 @@ class World:
 
     def after(self, call, changes):
         facts, past = self.facts.copy(), self.past.copy()
+        for entry in entries_used(self.facts, call, changes):
+            if entry in past:
+                past[entry] = frozenset((old, min(until, call.end)) for old, until in past[entry])
         for fact, value in changes.items():
             if fact in facts or isinstance(fact, tuple):
                 now, until = facts.get(fact), {}
@@ -120,6 +124,18 @@ class World:
                     facts.pop(fact, None)
                     past.pop(fact, None)
         return World(facts, past, self.done - {returned.number})
+
+
+def entries_used(facts, call, changes):
+    """The entries on each path of the call that currently leads to something that the call changes. A mount may have
+    resolved a path by an outdated entry instead; such a change is ordered before the rename, and confirms nothing."""
+    for path in (call.path, call.other):
+        entries, node = [], ROOT
+        for name in path:
+            entries.append((node, name))
+            node = facts.get(entries[-1])
+        if entries and (entries[-1] in changes or node in changes):
+            yield from entries
 
 
 def beside(old, now, value):

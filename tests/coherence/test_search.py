@@ -104,6 +104,32 @@ def a_path_leads_through_a_directory_that_has_moved():
     cannot_be(*made, call(6, 7, "read", "c/x", value=""))
 
 
+def a_write_is_seen_by_its_key_while_the_rename_to_that_key_is_in_progress():
+    made = call(0, 1, "set", "a", value="x"), call(0, 1, "set", "b", value="y"), call(2, 99, "rename", "b", "a")
+    renamed, write = call(3, 4, "read", "a", value="y"), call(5, 6, "set", "a", value="z")
+    can_be(*made, renamed, call(7, 8, "read", "a", value="x"))
+    can_be(*made, renamed, write, call(5, 8, "read", "a", value="x"), call(7, 8, "read", "a", value="z"))
+    cannot_be(*made, renamed, write, call(7, 8, "read", "a", value="x"))
+    cannot_be(*made, write, call(7, 8, "read", "a", value="x"))
+
+
+def a_write_is_seen_by_its_key_while_the_file_is_being_created():
+    made = call(0, 99, "create", "a"), call(5, 6, "write", "a", value="z")
+    cannot_be(*made, call(7, 8, "read", "a", error="ENOENT"))
+    cannot_be(*made, call(7, 8, "list", "", result=frozenset()))
+
+
+def a_change_is_seen_by_its_key_while_its_directory_is_being_renamed():
+    made = call(0, 1, "mkdir", "c"), call(2, 99, "rename", "c", "d"), call(5, 6, "create", "d/x")
+    cannot_be(*made, call(7, 8, "read", "d/x", error="ENOENT"))
+    can_be(*made, call(7, 8, "read", "c/x", value=""))
+
+
+def a_write_by_the_old_key_does_not_make_a_rename_visible():
+    made = call(0, 1, "set", "b", value="y"), call(2, 99, "rename", "b", "a"), call(3, 4, "read", "a", value="y")
+    can_be(*made, call(5, 6, "write", "b", value="z"), call(7, 8, "read", "a", error="ENOENT"))
+
+
 def a_directory_that_was_not_empty_for_a_moment_may_have_stayed():
     made = call(0, 1, "mkdir", "c"), call(0, 1, "set", "a", value="x"), call(3, 4, "rename", "a", "c/x")
     can_be(*made, call(5, 6, "unlink", "c/x"), call(2, 9, "rmdir", "c", error="ENOTEMPTY"))
