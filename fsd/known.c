@@ -1,6 +1,7 @@
 #include "fsd/known.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/id.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -160,6 +161,16 @@ void known_recall(struct known *known, uint64_t id)
     dir_drop(known, dir_find(known, id));
 }
 
+void known_recall_listing(struct known *known, uint64_t id)
+{
+    struct known_missed *missed = &known->missed[mix(id) & (KNOWN_MISSED - 1)];
+    if (id != ROOT_ID)
+        return;
+    known->is_root_listed = false;
+    if (missed->dir == id)
+        missed->count = 0;
+}
+
 /* --- requests and answers --- */
 
 struct known_ask known_ask(struct known *known, const struct kv_request *request)
@@ -174,6 +185,7 @@ struct known_ask known_ask(struct known *known, const struct kv_request *request
     if (request->op == KV_OP_READDIR) {
         ask.dir = request->node.id;
         ask.cookie = request->cookie;
+        known->is_root_listed |= ask.dir == ROOT_ID;
     }
     if (request->op == KV_OP_STAT && request->node.kind == KV_REF_NAME)
         ask.dir = request->node.id;
@@ -206,11 +218,12 @@ static bool is_listable(struct known *known, uint64_t dir)
     return attr_at(known, dir)->id == dir && attr_at(known, dir)->nlink != 1;
 }
 
-/* Have names that do not exist been asked for repeatedly in this directory? */
+/* Have names that do not exist been asked for repeatedly in this directory? The mount point takes more misses, because
+ * its listing makes every new top-level key depend on this mount. */
 static bool is_missed(struct known *known, uint64_t dir)
 {
     const struct known_missed *missed = &known->missed[mix(dir) & (KNOWN_MISSED - 1)];
-    return missed->dir == dir && missed->count > 1;
+    return missed->dir == dir && missed->count >= (dir == ROOT_ID ? KNOWN_ROOT_MISSES : 2);
 }
 
 static void name_missed(struct known *known, uint64_t dir)

@@ -35,6 +35,7 @@ enum {
     KNOWN_MISSED = 64,
     KNOWN_PAGE = 64,          /* names; the shortest page that the store gives */
     KNOWN_LISTED_MAX = 65536, /* names: a larger directory is not listed of our own accord */
+    KNOWN_ROOT_MISSES = 16,   /* lookups of missing names in the mount point before the daemon lists it */
 };
 
 /* A directory whose names are known, or are being listed. */
@@ -64,7 +65,8 @@ struct known {
     size_t name_count;
     uint64_t denied[KNOWN_DENIED]; /* hashes of names that we denied; the kernel does not remember such an answer */
     struct known_missed missed[KNOWN_MISSED];
-    uint64_t wanted; /* a directory to list further; 0: none */
+    uint64_t wanted;     /* a directory to list further; 0: none */
+    bool is_root_listed; /* a readdir of the mount point was sent since another session last changed its names */
 };
 
 /* What must be remembered of a request until its answer comes. */
@@ -86,6 +88,10 @@ void known_close(struct known *known);
 void known_trust(struct known *known, bool trusted);
 /* The server recalls something about this node, or an entry in it. */
 void known_recall(struct known *known, uint64_t id);
+/* The recall says that the directory's listing has changed; the kernel drops its copy. */
+void known_recall_listing(struct known *known, uint64_t id);
+/* May the daemon or the kernel have a listing of the mount point? If not, a traversal lease is enough (coherence.h). */
+static inline bool known_is_root_listed(const struct known *known) { return known->is_root_listed; }
 
 /* known_ask must be called for every request to the server, before it is sent, and known_answer for every answer,
  * errors too. */

@@ -43,7 +43,9 @@ void fs_ask_attr(fuse_req_t req, uint64_t id, const struct fs_question *question
         return;
     call->id = id;
     call->question = *question;
-    struct kv_request request = {.op = KV_OP_STAT, .node = kv_ref_id(id)};
+    bool only_traverses = id == ROOT_ID && call->fs->leased && !known_is_root_listed(&call->fs->known);
+    struct kv_request request = {
+        .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .node = kv_ref_id(id)};
     if (fs_submit(call, &request) && soon)
         fs_set_deadline(call, -ETIMEDOUT);
 }

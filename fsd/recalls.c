@@ -157,6 +157,8 @@ void recalls_take(struct recalls *recalls, const struct kv_recall *recall)
         const struct kv_change *change = &recall->changes[i];
         if (change->kind != KV_CHANGE_RIGHTS) /* rights leave the directory as it was */
             known_recall(&recalls->fs->known, change->id);
+        if (change->kind == KV_CHANGE_DATA)
+            known_recall_listing(&recalls->fs->known, change->id);
         if (!kv_change_is_named(change))
             refresh_recalled(&recalls->fs->refresh, change->id);
     }

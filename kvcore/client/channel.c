@@ -147,16 +147,19 @@ static int request_of(const struct pending *pending, struct decoder *decoder, st
     return message.error;
 }
 
-/* The option `split` is for a proxy. A node has no use for it, and an older one refuses it. */
+/* Removes the options that the peer may reject: `split` is for a proxy, and an older node does not know `traverse`. */
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending *pending)
 {
-    if (!(pending->options & KV_OPT_SPLIT) || channel->uplink.served.is_proxy)
+    const struct uplink *uplink = &channel->uplink;
+    uint64_t unsupported =
+        (uplink->served.is_proxy ? 0 : KV_OPT_SPLIT) | (uplink->takes_traverse ? 0 : KV_OPT_TRAVERSE);
+    if (!(pending->options & unsupported))
         return buf_append(&conn->out, pending->frame.data, pending->frame.len);
     struct decoder *decoder = decoder_new();
     struct kv_request request = {0};
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {
-        request.options &= ~KV_OPT_SPLIT;
+        request.options &= ~unsupported;
         rc = encode_request(&conn->out, pending->id, &request);
     }
     decoder_free(decoder);

@@ -40,6 +40,7 @@ struct welcome {
     bool resumed;     /* the node knew the session */
     bool restarted;   /* ... but has restarted since */
     bool takes_rounds;
+    bool takes_traverse;
 };
 
 /* Reads the answer to hello. `while_loading`: a node that loads its data serves us as well. */

@@ -259,9 +259,10 @@ static void stat_begin(struct route *route)
     struct router *router = route->router;
     const struct kv_request stat = {.op = KV_OP_STAT,
                                     .node = kv_ref_id(ROOT_ID), /* a shard grants no lease for a key */
-                                    .options = (route->request.options & KV_OPT_LEASE) |
+                                    .options = (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE)) |
                                                (router_in_cluster(router) ? KV_OPT_MAP : 0),
                                     .map_version = router->map->version};
+    route->request.options &= ~KV_OPT_TRAVERSE; /* a retry could reach a shard after a readdir that was sent later */
     if (lenient_add_parts(route, &stat, lacks_part))
         route_await_parts(route, on_stat, route->open ? router_now_ms(router) + ROOT_PATIENCE_MS : 1);
 }

@@ -143,6 +143,7 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->resumed = line->hello.wants_session && welcome->resumed;
     uplink->restarted = welcome->restarted;
     uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
+    uplink->takes_traverse = welcome->takes_traverse;
     if (uplink_stands_by(uplink))
         uplink_expect(uplink);
     uplink->events->on_up(uplink);

@@ -80,8 +80,27 @@ static void on_tell(void *user, struct lessee *lessee, const struct kv_change *c
     await_ticket_of_other(coherence, lessee, ticket);
     if (coherence->is_recalling_entry)
         add_stale_member(coherence, member_of(lessee), ticket);
+    if (!change)
+        return;
+    member_of(lessee)->required_ticket = ticket;
+    add_recall(coherence, member_of(lessee), change);
+}
+
+static void on_advise(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+{
+    struct coherence *coherence = user;
+    struct member *member = member_of(lessee);
+    if (coherence->gathering && member != coherence->current && !member->is_unresponsive)
+        waits_for(&coherence->waits, &member->advisory_party, ticket, now_of(coherence));
     if (change)
-        add_recall(coherence, member_of(lessee), change);
+        add_recall(coherence, member, change);
+}
+
+static int init_leases(struct coherence *coherence, struct leases *leases, uint64_t seed)
+{
+    int rc = leases_init(leases, seed, on_tell, coherence);
+    leases->advise = on_advise;
+    return rc;
 }
 
 int coherence_init(struct coherence *coherence, int64_t term_ms, uint64_t seed, struct clock *clock)
@@ -91,7 +110,7 @@ int coherence_init(struct coherence *coherence, int64_t term_ms, uint64_t seed, 
     TAILQ_INIT(&coherence->to_tell);
     waits_init(&coherence->waits);
     farewells_init(&coherence->farewells);
-    return leases_init(&coherence->leases, seed, on_tell, coherence);
+    return init_leases(coherence, &coherence->leases, seed);
 }
 
 void coherence_close(struct coherence *coherence)
@@ -111,6 +130,7 @@ int coherence_join(struct coherence *coherence, struct member *member)
     if (rc < 0)
         return rc;
     waits_party_init(&member->party);
+    waits_party_init(&member->advisory_party);
     member->joined = true;
     member->heard_ms = now_of(coherence);
     TAILQ_INSERT_TAIL(&coherence->members, member, list);
@@ -136,6 +156,7 @@ static void take_out(struct coherence *coherence, struct member *member)
 {
     coherence->unknown -= member->unknown;
     waits_party_gone(&coherence->waits, &member->party);
+    waits_party_gone(&coherence->waits, &member->advisory_party);
     if (member->to_tell)
         TAILQ_REMOVE(&coherence->to_tell, member, tell_list);
     TAILQ_REMOVE(&coherence->members, member, list);
@@ -157,7 +178,7 @@ int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases)
 {
     const struct leases *old = &coherence->leases;
     struct leases leases;
-    int rc = leases_init(&leases, old->seed, on_tell, coherence);
+    int rc = init_leases(coherence, &leases, old->seed);
     if (rc < 0)
         return rc;
     leases.max = old->max;
@@ -355,7 +376,7 @@ static void await_paths(struct coherence *coherence, const struct effect *effect
     revalidate_at_linkers(coherence, node, by);
     for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
         if (++paths > PATHS_MAX) {
-            coherence_await_all(coherence);
+            coherence_await_visible(coherence);
             return;
         }
         if (is_new_name(effect, name)) /* recall_entry waits for that one */
@@ -483,6 +504,19 @@ static void grant_listing(struct coherence *coherence, const struct kv_request *
     }
 }
 
+/* A stat with the option `traverse` makes a directory's lease a traversal lease, and a listing ends that. */
+static void update_traversal(struct coherence *coherence, const struct kv_request *request,
+                             const struct kv_reply *reply)
+{
+    const struct lessee *lessee = &coherence->current->lessee;
+    if (reply->error || request->node.kind != KV_REF_ID)
+        return;
+    if (request->op == KV_OP_READDIR || request->op == KV_OP_LS)
+        leases_set_traversal(&coherence->leases, lessee, request->node.id, false);
+    else if (request->op == KV_OP_STAT && request->options & KV_OPT_TRAVERSE && S_ISDIR(reply->attr.mode))
+        leases_set_traversal(&coherence->leases, lessee, reply->attr.id, true);
+}
+
 static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
     bool asks = request->options & KV_OPT_LEASE;
@@ -547,8 +581,10 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
 {
     CHECK(coherence->gathering);
     coherence->gathering = false;
-    if (coherence->current && request)
+    if (coherence->current && request) {
         grant(coherence, request, reply);
+        update_traversal(coherence, request, reply);
+    }
     coherence->current = NULL;
     return waits_take(&coherence->waits);
 }
@@ -563,13 +599,27 @@ struct wait *coherence_fence(struct coherence *coherence, const struct footprint
     return waits_take(&coherence->waits);
 }
 
+static uint64_t newest_ticket(const struct member *member)
+{
+    return member->lessee.ticket - (member->change_count == 0);
+}
+
 void coherence_await_all(struct coherence *coherence)
 {
     struct member *member;
+    TAILQ_FOREACH(member, &coherence->members, list)
+        if (newest_ticket(member) > member->lessee.acknowledged)
+            await_ticket(coherence, &member->lessee, newest_ticket(member));
+}
+
+void coherence_await_visible(struct coherence *coherence)
+{
+    struct member *member;
     TAILQ_FOREACH(member, &coherence->members, list) {
-        uint64_t newest = member->lessee.ticket - (member->change_count == 0);
-        if (newest > member->lessee.acknowledged)
-            waits_for(&coherence->waits, &member->party, newest, now_of(coherence));
+        if (member->required_ticket > member->lessee.acknowledged)
+            await_ticket(coherence, &member->lessee, member->required_ticket);
+        if (newest_ticket(member) > member->lessee.acknowledged && !member->is_unresponsive)
+            waits_for(&coherence->waits, &member->advisory_party, newest_ticket(member), now_of(coherence));
     }
 }
 
@@ -598,7 +648,7 @@ struct wait *coherence_outstanding(struct coherence *coherence)
 {
     if (waits_prepare(&coherence->waits) < 0)
         return NULL; /* without memory to wait, the answer leaves too early */
-    coherence_await_all(coherence);
+    coherence_await_visible(coherence);
     return waits_take(&coherence->waits);
 }
 
@@ -654,6 +704,8 @@ int coherence_acknowledged(struct coherence *coherence, struct member *member, u
     if (!leases_acknowledged(&coherence->leases, &member->lessee, ticket))
         return -EINVAL;
     waits_acknowledged(&coherence->waits, &member->party, ticket);
+    waits_acknowledged(&coherence->waits, &member->advisory_party, ticket);
+    member->is_unresponsive = false;
     return 0;
 }
 
@@ -663,6 +715,10 @@ struct member *coherence_next_lost(struct coherence *coherence)
     struct member *member;
     waits_tick(&coherence->waits, now_ms, coherence->term_ms);
     TAILQ_FOREACH(member, &coherence->members, list) {
+        if (waits_since(&member->advisory_party, &since_ms) && now_ms - since_ms >= ADVISORY_TIMEOUT_MS) {
+            waits_party_gone(&coherence->waits, &member->advisory_party);
+            member->is_unresponsive = true;
+        }
         bool keeps_waiting =
             !member->unknown && waits_since(&member->party, &since_ms) && now_ms - since_ms >= coherence->term_ms;
         if (!member->broken && !keeps_waiting && now_ms - member->heard_ms < coherence->term_ms)

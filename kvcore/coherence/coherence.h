@@ -34,6 +34,12 @@
  * its caches by itself a tenth of a term earlier. So a holder that is stopped or cut off delays a writer by one term at
  * most.
  *
+ * MOUNT POINTS. Every path walk checks the permissions of the mount point, so every mount leases that directory, and a
+ * kernel cannot cache a mode without the times. A dead mount would thus delay each new top-level key by a term. So a
+ * mount that caches no listing of its mount point asks for a traversal lease (leases.h). A new or removed name recalls
+ * it as usual, but the reply waits only ADVISORY_TIMEOUT_MS, after which that mount may show old times and an old link
+ * count. Rejected: a short lease for the mount point, which would cost an active mount a request each second.
+ *
  * LEASES GRANTED by each answer (`grant` in coherence.c):
  *   stat and what makes nodes, by [directory, name]     the entry and the node
  *   the same by id, setattr                             the node
@@ -59,6 +65,8 @@ struct kv_fields;
 struct effect;
 struct tree;
 
+enum { ADVISORY_TIMEOUT_MS = 500 };
+
 /* A session's part. Zeroed: the session has not asked for leases. */
 struct member {
     bool joined;
@@ -67,6 +75,9 @@ struct member {
     const struct cover *cover; /* contains all nodes that it has leased; NULL: there is none; borrowed */
     struct lessee lessee;
     struct wait_party party;
+    struct wait_party advisory_party; /* replies that wait for it ADVISORY_TIMEOUT_MS at most */
+    uint64_t required_ticket;         /* of the newest recall that is not advisory */
+    bool is_unresponsive;           /* an advisory wait has timed out, and the member has acknowledged nothing since */
     struct farewell_party farewell; /* joined if the session lasts; stays until the session ends */
     bool listens;                   /* a message has come since it joined, so it can be asked */
     bool missed_root;               /* the root was recalled before it listened */
@@ -162,10 +173,12 @@ struct wait *coherence_fence(struct coherence *coherence, const struct footprint
 void coherence_await_all(struct coherence *coherence);
 /* The same, and until all members are back whose leases are unknown. */
 void coherence_await_everybody(struct coherence *coherence);
+/* As coherence_await_all, but advisory recalls are waited for only as long as a write would wait. */
+void coherence_await_visible(struct coherence *coherence);
 /* Recalls the root and all its entries from every member, whether or not it has such a lease. No answer waits. A
  * member that has only said hello is told when it is next heard. */
 void coherence_recall_root(struct coherence *coherence);
-/* As coherence_await_all, for a deferred answer. NULL: there is nothing to wait for. */
+/* As coherence_await_visible, for a deferred answer. NULL: there is nothing to wait for. */
 struct wait *coherence_outstanding(struct coherence *coherence);
 
 /* The next member with messages to send, which are moved to *ret_messages. NULL: none. -ENOMEM is noted as `broken`. */
@@ -197,7 +210,8 @@ struct member *coherence_next_lost(struct coherence *coherence);
 /* How often to call coherence_next_lost. */
 static inline int64_t coherence_period_ms(const struct coherence *coherence)
 {
-    return coherence->term_ms / 16 > 0 ? coherence->term_ms / 16 : 1;
+    int64_t period_ms = coherence->term_ms / 16 > 0 ? coherence->term_ms / 16 : 1;
+    return period_ms < ADVISORY_TIMEOUT_MS / 2 ? period_ms : ADVISORY_TIMEOUT_MS / 2;
 }
 
 void coherence_info(const struct coherence *coherence, struct kv_fields *fields);

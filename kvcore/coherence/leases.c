@@ -22,8 +22,10 @@ struct lease_holder {
     uint32_t lessee_next, lessee_previous;
     bool attributes;
     bool ended;
-    bool is_pending_entry; /* holds no leases: `node` is the entry_key of an entry that the lessee may still show */
-    bool is_linker;        /* see leases_mark_linker */
+    bool is_pending_entry;   /* holds no leases: `node` is the entry_key of an entry that the lessee may still show */
+    bool is_traversal;       /* the current or last lease of the attributes is a traversal lease */
+    bool was_recalled_fully; /* an unacknowledged recall is about more than an entry or a traversal lease's times */
+    bool is_linker;          /* see leases_mark_linker */
 };
 
 static_assert(sizeof(struct lease_holder) <= 60, "with its bucket a holder takes 64 bytes");
@@ -192,7 +194,7 @@ static void counted(struct leases *leases, struct lessee *lessee, int more)
 
 int leases_init(struct leases *leases, uint64_t seed, leases_tell *tell, void *user)
 {
-    *leases = (struct leases){.max = LEASES_MAX, .seed = seed, .tell = tell, .user = user};
+    *leases = (struct leases){.max = LEASES_MAX, .seed = seed, .tell = tell, .advise = tell, .user = user};
     leases->damp = calloc(DAMP_SLOTS, sizeof *leases->damp);
     if (leases->damp && buckets_resize(leases, BUCKETS_FIRST))
         return 0;
@@ -320,8 +322,16 @@ bool leases_grant(struct leases *leases, struct lessee *lessee, uint64_t id, boo
     struct lease_holder *holder = at(leases, index);
     counted(leases, lessee, !holder->attributes);
     leases->granted += !holder->attributes;
+    holder->is_traversal &= holder->attributes;
     holder->attributes = true;
     return true;
+}
+
+void leases_set_traversal(struct leases *leases, const struct lessee *lessee, uint64_t dir, bool is_traversal)
+{
+    uint32_t index = holder_find(leases, lessee, dir);
+    if (index)
+        at(leases, index)->is_traversal = is_traversal;
 }
 
 bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, bool always,
@@ -418,12 +428,34 @@ struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const stru
 
 /* --- recalls --- */
 
+/* Does the change outdate nothing but the times and link count of a directory that the lessee only traverses? */
+static bool is_advisory(const struct lease_holder *holder, const struct kv_change *change)
+{
+    return holder->is_traversal && change->kind == KV_CHANGE_DATA;
+}
+
 static void told(struct leases *leases, struct lease_holder *holder, const struct kv_change *change)
 {
     struct lessee *lessee = leases->lessees[holder->lessee];
+    holder->was_recalled_fully &= holder->ticket > lessee->acknowledged;
+    holder->was_recalled_fully |= !is_advisory(holder, change) && !kv_change_is_named(change);
     holder->ticket = lessee->ticket;
     leases->recalled++;
-    leases->tell(leases->user, lessee, change, holder->ticket);
+    (is_advisory(holder, change) ? leases->advise : leases->tell)(leases->user, lessee, change, holder->ticket);
+}
+
+/* Reports the holder's unacknowledged recall for a change that found no lease to end. For a traversal lease a change of
+ * an entry reports nothing: if that very entry was recalled, it is pending. */
+static void report_unacknowledged(struct leases *leases, const struct lease_holder *holder,
+                                  const struct kv_change *change)
+{
+    struct lessee *lessee = leases->lessees[holder->lessee];
+    if (holder->ticket <= lessee->acknowledged)
+        return;
+    if (!holder->is_traversal || holder->was_recalled_fully || change->kind == KV_CHANGE_ATTR)
+        leases->tell(leases->user, lessee, NULL, holder->ticket);
+    else if (is_advisory(holder, change))
+        leases->advise(leases->user, lessee, NULL, holder->ticket);
 }
 
 static void push_out(struct leases *leases, uint32_t index)
@@ -501,8 +533,8 @@ void leases_recall_except(struct leases *leases, const struct kv_change *change,
                 damp_count(leases, key_of(leases->lessees[holder->lessee], change->id, hash), now_ms);
             told(leases, holder, change);
             end_if_empty(leases, index);
-        } else if (holder->ticket > leases->lessees[holder->lessee]->acknowledged) {
-            leases->tell(leases->user, leases->lessees[holder->lessee], NULL, holder->ticket);
+        } else {
+            report_unacknowledged(leases, holder, change);
         }
     }
 }

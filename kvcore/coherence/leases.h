@@ -22,6 +22,10 @@
  * inode. The table records such an entry as a holder without leases, under a hash of directory and name, and frees it
  * with the acknowledgement. coherence.h explains which writes wait for it.
  *
+ * TRAVERSAL. A lessee may declare that it has a directory's attributes only to check the permissions of paths through
+ * it, and caches no listing. A new or removed name then outdates only the times and the link count, and that recall is
+ * reported to `advise` instead of `tell`.
+ *
  * BOUND. At LEASES_MAX everything is recalled from the holder whose last grant is the oldest (KV_CHANGE_ALL).
  *
  * DAMPING. If a node or entry was recalled from a lessee LEASE_DAMP_RECALLS times within LEASE_DAMP_MS, the lessee gets
@@ -57,6 +61,7 @@ struct leases {
     size_t count; /* number of leases */
     uint64_t granted, recalled, damped, pushed_out;
     uint64_t memory_bytes;
+    leases_tell *advise; /* reports the advisory recalls of traversal leases; leases_init sets it to `tell` */
     /* The fields below are private. */
     leases_tell *tell;
     void *user;
@@ -86,6 +91,8 @@ void leases_leave(struct leases *leases, struct lessee *lessee);
 bool leases_grant(struct leases *leases, struct lessee *lessee, uint64_t id, bool always, int64_t now_ms);
 bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, bool always,
                         int64_t now_ms);
+/* Makes the lessee's lease of the directory a traversal lease, or an ordinary one again. */
+void leases_set_traversal(struct leases *leases, const struct lessee *lessee, uint64_t dir, bool is_traversal);
 
 /* Does any lessee have a lease of this node's attributes? */
 bool leases_has(const struct leases *leases, uint64_t id);

@@ -90,7 +90,7 @@
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
     /* names */                                                                                                        \
-    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP, KV_OP_I, ATTR)                     \
+    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE, KV_OP_I, ATTR)   \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
     X(MKNOD, "mknod", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_RDEV | KV_OPT_LEASE, KV_OP_W, ATTR)                \
@@ -193,6 +193,7 @@
     X(MAP, "map", UINT, map_version)                                                                                   \
     X(SHARD, "shard", UINT32, shard)                                                                                   \
     X(CURSOR, "cursor", BYTES, after)                                                                                  \
+    X(TRAVERSE, "traverse", BOOL, op)                                                                                  \
     X(SPLIT, "split", BOOL, op)                                                                                        \
     X(USER, "user", BYTES, user)
 

@@ -344,6 +344,8 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "loading", store->loaded_percent);
     if (leases)
         fields_number(&fields, "lease_ms", (uint64_t)coherence->term_ms);
+    if (leases)
+        fields_number(&fields, "traverse", 1);
     add_shard(&fields, store);
     return fields_finish(&fields, exec->reply);
 }

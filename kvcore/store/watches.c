@@ -515,7 +515,7 @@ int exec_WATCH(struct exec *exec)
         return wait_for_news(exec, &question);
     /* Without `since` the answer tells of no change. */
     if (rc >= 0 && request->options & KV_OPT_SINCE && exec->store->coherence)
-        coherence_await_all(exec->store->coherence);
+        coherence_await_visible(exec->store->coherence);
     return rc < 0 ? rc : 0;
 }
 

@@ -3,16 +3,19 @@
 
 load ../lib
 load ../expect
+load ../shard
+load ../cluster
 
 setup() {
-    setup_kvfs
+    setup_nodes
     start_server --lease 60s
     SLOW=$T/slow FAST=$T/fast STOPPED=()
 }
 
 teardown() {
     resume_mounts
-    teardown_kvfs
+    umount_all
+    teardown_nodes
 }
 
 mount_leased() {
@@ -71,4 +74,56 @@ set_must_wait() {
     wait_until replies_waiting 0
     set_must_wait dir/current/file 1 "$FAST"
     wait "$renamer"
+}
+
+# check_dead_mount [DIRECTORY]: the mount has not listed its mount point. The timeout is a third of the lease.
+check_dead_mount() {
+    local prefix=${1:+$1/} name
+    kv set "${prefix}own/file" value
+    mount_leased "$KV_STORE${1:+/$1}" "$SLOW"
+    holds "$SLOW/own/file" value
+    mkdir "$SLOW/made1" "$SLOW/made2"
+    stop_mount "$SLOW"
+    for name in new{1..6} below/new; do kv --timeout 20 set "$prefix$name" value; done
+    kv --timeout 20 del "${prefix}new1"
+    resume_mounts
+    is "below made1 made2 new2 new3 new4 new5 new6 own" sh -c "ls '$SLOW' | xargs"
+}
+
+@test "a dead mount does not hold up new top-level keys" { check_dead_mount; }
+
+@test "... nor new keys in the directory that it has mounted" {
+    start_node a --lease 60s
+    KV_STORE=kv://$(address_of a)
+    check_dead_mount cache
+}
+
+@test "... nor on a cluster" {
+    is_long
+    start_cluster 3 0 --lease 60s
+    check_dead_mount
+}
+
+@test "a new top-level key waits for a stopped mount only while that has a listing of the root" {
+    kv set own/file value
+    mount_leased "$KV_STORE" "$SLOW"
+    is own ls "$SLOW"
+    stop_mount "$SLOW"
+    fails kv --timeout 1.5 set first value
+    resume_mounts
+    wait_until replies_waiting 0
+    holds "$SLOW/own/file" value
+    stop_mount "$SLOW"
+    kv --timeout 20 set second value
+    resume_mounts
+    is $'first\nown\nsecond' ls "$SLOW"
+}
+
+@test "a mount that responds shows the root's new link count at once" {
+    local i
+    mount_leased "$KV_STORE" "$FAST"
+    for i in {1..10}; do
+        kv mkdir "dir$i"
+        is $((2 + i)) stat -c %h "$FAST"
+    done
 }

@@ -258,6 +258,95 @@ TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_l
     assert_int_equal(acknowledge(&f.mount), 2);
 }
 
+/* The mount resolves own/file as a kernel does. */
+static void traverse_root(void)
+{
+    create_keys("own/file", "other/file");
+    assert_false(
+        waits(&f.mount, (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_TRAVERSE, .node = kv_ref_id(ROOT_ID)}));
+    lease(&f.mount, entry("", "own"));
+}
+
+/* Lets time pass in which no session is lost. Returns how many replies that releases. */
+static unsigned pass(int64_t ms)
+{
+    send_recalls();
+    f.now_ms += ms;
+    assert_null(coherence_next_lost(&f.coherence));
+    return take_replies();
+}
+
+TEST(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_true(set_waits("second"));
+    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_false(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS - 1), 0);
+    assert_int_equal(pass(1), 3);
+    assert_false(set_waits("third/file"));
+    assert_false(rename_waits(&f.client, key("first"), key("moved"), 0));
+    assert_null(coherence_outstanding(&f.coherence));
+}
+
+TEST(a_mount_that_responds_again_is_waited_for_again)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_int_equal(acknowledge(&f.mount), 0);
+    traverse_root();
+    assert_true(set_waits("second"));
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_traversal_lease_still_protects_names_and_permissions)
+{
+    const struct kv_request chmod = {.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .node = key(""), .mode = 0700};
+    traverse_root();
+    lease(&f.mount, entry("", "missing"));
+    assert_true(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_true(set_waits("missing"));
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("missing")}));
+    assert_true(waits(&f.client, chmod));
+    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_false(set_waits("second"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 4);
+}
+
+TEST(a_listing_ends_a_traversal_lease)
+{
+    traverse_root();
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)}));
+    assert_true(set_waits("new"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_traversal_lease_is_not_renewed_by_an_ordinary_stat)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_int_equal(acknowledge(&f.mount), 1);
+    lease(&f.mount, kv_ref_id(ROOT_ID));
+    assert_true(set_waits("second"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for)
+{
+    traverse_root();
+    lease(&f.mount, entry("", "missing"));
+    coherence_recall_root(&f.coherence);
+    assert_true(set_waits("missing"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
 #define CASE(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -274,6 +363,12 @@ int main(void)
         CASE(a_write_waits_for_the_writers_own_outdated_listing),
         CASE(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_it),
         CASE(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_last_write),
+        CASE(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root),
+        CASE(a_mount_that_responds_again_is_waited_for_again),
+        CASE(a_traversal_lease_still_protects_names_and_permissions),
+        CASE(a_listing_ends_a_traversal_lease),
+        CASE(a_traversal_lease_is_not_renewed_by_an_ordinary_stat),
+        CASE(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
