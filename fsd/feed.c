@@ -154,6 +154,8 @@ static void keep(void *user, uint64_t number, const struct kv_ref *nodes, size_t
         free(call);
 }
 
+static void on_inuse_query(void *user) { open_reporter_query(&((struct feed *)user)->reporter); }
+
 static void on_late(void *user, enum kv_op op, const struct kv_reply *reply) { feed_late(user, op, reply); }
 
 static void on_state(void *user, bool connected, const char *why)
@@ -183,6 +185,7 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
     options->on_recall = on_recall;
     options->on_restart = on_restart;
     options->on_gone = on_gone;
+    options->on_inuse_query = on_inuse_query;
     options->on_late = on_late;
     options->user = feed;
 }
@@ -220,9 +223,25 @@ static void on_told(void *user)
 
 static bool is_known(void *user, uint64_t id) { return fs_kernel_knows(((struct feed *)user)->fs, id); }
 
+static void send_inuse(void *user, const struct kv_request *report)
+{
+    struct feed *feed = user;
+    if (feed->client) {
+        (void)client_report_inuse(feed->client, report); /* the store keeps the previous report, and queries again */
+        return;
+    }
+    struct kv_call *call = calloc(1, sizeof *call);
+    if (!call)
+        return;
+    call->on_reply = on_kept;
+    if (backend_submit(feed->fs->backend, report, call))
+        free(call);
+}
+
 void feed_begin(struct feed *feed, uv_loop_t *loop)
 {
     struct fs *fs = feed->fs;
+    open_reporter_start(&feed->reporter, loop, fs->device->number, fs->part, send_inuse, feed);
     bool notifies = notifier_start(&feed->notifier, loop, fs->session, is_known, on_told, feed) == 0;
     if (!notifies)
         fs->backend->shared = true; /* without the notifier's thread the kernel has to ask again each time */
@@ -259,6 +278,7 @@ void feed_stop(struct feed *feed, void (*on_stopped)(void *user), void *user)
 
 void feed_end(struct feed *feed)
 {
+    open_reporter_stop(&feed->reporter);
     fs_told(feed->fs);
     refresh_end(&feed->fs->refresh);
     if (feed->hold_answers) {

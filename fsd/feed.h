@@ -11,6 +11,7 @@
 
 #include "fsd/guard.h"
 #include "fsd/notifier.h"
+#include "fsd/open_reporter.h"
 #include "fsd/recalls.h"
 #include "kvcore/client/client.h"
 
@@ -18,6 +19,7 @@ struct feed {
     struct fs *fs;
     struct notifier notifier;
     struct guard guard;
+    struct open_reporter reporter;
     /* Of an embedded store: */
     void (*hold_answers)(void *user, bool held);
     void *user;

@@ -130,6 +130,12 @@ static void on_late(struct local_watcher *watcher, enum kv_op op, const struct k
     feed_late(&kvfs->feed, op, reply);
 }
 
+static void on_inuse_query(struct local_watcher *watcher)
+{
+    struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
+    open_reporter_query(&kvfs->feed.reporter);
+}
+
 static void hold_answers(void *user, bool held) { local_hold_answers(((struct kvfs *)user)->local, held); }
 
 /* --- the kernel begins --- */
@@ -321,7 +327,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
             return rc;
         }
         feed_from_local(&kvfs->feed, &kvfs->fs, hold_answers, kvfs);
-        kvfs->watcher = (struct local_watcher){on_change, wants, on_late};
+        kvfs->watcher = (struct local_watcher){on_change, wants, on_late, on_inuse_query};
         local_watch(kvfs->local, &kvfs->watcher);
         *ret_backend = local_backend(kvfs->local);
         return 0;

@@ -35,7 +35,8 @@ static void unescape(char *text)
 
 /* A line of mountinfo. */
 struct entry {
-    char device[32], path[PATH_MAX], type[64], source[PATH_MAX];
+    unsigned id, parent_id;
+    char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
 };
 
 /* Takes the next valid line from the text. False: there is none. */
@@ -45,9 +46,11 @@ static bool next_entry(const char **text, struct entry *ret_entry)
         const char *line = *text, *dash = strstr(line, " - "), *end = strchr(line, '\n');
         *text = end ? end + 1 : NULL;
         if (!dash || (end && dash > end) ||
-            sscanf(line, "%*s %*s %31s %*s %4095s", ret_entry->device, ret_entry->path) != 2 ||
+            sscanf(line, "%u %u %31s %4095s %4095s", &ret_entry->id, &ret_entry->parent_id, ret_entry->device,
+                   ret_entry->root, ret_entry->path) != 5 ||
             sscanf(dash, " - %63s %4095s", ret_entry->type, ret_entry->source) != 2)
             continue;
+        unescape(ret_entry->root);
         unescape(ret_entry->path);
         unescape(ret_entry->source);
         return true;
@@ -124,6 +127,38 @@ bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size
     return false;
 }
 
+/* Reports the directory of `parent` on which `child` is mounted. */
+static void report_mount_point(const struct entry *parent, const struct entry *child,
+                               mounted_on_directory *on_directory, void *user)
+{
+    char path[2 * PATH_MAX];
+    size_t len = strcmp(parent->path, "/") == 0 ? 0 : strlen(parent->path);
+    if (strncmp(child->path, parent->path, len) != 0 || child->path[len] != '/' || !child->path[len + 1])
+        return;
+    snprintf(path, sizeof path, "%s%s", parent->root[1] ? parent->root : "", child->path + len);
+    on_directory(user, path);
+}
+
+void mounted_directories(const char *device, const char *mountinfo, mounted_on_directory *on_directory, void *user)
+{
+    struct entry entry;
+    struct buf found = {0};
+    for (const char *text = mountinfo; next_entry(&text, &entry);) {
+        if (strcmp(entry.device, device) != 0)
+            continue;
+        if (entry.root[0] == '/' && entry.root[1])
+            on_directory(user, entry.root);
+        (void)buf_append(&found, &entry, sizeof entry);
+    }
+    /* A second pass, since a mount may be listed before its parent. */
+    const struct entry *parents = (const struct entry *)(const void *)found.data;
+    while (found.len && next_entry(&mountinfo, &entry))
+        for (size_t i = 0; i < found.len / sizeof entry; i++)
+            if (parents[i].id == entry.parent_id)
+                report_mount_point(&parents[i], &entry, on_directory, user);
+    buf_close(&found);
+}
+
 /* The text of /proc/PID/mountinfo, empty if it cannot be read. The caller closes it. */
 static struct buf read_mountinfo(pid_t process)
 {
@@ -171,6 +206,13 @@ bool mounted_root_now(const char *store, char *ret_path, size_t path_bytes)
 bool mounted_now(const char *device, char *path, size_t path_bytes)
 {
     return search_now(mounted_follow, device, path, path_bytes);
+}
+
+void mounted_directories_now(pid_t process, const char *device, mounted_on_directory *on_directory, void *user)
+{
+    struct buf text = read_mountinfo(process);
+    mounted_directories(device, text.data, on_directory, user);
+    buf_close(&text);
 }
 
 /* The number of a process's mount namespace; 0: it cannot be seen. */

@@ -31,6 +31,13 @@ bool mounted_root_now(const char *store, char *ret_path, size_t path_bytes);
 bool mounted_device(const char *path, char *ret_device, size_t device_bytes);
 bool mounted_now(const char *device, char *path, size_t path_bytes);
 
+/* Calls on_directory for each path of this file system that is the source of a bind mount or has something mounted on
+ * it. The path begins at the file system's root, with a slash; the root itself is omitted. */
+typedef void mounted_on_directory(void *user, const char *path);
+void mounted_directories(const char *device, const char *mountinfo, mounted_on_directory *on_directory, void *user);
+/* The same for the mounts that a process sees now. */
+void mounted_directories_now(pid_t process, const char *device, mounted_on_directory *on_directory, void *user);
+
 /* A process in another mount namespace, such as a container's, where this store is mounted; 0: none can be seen. A copy
  * of the mount there keeps the daemon alive after an unmount here. */
 pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes);

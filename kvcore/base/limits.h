@@ -68,8 +68,9 @@
 #define FAREWELL_BYTES_MAX    (128u << 20) /* memory of such nodes that counts as free while mounts are asked */
 
 /* Inodes that mounts report as in use (kvcore/store/open_inodes.h) */
-#define OPEN_INODES_MAX       (1u << 14) /* in one mount's report */
-#define OPEN_INODES_TOTAL_MAX (1u << 20) /* in all reports together; further ids are ignored */
+#define OPEN_INODES_MAX           (1u << 14) /* in one mount's report */
+#define OPEN_INODES_TOTAL_MAX     (1u << 20) /* in all reports together; further ids are ignored */
+#define OPEN_INODES_KEY_BYTES_MAX (1u << 20) /* keys in one report, beyond which a mount adds no more */
 
 /* Sessions that outlive their connections (kvcore/store/sessions.h) */
 #define SESSIONS_MAX        65536

@@ -210,6 +210,8 @@ void channel_tell(struct channel *channel, const struct kv_request *request)
         conn_flush_soon(conn);
 }
 
+bool channel_has_leases(const struct channel *channel) { return channel->uplink.lease_ms; }
+
 void channel_recalled(struct channel *channel, uint64_t ticket)
 {
     const struct kv_request request = {.op = KV_OP_RECALLED, .ticket = ticket};
@@ -375,6 +377,10 @@ static void on_message(struct uplink *uplink, const struct message *message)
     }
     if (message->type == MESSAGE_NOTIFICATION && message->is_gone && channel->lease.term_ms) {
         channel->options.on_gone(channel->options.user, &message->gone);
+        return;
+    }
+    if (message->type == MESSAGE_NOTIFICATION && message->is_inuse_query && channel->options.on_inuse_query) {
+        channel->options.on_inuse_query(channel->options.user);
         return;
     }
     if (message->type != MESSAGE_RESPONSE) {

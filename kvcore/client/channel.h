@@ -44,6 +44,8 @@ bool channel_node(const struct channel *channel, struct address_node *ret_node);
 bool channel_lacks_primary(const struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
 
+/* Does the node at the other end grant leases? A proxy and a replica do not. */
+bool channel_has_leases(const struct channel *channel);
 /* Has an attempt to connect succeeded or failed? */
 bool channel_has_tried(const struct channel *channel);
 /* What client_await returns, after `timeout_ms`. */

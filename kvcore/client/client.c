@@ -124,6 +124,22 @@ void client_tell(struct client *client, const struct kv_request *request)
         router_tell(client->router, &rooted);
 }
 
+int client_report_inuse(struct client *client, const struct kv_request *report)
+{
+    const struct member *member;
+    client->inuse.len = 0;
+    int rc = buf_reserve(&client->inuse, report->node_count * sizeof *report->nodes);
+    client->reports_inuse = rc == 0;
+    for (size_t i = 0; rc == 0 && i < report->node_count; i++) {
+        struct kv_ref ref = report->nodes[i];
+        ref.id = root_swap(client->root, ref.id);
+        rc = buf_append(&client->inuse, &ref, sizeof ref);
+    }
+    TAILQ_FOREACH(member, &client->members, list)
+        member_report_inuse(member);
+    return rc;
+}
+
 void client_check_lease(struct client *client)
 {
     const struct member *member;
@@ -223,6 +239,7 @@ int client_route(struct client *client)
 static void client_discard(struct client *client)
 {
     router_free(client->router);
+    buf_close(&client->inuse);
     reply_copy_close(&client->answer);
     free(client->name);
     free(client);

@@ -93,6 +93,9 @@ struct client_options {
     /* These nodes have lost their last name. The caller must answer with a request KV_OP_KEEP that names those still in
      * use. Borrowed for the call. */
     void (*on_gone)(void *user, const struct kv_gone *gone);
+    /* A node is short of memory, and the caller should call client_report_inuse soon. Only a caller that has reported
+     * before is queried. May be NULL. */
+    void (*on_inuse_query)(void *user);
     /* The answer to a change has come after its call had ended (deadline, cancel). Borrowed for the call. May be
      * NULL. */
     void (*on_late)(void *user, enum kv_op op, const struct kv_reply *reply);
@@ -117,6 +120,10 @@ void client_recalled(struct client *client, uint64_t ticket);
 
 /* Sends a request that gets no answer, ahead of those that wait to be sent. Does nothing while disconnected. */
 void client_tell(struct client *client, const struct kv_request *request);
+
+/* Sends a request KV_OP_INUSE to every shard that grants leases, now and on each new connection, until the next call.
+ * The bytes of its keys are borrowed until then. -ENOMEM: nothing is sent, now or later. */
+int client_report_inuse(struct client *client, const struct kv_request *report);
 
 /* Ends the leases if their time is over. Call it before answering from a cache: the client's own timer may be late,
  * because the process was stopped or the machine is busy. */

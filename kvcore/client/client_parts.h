@@ -48,6 +48,9 @@ struct client {
     int64_t until_ms;          /* when the first trusted lease ends; 0: none is trusted */
     /* While the client is direct: the last recall and the last question, if they have no answer yet; else 0. */
     uint64_t open_ticket, open_question;
+    bool reports_inuse;
+    struct buf
+        inuse; /* the last report of client_report_inuse: one struct kv_ref, with the server's id, for each inode */
     bool given_up, closing, timer_closed;
     struct reply_copy answer; /* the reply that client_call returned */
     void (*on_closed)(void *user);
@@ -67,6 +70,8 @@ extern const struct router_ops members_router_ops;
 
 /* Makes the channel to the given address. */
 int members_seed(struct client *client);
+/* Sends the last report of client_report_inuse, if there is one. */
+void member_report_inuse(const struct member *member);
 void member_close(struct member *member);
 
 #endif

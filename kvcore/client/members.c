@@ -12,6 +12,16 @@ static bool wants_lease(const struct client *client)
     return client->options.on_lease && client->options.on_recall && client->options.on_gone;
 }
 
+void member_report_inuse(const struct member *member)
+{
+    const struct client *client = member->client;
+    const struct kv_request report = {.op = KV_OP_INUSE,
+                                      .nodes = (const struct kv_ref *)(const void *)client->inuse.data,
+                                      .node_count = client->inuse.len / sizeof(struct kv_ref)};
+    if (client->reports_inuse && !member->closing && channel_has_leases(member->channel))
+        channel_tell(member->channel, &report);
+}
+
 /* --- from direct to routed -------------------------------------------------------------------------------------- */
 
 /* Without memory the client stays direct, and its user sees the node's errors. */
@@ -48,6 +58,8 @@ static void on_identity(void *user, const struct identity *identity, bool is_new
     struct client *client = member->client;
     const struct router_claim claim = claim_of(identity);
     client->in_cluster = identity->cluster && !identity->is_proxy;
+    if (is_new) /* the node may have restarted, or taken over from another */
+        member_report_inuse(member);
     if (identity->is_proxy && (client->options.lasting || wants_lease(client)))
         begin_routing(client, ROUTER_NO_SHARD);
     else if (identity->cluster && !identity->is_proxy)
@@ -177,6 +189,13 @@ static void on_gone(void *user, const struct kv_gone *gone)
     client->options.on_gone(client->options.user, &shown);
 }
 
+static void on_inuse_query(void *user)
+{
+    const struct client_options *options = &((struct member *)user)->client->options;
+    if (options->on_inuse_query)
+        options->on_inuse_query(options->user);
+}
+
 /* What the user claims goes to this node, which passes over what it does not have; see also router_filter_claim. */
 static void on_restart(void *user)
 {
@@ -217,6 +236,7 @@ static int member_new(struct client *client, const struct address *address, stru
     options.client.on_recall = on_recall;
     options.client.on_restart = on_restart;
     options.client.on_gone = on_gone;
+    options.client.on_inuse_query = on_inuse_query;
     options.client.on_late = on_late;
     options.client.user = member;
     options.refusal = refusal;

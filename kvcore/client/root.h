@@ -20,8 +20,8 @@ static inline uint64_t root_swap(uint64_t root, uint64_t id)
     return id == ROOT_ID ? root : ROOT_ID;
 }
 
-/* A copy of the user's request with the server's ids. Borrows what the request borrows. Lists of nodes (release, keep,
- * claim) never name the root, which is not held. */
+/* A copy of the user's request with the server's ids. Borrows what the request borrows. Lists of nodes are not
+ * converted: release, keep and claim never name the root, and client_report_inuse converts its own. */
 struct kv_request root_request(uint64_t root, const struct kv_request *request);
 
 /* These turn the server's ids in a message into the user's. Attributes and changes are converted in place: they belong

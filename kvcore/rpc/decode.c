@@ -488,7 +488,7 @@ int message_decode(struct decoder *decoder, struct bytes frame, struct message *
     ret_message->id = id;
     ret_message->error = 0;
     ret_message->text[0] = 0;
-    ret_message->is_recall = ret_message->is_gone = false;
+    ret_message->is_recall = ret_message->is_gone = ret_message->is_inuse_query = false;
     if (type == MESSAGE_RESPONSE) {
         decoder->error = body[0];
         decoder->result = body[1];
@@ -500,6 +500,9 @@ int message_decode(struct decoder *decoder, struct bytes frame, struct message *
         ret_message->is_gone = true;
         ret_message->request = (struct kv_request){0};
         return read_gone(decoder, &body[1], &ret_message->gone);
+    } else if (notification && bytes_equal(method, bytes_of("inuse?"))) {
+        ret_message->is_inuse_query = true;
+        ret_message->request = (struct kv_request){0};
     } else {
         read_request(decoder, method, &body[1], ret_message);
     }

@@ -49,14 +49,15 @@ struct message {
     struct kv_recall recall;
     bool is_gone; /* a notification from the server: `gone` is set, not `request` */
     struct kv_gone gone;
-    int error; /* an invalid request, to be answered with this: -ENOSYS (unknown operation), -EINVAL, ... */
+    bool is_inuse_query; /* the notification `inuse?` from the server: `request` is not set */
+    int error;           /* an invalid request, to be answered with this: -ENOSYS (unknown operation), -EINVAL, ... */
     char text[ERROR_TEXT_BYTES]; /* why the request is invalid */
 };
 
 /* Is it a request or a notification that a client may send, valid or not? Only then does `request` count. */
 static inline bool message_asks(const struct message *message)
 {
-    return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_gone;
+    return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_gone && !message->is_inuse_query;
 }
 
 /* Decodes one whole message that frame_scan has accepted. 0: *ret_message is filled; an invalid request has its `error`

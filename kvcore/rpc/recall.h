@@ -1,9 +1,10 @@
-/* The two messages that a server sends unasked (docs/protocol.md, "Leases" and "Open files"): `recall` ends leases, and
- * `gone` asks whether nodes that have lost their last name are still in use.
+/* The notifications that a server sends (docs/protocol.md, "Leases", "Open files" and "Inodes in use"): `recall` ends
+ * leases, `gone` asks whether unlinked inodes are still in use, and `inuse?` asks which inodes eviction must spare.
  *
  *   [2, "recall", [ticket, change, change, ...]]       change: [id] | [id, true] | [id, name] |
  *                                                   [id, name, true] | [id, nil]
  *   [2, "gone", [number, id, id, ...]]
+ *   [2, "inuse?", []]
  */
 #ifndef KV_RPC_RECALL_H
 #define KV_RPC_RECALL_H

@@ -256,6 +256,13 @@ static bool wants(struct store_keeper *keeper, uint64_t id)
     return local->watcher && local->watcher->wants(local->watcher, id);
 }
 
+static void query_open_inodes(struct store_keeper *keeper)
+{
+    struct local *local = (struct local *)((char *)keeper - offsetof(struct local, keeper));
+    if (local->watcher)
+        local->watcher->on_inuse_query(local->watcher);
+}
+
 /* Listens on the socket by which `kv` reaches the store. The mount works without it, so a failure is only logged as a
  * warning. */
 static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
@@ -318,7 +325,7 @@ int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, 
     store_session_begin(&local->engine.store, &local->session);
     local->sink.on_effect = on_effect;
     store_add_sink(&local->engine.store, &local->sink);
-    local->keeper = (struct store_keeper){.wants = wants, .session = &local->session};
+    local->keeper = (struct store_keeper){wants, query_open_inodes, &local->session};
     local->engine.store.keeper = &local->keeper;
     *ret_local = local;
     return 0;

@@ -36,6 +36,9 @@ struct local_watcher {
     /* A change has happened although its call has ended without success: it was cancelled while waiting for the disk,
      * or the log has failed. Borrowed for the call. */
     void (*on_late)(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply);
+    /* Memory is short. The owner should submit KV_OP_INUSE soon, but not from this callback. Only an owner that has
+     * reported before is queried. */
+    void (*on_inuse_query)(struct local_watcher *watcher);
 };
 
 /* Borrows the watcher until local_close. */

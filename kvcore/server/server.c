@@ -52,7 +52,7 @@ struct server {
     struct kv_reply reply; /* scratch: each reply is encoded at once */
     uint32_t open_handles; /* number of peers and timers that have not closed yet */
     bool closing;
-    uv_timer_t session_timer; /* looks for lost sessions; runs while any session could be lost */
+    uv_timer_t session_timer; /* looks for lost sessions; runs while any could be lost, or a mount queried */
     uv_idle_t late_answers;   /* sends deferred answers and recalls; runs while any are ready */
     uv_timer_t ask_timer;     /* runs while there are nodes without a name to ask the mounts about */
     void (*on_closed)(void *user);
@@ -575,8 +575,9 @@ static void on_session_timer(uv_timer_t *timer)
         if (session->connection)
             conn_close(&((struct peer *)session->connection)->conn, -ETIMEDOUT);
     store_review_covers(server->store);
+    open_inodes_refresh(server->store);
     send_coherence(server);
-    if (!server->store->coherence && !sessions_any_away(&server->store->state.sessions))
+    if (!server->store->coherence && !server->store->keeper && !sessions_any_away(&server->store->state.sessions))
         uv_timer_stop(timer);
 }
 

@@ -71,7 +71,7 @@ int exec_INFO(struct exec *exec)
     fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
     fields_number(&fields, "keyspace.nodes", store->state.tree->node_count);
     fields_number(&fields, "keyspace.held", store->keepers.count);
-    fields_number(&fields, "keyspace.in_use", store->open_inodes.counts.count);
+    fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
     fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
     fields_number(&fields, "keyspace.expired", store->expired);
     fields_number(&fields, "keyspace.evicted", store->evicted);

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/warden.h"
+#include "kvcore/tree/key.h"
 
 enum { QUERY_INTERVAL_MS = 100, REFRESH_INTERVAL_MS = 2000 };
 
@@ -37,10 +38,31 @@ void open_inodes_refresh(struct store *store)
         query_if_due(store, REFRESH_INTERVAL_MS);
 }
 
-bool open_inodes_has(const struct store *store, uint64_t id) { return radix_find(&store->open_inodes.counts, id); }
-
-static int add_id(struct open_inodes *open, struct open_report *report, uint64_t id)
+bool open_inodes_has(const struct store *store, uint64_t id)
 {
+    if (radix_find(&store->open_inodes.counts, id))
+        return true;
+    if (!store->open_inodes.awaited || !store->state.sessions.expected)
+        return false;
+    const struct node *inode = tree_find(store->state.tree, id);
+    return inode && node_is_dir(inode);
+}
+
+static void set_awaited(struct open_inodes *open, struct open_report *report, bool awaited)
+{
+    open->awaited = open->awaited - report->awaited + awaited;
+    report->awaited = awaited;
+}
+
+void open_inodes_await(struct store *store, struct session *session)
+{
+    set_awaited(&store->open_inodes, &session->open_report, true);
+}
+
+static int add_id(struct store *store, struct open_report *report, uint64_t id)
+{
+    struct open_inodes *open = &store->open_inodes;
+    bool is_local = tree_find(store->state.tree, id);
     uintptr_t count = (uintptr_t)radix_find(&open->counts, id);
     int rc = buf_reserve(&report->ids, sizeof id);
     if (rc == 0)
@@ -48,6 +70,8 @@ static int add_id(struct open_inodes *open, struct open_report *report, uint64_t
     if (rc < 0)
         return rc;
     open->total++;
+    open->local += is_local;
+    report->local += is_local;
     return buf_append(&report->ids, &id, sizeof id);
 }
 
@@ -64,11 +88,14 @@ static void clear_ids(struct open_inodes *open, struct open_report *report)
         open->total--;
     }
     buf_close(&report->ids);
+    open->local -= report->local;
+    report->local = 0;
 }
 
 void open_inodes_end_session(struct store *store, struct session *session)
 {
     struct open_report *report = &session->open_report;
+    set_awaited(&store->open_inodes, report, false);
     if (!report->received)
         return;
     clear_ids(&store->open_inodes, report);
@@ -87,6 +114,21 @@ static bool may_report(const struct exec *exec, uint64_t id)
     return warden_right(exec->store, exec->session, inode, needed) >= needed;
 }
 
+/* The id that a report means; 0: none. A key must name a directory, without symlinks. */
+static uint64_t id_of(const struct exec *exec, const struct kv_ref *ref)
+{
+    if (ref->kind != KV_REF_KEY)
+        return ref->kind == KV_REF_ID ? ref->id : 0;
+    const struct node *dir = exec->tree->root;
+    struct bytes rest = ref->name, name;
+    if (key_check(rest, NULL) < 0)
+        return 0;
+    while (key_next(&rest, &name))
+        if (!(dir = tree_lookup(dir, name)) || !node_is_dir(dir))
+            return 0;
+    return dir->id;
+}
+
 int exec_INUSE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -97,14 +139,15 @@ int exec_INUSE(struct exec *exec)
     if (!session->member.joined && !(store->keeper && store->keeper->session == session))
         return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
     if (request->node_count > OPEN_INODES_MAX)
-        return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u ids", OPEN_INODES_MAX);
+        return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);
     if (!report->received)
         LIST_INSERT_HEAD(&open->reports, report, list);
     report->received = true;
+    set_awaited(open, report, false);
     clear_ids(open, report);
     for (size_t i = 0; i < request->node_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
-        const struct kv_ref *ref = &request->nodes[i];
-        int rc = ref->kind == KV_REF_ID && may_report(exec, ref->id) ? add_id(open, report, ref->id) : 0;
+        uint64_t id = id_of(exec, &request->nodes[i]);
+        int rc = id && may_report(exec, id) ? add_id(store, report, id) : 0;
         if (rc < 0)
             return rc;
     }

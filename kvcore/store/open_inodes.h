@@ -8,6 +8,7 @@
  * a mount repeats its last report on each new connection. Only sessions that have sent a report are queried, because
  * an older mount closes the connection on an unknown notification.
  *
+ * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
  * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
  */
 #ifndef KV_STORE_OPEN_INODES_H
@@ -24,7 +25,9 @@ struct store;
 /* A session's last report. Zeroed: the session has sent none. */
 struct open_report {
     bool received;
+    bool awaited;   /* the session is from before a restart or failover, and has not reported since */
     struct buf ids; /* one uint64_t for each inode */
+    size_t local;   /* how many of them this store had when the report arrived */
     LIST_ENTRY(open_report) list;
 };
 
@@ -33,7 +36,9 @@ struct open_inodes {
     struct mem mem;      /* separate from the tree's, so that a report never causes an eviction */
     struct radix counts; /* id -> how often the reports name it (as a pointer) */
     size_t total;        /* sum of the counts */
+    size_t local;        /* sum of the reports' `local`, for info, which clients add up over all shards */
     LIST_HEAD(, open_report) reports;
+    size_t awaited; /* number of reports whose flag `awaited` is set */
     bool has_queried;
     int64_t queried_ms;
 };
@@ -49,6 +54,9 @@ void open_inodes_refresh(struct store *store);
 /* By the mounts' last reports: is this directory open or a process's working directory, or this file open for writing?
  * Cheap enough for each eviction candidate. */
 bool open_inodes_has(const struct store *store, uint64_t id);
+
+/* The session had leases before a restart or failover, so it may use inodes that this store does not know of. */
+void open_inodes_await(struct store *store, struct session *session);
 
 /* Discards the session's report, if it has one. */
 void open_inodes_end_session(struct store *store, struct session *session);

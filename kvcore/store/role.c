@@ -34,6 +34,8 @@ static void expect(struct store *store, struct lasting *lasting)
     /* What this node has inherited is committed with the first record of its epoch. */
     lasting->covered_index = lasting->cached.bounded || lasting->locked.bounded ? store->state.index : 0;
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
+    if (lasting->expected && lasting->lease_ms)
+        open_inodes_await(store, session);
     /* Without memory for this, changes do not wait for the client's kernel. */
     if (store->coherence && lasting->expected && lasting->lease_ms)
         (void)coherence_expect(store->coherence, &session->member, &lasting->cached,

@@ -307,6 +307,24 @@ static void store_is_found_among_the_mounts(void **state)
     assert_true(mounted_store("kv://h:7400", mountinfo, path, sizeof path));
 }
 
+static void append_path(void *user, const char *path) { assert_int_equal(buf_printf(user, "%s;", path), 0); }
+
+static void bind_mount_sources_and_mount_points_are_found(void **state)
+{
+    (void)state;
+    struct buf paths = {0};
+    mounted_directories("0:43",
+                        "50 42 0:50 / /mnt/a/b rw - tmpfs none rw\n"
+                        "42 22 0:43 / /mnt rw - fuse.kvfs kv://h rw\n"
+                        "43 22 0:43 /with\\040space / rw - fuse.kvfs kv://h rw\n"
+                        "51 43 0:51 / /proc rw - proc proc rw\n"
+                        "52 42 0:52 / /mnt rw - tmpfs over-the-root rw\n"
+                        "53 22 0:53 /other /mnt2 rw - tmpfs none rw\n",
+                        append_path, &paths);
+    assert_string_equal(paths.data, "/with space;/a/b;/with space/proc;");
+    buf_close(&paths);
+}
+
 /* Two lists of a shard's nodes need not be the same. */
 static void a_shard_is_found_by_any_node_that_both_name(void **state)
 {
@@ -417,6 +435,7 @@ int main(void)
         cmocka_unit_test(sloppy_mount_passes_over_what_nobody_knows),
         cmocka_unit_test(help_needs_nothing_else),
         cmocka_unit_test(store_is_found_among_the_mounts),
+        cmocka_unit_test(bind_mount_sources_and_mount_points_are_found),
         cmocka_unit_test(a_shard_is_found_by_any_node_that_both_name),
         cmocka_unit_test(root_of_a_store_is_found_below_a_mount),
         cmocka_unit_test(kvfs_is_found_among_the_mounts),
