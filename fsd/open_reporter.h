@@ -1,7 +1,8 @@
 /* Responds to the store's queries for the inodes in use (kvcore/store/open_inodes.h), at a bounded cost.
  *
- *   idle ── query ──> scanning (worker thread) ── send the report ──> pausing ──> idle, or scanning if queried meanwhile
+ *   idle ── query ──> scanning (worker thread) ── send the report ──> pausing ──> idle
  *
+ * A query during a scan or a pause is served when the pause ends.
  * The pause is proportional to the scan's CPU time, so scans take at most about 3 % of one core on any host.
  */
 #ifndef KV_FSD_OPEN_REPORTER_H

@@ -135,7 +135,8 @@ uses_three() {
     start_node a --maxmemory 2M
     start_node b --maxmemory 2M --replica-of "$(address_of a)"
     wait_until in_sync a b
-    export KV_STORE=kv://$(address_of a),$(address_of b)
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    export KV_STORE
     mount_kvfs "$KV_STORE" "$M"
     mkdir "$M/d" "$M/e"
     start_program "cd $M/d"
