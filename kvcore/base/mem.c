@@ -9,8 +9,22 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+/* Counts a block whose size has changed from `before` to `after`. */
+static void count(struct mem *mem, size_t before, size_t after)
+{
+    if (mem->parent) {
+        mem = mem->parent;
+        CHECK(mem->retained >= before);
+        mem->retained += after - before;
+    }
+    CHECK(mem->used >= before);
+    mem->used += after - before;
+}
+
 static bool fails(struct mem *mem)
 {
+    if (mem->parent)
+        mem = mem->parent;
     if (mem->fail_after == 0)
         return false;
     if (mem->fail_after > 1) {
@@ -24,7 +38,7 @@ void *mem_alloc(struct mem *mem, size_t bytes)
 {
     void *block = fails(mem) ? NULL : malloc(bytes);
     if (block)
-        mem->used += malloc_usable_size(block);
+        count(mem, 0, malloc_usable_size(block));
     return block;
 }
 
@@ -32,7 +46,7 @@ void *mem_calloc(struct mem *mem, size_t bytes)
 {
     void *block = fails(mem) ? NULL : calloc(1, bytes);
     if (block)
-        mem->used += malloc_usable_size(block);
+        count(mem, 0, malloc_usable_size(block));
     return block;
 }
 
@@ -41,7 +55,7 @@ void *mem_realloc(struct mem *mem, void *block, size_t bytes)
     size_t before = malloc_usable_size(block);
     void *moved = fails(mem) ? NULL : realloc(block, bytes);
     if (moved)
-        mem->used += malloc_usable_size(moved) - before;
+        count(mem, before, malloc_usable_size(moved));
     return moved;
 }
 
@@ -69,8 +83,6 @@ void mem_free(struct mem *mem, void *block)
 {
     if (!block)
         return;
-    size_t bytes = malloc_usable_size(block);
-    CHECK(mem->used >= bytes);
-    mem->used -= bytes;
+    count(mem, malloc_usable_size(block), 0);
     free(block);
 }

@@ -1,6 +1,9 @@
 /* Counts the memory that a tree allocates, as the allocator rounds it up, so that `maxmemory` and `kv info` tell the
  * bytes really taken (used_memory of Redis counts the same way). One per tree, used by one thread.
  *
+ * A snapshot allocates through a struct mem of its own, whose `parent` is the tree's. The parent counts those bytes as
+ * `used` and also as `retained`, so that eviction can ignore memory that comes back when the snapshot ends.
+ *
  * A test sets fail_after to make the Nth allocation fail.
  */
 #ifndef KV_BASE_MEM_H
@@ -12,9 +15,12 @@
 enum { MEM_AHEAD_BYTES = 4 << 20 };
 
 struct mem {
-    size_t used;   /* bytes taken now */
+    size_t used; /* bytes taken now */
+    size_t
+        retained;  /* the part of `used` that only a snapshot needs: its buffers, and chunks that files have dropped */
     size_t shared; /* bytes saved by sharing: what more would be taken if each chunk had a copy for each reference */
     int64_t fail_after; /* 0: no failure; N: the Nth allocation from now fails, and all later ones */
+    struct mem *parent; /* not NULL: this is a snapshot's mem, and only the parent's fields are used; borrowed */
 };
 
 /* As malloc and calloc; NULL: no memory. */

@@ -16,8 +16,7 @@
 struct snapshot {
     struct tree *tree;
     struct snapshot_info info;
-    uint64_t used_before; /* by the tree, ... */
-    uint64_t used_first;  /* ... and by the snapshot when it began */
+    struct mem mem; /* for all memory of the snapshot; its parent is the tree's */
     struct blocks blocks;
     struct snapshot_file file;
     bool walked;
@@ -30,26 +29,26 @@ int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_i
 {
     if (tree->watcher)
         return -EBUSY;
-    uint64_t used = tree->mem.used, bytes_max = snapshot_bytes_max(tree, NULL);
-    struct snapshot *snapshot = mem_alloc(&tree->mem, sizeof *snapshot);
+    uint64_t bytes_max = snapshot_bytes_max(tree);
+    struct mem mem = {.parent = &tree->mem};
+    struct snapshot *snapshot = mem_alloc(&mem, sizeof *snapshot);
     if (!snapshot)
         return -ENOMEM;
     memset(snapshot, 0, sizeof *snapshot); /* calloc would return zeroed pages by page faults, which take 1 ms */
     snapshot->tree = tree;
-    snapshot->used_before = used;
+    snapshot->mem = mem;
     snapshot->info = *info;
     snapshot->info.nodes = tree->node_count;
     snapshot->info.bytes = 0;
     const struct snapshot_header header = {info->epoch, info->index, info->time_ns, tree->hash_seed, tree->node_count};
-    blocks_init(&snapshot->blocks, &tree->mem);
-    int rc = snapshot_file_init(&snapshot->file, disk, &tree->mem, &header, bytes_max);
+    blocks_init(&snapshot->blocks, &snapshot->mem);
+    int rc = snapshot_file_init(&snapshot->file, disk, &snapshot->mem, &header, bytes_max);
     if (rc == 0)
         rc = walk_start(&snapshot->walk, tree, &snapshot->blocks);
     if (rc < 0) {
         snapshot_end(snapshot);
         return rc;
     }
-    snapshot->used_first = tree->mem.used - used - snapshot->blocks.own_bytes;
     *ret_snapshot = snapshot;
     return 0;
 }
@@ -133,23 +132,19 @@ void snapshot_progress(const struct snapshot *snapshot, uint64_t *ret_done, uint
 
 uint64_t snapshot_waiting_bytes(struct snapshot *snapshot) { return blocks_waiting(&snapshot->blocks); }
 
-/* Not all memory that the snapshot refers to is extra: unchanged parts belong to the tree as well. So the cost is no
- * more than the growth of the tree's memory since the snapshot began. */
+/* The data that wait for the writer cost nothing as long as files still use them, and the snapshot's fixed buffers are
+ * no reason to wait. */
 uint64_t snapshot_cost_bytes(struct snapshot *snapshot)
 {
-    uint64_t used = snapshot->tree->mem.used, grown = used > snapshot->used_before ? used - snapshot->used_before : 0;
-    uint64_t refers = blocks_waiting(&snapshot->blocks) + snapshot->walk.kept_bytes;
-    return refers < grown ? refers : grown;
+    uint64_t retained = snapshot->tree->mem.retained;
+    uint64_t waiting = blocks_waiting(&snapshot->blocks) + snapshot->walk.kept_bytes;
+    return waiting < retained ? waiting : retained;
 }
 
-uint64_t snapshot_bytes_max(const struct tree *tree, const struct snapshot *current)
+uint64_t snapshot_bytes_max(const struct tree *tree)
 {
     enum { FIXED_BYTES = 384 << 10 }; /* slots, header and end, the last block */
-    uint64_t bytes = tree->mem.used + tree->mem.shared, other = 0;
-    if (current)
-        other =
-            current->used_first + current->blocks.own_bytes + current->blocks.shared_bytes + current->walk.kept_bytes;
-    bytes = bytes > other ? bytes - other : 0;
+    uint64_t bytes = tree->mem.used - tree->mem.retained + tree->mem.shared;
     return bytes + bytes / 32 + FIXED_BYTES;
 }
 
@@ -163,10 +158,10 @@ void snapshot_end(struct snapshot *snapshot)
 {
     if (!snapshot)
         return;
-    struct mem *mem = &snapshot->tree->mem;
+    struct mem mem = snapshot->mem;
     walk_stop(&snapshot->walk);
     blocks_close(&snapshot->blocks);
     snapshot_file_abandon(&snapshot->file);
-    snapshot_file_close(&snapshot->file, mem);
-    mem_free(mem, snapshot);
+    snapshot_file_close(&snapshot->file, &mem);
+    mem_free(&mem, snapshot);
 }

@@ -67,9 +67,9 @@ uint64_t snapshot_waiting_bytes(struct snapshot *snapshot);
  * delay the changes. */
 uint64_t snapshot_cost_bytes(struct snapshot *snapshot);
 
-/* ROOM ON THE DISK. The longest file that a snapshot of the tree as it is now may become, without notes. `current`: the
- * one under way, or NULL. It is about what the tree takes in memory: each node, name and chunk is longer there. */
-uint64_t snapshot_bytes_max(const struct tree *tree, const struct snapshot *current);
+/* ROOM ON THE DISK. The longest file that a snapshot of the tree as it is now may become, without notes. It is about
+ * what the tree takes in memory: each node, name and chunk is longer there. */
+uint64_t snapshot_bytes_max(const struct tree *tree);
 /* How many bytes of the file are encoded by now. */
 uint64_t snapshot_encoded_bytes(const struct snapshot *snapshot);
 /* How much room the file has taken on the disk by now. Either thread may call this. */

@@ -37,10 +37,8 @@ void blocks_init(struct blocks *blocks, struct mem *mem)
 
 static void release_chunks(struct blocks *blocks, struct block *block)
 {
-    for (size_t i = 0; i < block->piece_count; i++) {
-        blocks->shared_bytes -= block->pieces[i].chunk->capacity;
+    for (size_t i = 0; i < block->piece_count; i++)
         chunk_release(block->pieces[i].chunk, blocks->mem);
-    }
     block->piece_count = 0;
 }
 
@@ -49,7 +47,6 @@ static void free_block(struct blocks *blocks, struct block *block)
     if (!block)
         return;
     release_chunks(blocks, block);
-    blocks->own_bytes -= block->capacity;
     mem_free(blocks->mem, block->pieces);
     mem_free(blocks->mem, block->bytes);
     mem_free(blocks->mem, block);
@@ -150,7 +147,6 @@ static char *make_room(struct blocks *blocks, size_t bytes)
         char *grown = mem_realloc(blocks->mem, block->bytes, capacity);
         if (!grown)
             goto err_memory;
-        blocks->own_bytes += capacity - block->capacity;
         block->bytes = grown;
         block->capacity = capacity;
     }
@@ -216,7 +212,6 @@ static int add_piece(struct blocks *blocks, struct chunk *chunk)
         block->piece_capacity = capacity;
     }
     block->pieces[block->piece_count++] = (struct piece){block->len, chunk_share(chunk, blocks->mem)};
-    blocks->shared_bytes += chunk->capacity;
     block->length += chunk->length;
     return 0;
 }

@@ -52,10 +52,8 @@ struct blocks {
     bool noting;            /* notes are still being added, ... */
     struct block_list held; /* ... and the blocks of nodes wait here until the notes are complete */
     struct snapshot_counts counts;
-    uint64_t bytes;        /* size on disk of everything added so far */
-    uint64_t shared_bytes; /* capacity of the chunks that blocks refer to */
-    uint64_t own_bytes;    /* memory of the blocks themselves */
-    int error;             /* the snapshot has failed, and nothing more is added */
+    uint64_t bytes; /* size on disk of everything added so far */
+    int error;      /* the snapshot has failed, and nothing more is added */
     /* shared, guarded by the lock */
     pthread_mutex_t lock;
     struct block_list ready, used;

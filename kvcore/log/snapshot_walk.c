@@ -28,7 +28,7 @@ static int put_node(struct walk *walk, const struct node *node)
 /* Keeps a value as it is now, from chunk `number` on. */
 static int keep_value(struct walk *walk, const struct node *node, uint64_t number)
 {
-    struct mem *mem = &walk->tree->mem;
+    struct mem *mem = walk->blocks->mem;
     const struct rope *rope = &node_ext(node)->rope;
     struct kept_value *kept = mem_calloc(mem, sizeof *kept);
     if (!kept)
@@ -51,8 +51,8 @@ static void drop_kept(struct walk *walk)
     struct kept_value *kept = walk->kept;
     walk->kept = kept->next;
     walk->kept_bytes -= rope_stored_bytes(&kept->rope);
-    rope_close(&kept->rope, &walk->tree->mem);
-    mem_free(&walk->tree->mem, kept);
+    rope_close(&kept->rope, walk->blocks->mem);
+    mem_free(walk->blocks->mem, kept);
 }
 
 static bool is_behind(const struct walk *walk, uint64_t id)
@@ -69,7 +69,7 @@ static int save(struct walk *walk, const struct node *node)
 {
     int rc = put_node(walk, node);
     if (rc == 0)
-        rc = id_set_add(&walk->saved, &walk->tree->mem, node->id);
+        rc = id_set_add(&walk->saved, walk->blocks->mem, node->id);
     return rc == 0 && has_long_value(node) ? keep_value(walk, node, 0) : rc;
 }
 
@@ -95,7 +95,7 @@ static void before_arrival(struct tree_watcher *watcher, uint64_t id)
     struct walk *walk = (struct walk *)watcher;
     if (walk->blocks->error || is_newborn(walk, id) || is_behind(walk, id))
         return;
-    int rc = id_set_add(&walk->saved, &walk->tree->mem, id);
+    int rc = id_set_add(&walk->saved, walk->blocks->mem, id);
     if (rc < 0)
         blocks_break(walk->blocks, rc);
 }
@@ -113,7 +113,7 @@ static uint64_t step_kept(struct walk *walk)
     }
     if (blocks_put_chunk(walk->blocks, kept->id, kept->number, chunk) == 0) {
         walk->kept_bytes -= chunk->capacity;
-        int rc = rope_punch(&kept->rope, &walk->tree->mem, kept->number * CHUNK_BYTES, CHUNK_BYTES);
+        int rc = rope_punch(&kept->rope, walk->blocks->mem, kept->number * CHUNK_BYTES, CHUNK_BYTES);
         CHECK(rc == 0); /* a whole chunk is removed, which cannot fail */
     }
     kept->number++;
@@ -160,7 +160,7 @@ static void drop_passed_page(struct walk *walk, uint64_t id)
     uint64_t page = id / ID_SET_PAGE;
     if (page == walk->saved_page)
         return;
-    id_set_drop_page(&walk->saved, &walk->tree->mem, walk->saved_page * ID_SET_PAGE);
+    id_set_drop_page(&walk->saved, walk->blocks->mem, walk->saved_page * ID_SET_PAGE);
     walk->saved_page = page;
 }
 
@@ -220,6 +220,6 @@ void walk_stop(struct walk *walk)
         walk->tree->watcher = NULL;
     while (walk->kept)
         drop_kept(walk);
-    id_set_close(&walk->saved, &walk->tree->mem);
+    id_set_close(&walk->saved, walk->blocks->mem);
     walk->tree = NULL;
 }

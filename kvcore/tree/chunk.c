@@ -2,6 +2,12 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/tree/step.h"
+
+#include <malloc.h>
+
+/* Further pins count as references, which only overstates the memory that files use. */
+enum { PINS_MAX = (1 << 24) - 1 };
 
 /* jemalloc has no size class between 7/8 of a chunk and a whole one, so from here on a whole chunk costs no more. */
 enum { WHOLE_FROM_BYTES = CHUNK_BYTES / 8 * 7 - sizeof(struct chunk) };
@@ -43,21 +49,51 @@ struct chunk *chunk_copy(const struct chunk *chunk, struct mem *mem, size_t leng
     return copy;
 }
 
+size_t chunk_memory_bytes(const struct chunk *chunk)
+{
+    return malloc_usable_size((void *)chunk) + (chunk->capacity == CHUNK_BYTES ? malloc_usable_size(chunk->bytes) : 0);
+}
+
+size_t chunk_cost(size_t capacity)
+{
+    if (capacity > WHOLE_FROM_BYTES)
+        return step_up(sizeof(struct chunk)) + CHUNK_BYTES;
+    return capacity ? step_up(sizeof(struct chunk) + capacity) : 0;
+}
+
 struct chunk *chunk_share(struct chunk *chunk, struct mem *mem)
 {
-    chunk->references++;
-    mem->shared += chunk->capacity;
+    struct mem *tree_mem = mem->parent ? mem->parent : mem;
+    if (mem->parent && chunk->pins < PINS_MAX)
+        chunk->pins++;
+    else if (chunk->references++ > 0)
+        tree_mem->shared += chunk->capacity;
+    else
+        tree_mem->retained -= chunk_memory_bytes(chunk);
     return chunk;
+}
+
+static void drop_reference(struct chunk *chunk, struct mem *tree_mem)
+{
+    CHECK(chunk->references > 0);
+    if (--chunk->references > 0) {
+        CHECK(tree_mem->shared >= chunk->capacity);
+        tree_mem->shared -= chunk->capacity;
+    } else if (chunk->pins) {
+        tree_mem->retained += chunk_memory_bytes(chunk);
+    }
 }
 
 void chunk_release(struct chunk *chunk, struct mem *mem)
 {
-    CHECK(chunk->references > 0);
-    if (--chunk->references > 0) {
-        CHECK(mem->shared >= chunk->capacity);
-        mem->shared -= chunk->capacity;
-        return;
+    if (mem->parent && chunk->pins) {
+        chunk->pins--;
+    } else {
+        mem = mem->parent ? mem->parent : mem;
+        drop_reference(chunk, mem);
     }
+    if (chunk->references || chunk->pins)
+        return;
     if (chunk->capacity == CHUNK_BYTES)
         mem_free(mem, chunk->bytes);
     mem_free(mem, chunk);

@@ -17,9 +17,10 @@
 #include "kvcore/base/mem.h"
 
 struct chunk {
-    uint64_t references; /* ropes that use this chunk; with more than one it must not be changed */
-    uint32_t length;     /* bytes that are set */
-    uint32_t capacity;   /* bytes allocated */
+    uint64_t references : 40; /* by files */
+    uint64_t pins : 24;       /* references by a snapshot */
+    uint32_t length;          /* bytes that are set */
+    uint32_t capacity;        /* bytes allocated */
     char *bytes;
 };
 
@@ -30,12 +31,18 @@ struct chunk *chunk_new(struct mem *mem, size_t capacity);
 /* A new chunk with a copy of the first `length` bytes of `chunk`. */
 struct chunk *chunk_copy(const struct chunk *chunk, struct mem *mem, size_t length, size_t capacity);
 
-/* chunk_share adds a reference. chunk_release drops one, and frees the chunk with the last. mem->shared is the sum of
- * the capacities for all references but the first. */
+/* chunk_share adds a reference; through a snapshot's mem (mem.h) it adds a pin. chunk_release drops one, and frees the
+ * chunk with the last. The tree's mem->shared is the sum of the capacities for all references but the first, and its
+ * mem->retained includes the chunks that have only pins. */
 struct chunk *chunk_share(struct chunk *chunk, struct mem *mem);
 void chunk_release(struct chunk *chunk, struct mem *mem);
 
-static inline bool chunk_is_shared(const struct chunk *chunk) { return chunk->references > 1; }
+/* A shared chunk must not be changed. */
+static inline bool chunk_is_shared(const struct chunk *chunk) { return chunk->references > 1 || chunk->pins; }
+
+/* Memory that the chunk takes; memory that chunk_new would take for this capacity, 0 for none. */
+size_t chunk_memory_bytes(const struct chunk *chunk);
+size_t chunk_cost(size_t capacity);
 
 /* Writes `data` at `from`. CHECKs that the data fits and that the chunk is not shared. */
 void chunk_write(struct chunk *chunk, size_t from, struct bytes data);

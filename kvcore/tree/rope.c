@@ -450,16 +450,31 @@ uint64_t rope_write_cost(const struct rope *rope, uint64_t offset, uint64_t leng
     for (uint64_t number = offset / CHUNK_BYTES; number * CHUNK_BYTES < end; number++) {
         const struct chunk *chunk = chunk_at(rope, number);
         size_t room = room_for(rope, chunk, span_in(number, offset, end).to);
-        size_t held = chunk && !chunk_is_shared(chunk) ? chunk->capacity : 0;
-        cost += room > held ? room - held : 0;
+        size_t held = chunk && chunk->references == 1 ? chunk->capacity : 0;
+        cost += room > held ? chunk_cost(room) - chunk_cost(held) : 0;
     }
     return cost;
+}
+
+uint64_t rope_cost(uint64_t length)
+{
+    return length / CHUNK_BYTES * chunk_cost(CHUNK_BYTES) + chunk_cost(length % CHUNK_BYTES);
+}
+
+uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared)
+{
+    const struct chunk *chunk;
+    uint64_t bytes = 0;
+    for (uint64_t number = 0; (chunk = chunk_next(rope, number, &number)); number++)
+        if (with_shared || chunk->references == 1)
+            bytes += chunk_cost(chunk->capacity);
+    return bytes;
 }
 
 uint64_t rope_cut_cost(const struct rope *rope, uint64_t offset)
 {
     const struct chunk *chunk = chunk_at(rope, offset / CHUNK_BYTES);
-    return chunk && offset % CHUNK_BYTES && chunk_is_shared(chunk) ? chunk->length : 0;
+    return chunk && offset % CHUNK_BYTES && chunk->references > 1 ? chunk->length : 0;
 }
 
 int rope_copy(struct rope *rope, struct mem *mem, uint64_t offset, const struct rope *source, uint64_t source_offset,

@@ -60,7 +60,14 @@ int rope_seek(const struct rope *rope, uint64_t offset, bool hole, uint64_t *ret
 /* Memory that the value takes, as st_blocks shows it. A shared chunk counts in full. */
 static inline uint64_t rope_stored_bytes(const struct rope *rope) { return rope->stored; }
 
-/* Memory that a write of this range would add. 0: the range is stored already and not shared. */
+/* Memory that a new value of this length takes. */
+uint64_t rope_cost(uint64_t length);
+
+/* Memory of the chunks as the allocator rounds it. Chunks that other files share count only with `with_shared`. */
+uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared);
+
+/* Memory that a write of this range would add. 0: the range is stored already, and no other file shares it. A chunk
+ * that is copied because a snapshot has pinned it costs nothing: the old one becomes retained memory (mem.h). */
 uint64_t rope_write_cost(const struct rope *rope, uint64_t offset, uint64_t length);
 
 /* Memory that a truncate to `offset`, or a punch that begins or ends there, would add, since a shared chunk must be

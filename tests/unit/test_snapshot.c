@@ -115,11 +115,11 @@ static int run(struct rig *rig, struct snapshot *snapshot, unsigned changes_max)
 static int take(struct rig *rig, unsigned changes_max)
 {
     struct snapshot *snapshot;
-    uint64_t bytes_max = snapshot_bytes_max(rig->tree, NULL);
+    uint64_t bytes_max = snapshot_bytes_max(rig->tree);
     int rc = snapshot_start(rig->tree, rig->disk, &some_info, &snapshot);
     if (rc < 0)
         return rc;
-    assert_in_range(snapshot_bytes_max(rig->tree, snapshot), bytes_max, bytes_max + 10000);
+    assert_in_range(snapshot_bytes_max(rig->tree), bytes_max, bytes_max + 10000);
     rc = run(rig, snapshot, changes_max);
     assert_true(rc != 1 || snapshot_result(snapshot)->bytes <= bytes_max);
     snapshot_end(snapshot);
@@ -708,12 +708,12 @@ static void the_room_for_a_snapshot_is_known_ahead(void **state)
     assert_int_equal(take(&rig, 0), 1);
     /* One under way refers to what it has not written; that counts once. */
     struct snapshot *snapshot;
-    uint64_t before = snapshot_bytes_max(rig.tree, NULL);
+    uint64_t before = snapshot_bytes_max(rig.tree);
     assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
     apply(rig.tree, (struct effect){.kind = EFFECT_WRITE, .id = file, .value = bytes_make(value, 10)});
     assert_in_range(snapshot_cost_bytes(snapshot), CHUNK_BYTES, 3 << 20);
     snapshot_slice(snapshot, sizeof value * 20);
-    assert_in_range(snapshot_bytes_max(rig.tree, snapshot), before, before + (1 << 20));
+    assert_in_range(snapshot_bytes_max(rig.tree), before, before + (1 << 20));
     snapshot_end(snapshot);
     assert_int_equal(mem->shared, 100 * sizeof value - CHUNK_BYTES);
     rig_close(&rig);
