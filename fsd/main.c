@@ -124,6 +124,11 @@ static bool wants(struct local_watcher *watcher, uint64_t id)
     return inodes_hold(&kvfs->fs.inodes, id);
 }
 
+static bool knows(struct local_watcher *watcher, uint64_t id)
+{
+    return fs_kernel_knows(&((struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher)))->fs, id);
+}
+
 static void on_late(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply)
 {
     struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
@@ -327,7 +332,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
             return rc;
         }
         feed_from_local(&kvfs->feed, &kvfs->fs, hold_answers, kvfs);
-        kvfs->watcher = (struct local_watcher){on_change, wants, on_late, on_inuse_query};
+        kvfs->watcher = (struct local_watcher){on_change, wants, knows, on_late, on_inuse_query};
         local_watch(kvfs->local, &kvfs->watcher);
         *ret_backend = local_backend(kvfs->local);
         return 0;

@@ -36,6 +36,11 @@
 #define ACL_DEFAULT           "system.posix_acl_default"
 #define XATTR_TOTAL_BYTES_MAX 262144 /* names and values of one node together */
 
+/* Settings of a directory (kvcore/tree/dir_policy.h) */
+#define XATTR_EVICT        "user.kv.evict"
+#define XATTR_DEFAULT_TTL  "user.kv.default-ttl"
+#define DEFAULT_TTL_MS_MAX (36500ll * 86400 * 1000) /* 100 years; times end in 2262 */
+
 /* Wire */
 #define MESSAGE_BYTES_MAX (128u << 20) /* one request or reply */
 #define MESSAGE_DEPTH_MAX 8            /* nested arrays and maps in one message */

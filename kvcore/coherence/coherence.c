@@ -644,6 +644,17 @@ void coherence_recall_root(struct coherence *coherence)
     coherence->gathering = gathering;
 }
 
+bool coherence_recall_attributes(struct coherence *coherence, uint64_t id)
+{
+    bool gathering = coherence->gathering;
+    if (!leases_has(&coherence->leases, id))
+        return false;
+    coherence->gathering = false;
+    leases_recall(&coherence->leases, &(struct kv_change){.id = id, .kind = KV_CHANGE_ATTR}, NULL, now_of(coherence));
+    coherence->gathering = gathering;
+    return true;
+}
+
 struct wait *coherence_outstanding(struct coherence *coherence)
 {
     if (waits_prepare(&coherence->waits) < 0)

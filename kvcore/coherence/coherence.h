@@ -178,6 +178,9 @@ void coherence_await_visible(struct coherence *coherence);
 /* Recalls the root and all its entries from every member, whether or not it has such a lease. No answer waits. A
  * member that has only said hello is told when it is next heard. */
 void coherence_recall_root(struct coherence *coherence);
+/* Recalls the leases of an inode's attributes although nothing has changed, so that its next use causes a request. No
+ * reply waits. False: there was no such lease. */
+bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);
 /* As coherence_await_visible, for a deferred answer. NULL: there is nothing to wait for. */
 struct wait *coherence_outstanding(struct coherence *coherence);
 

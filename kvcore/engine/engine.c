@@ -75,6 +75,10 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     marks_note(&engine->marks, effect);
     if (effect->kind == EFFECT_ALIGN && engine->follower.member)
         watches_rename(&engine->watches, engine_history_id(engine));
+    if (effect->kind == EFFECT_CREATE && engine->store.follows) /* so that a promoted replica evicts the oldest first */
+        evict_born(&engine->store.evict, engine->store.state.tree, effect->ret_node);
+    if (effect->kind == EFFECT_DETACH && effect->flags & EFFECT_EVICTED)
+        set_expiry_timer(engine, 0);
     if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.follows)
         return;
     if (!uv_is_active((uv_handle_t *)&engine->expiry_timer) ||

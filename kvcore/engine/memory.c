@@ -36,11 +36,9 @@ static void tell_refused(struct memory *memory, int64_t now_ms)
     const struct store *store = memory->store;
     if (store->refused == memory->told_refused || (memory->told_ms && now_ms - memory->told_ms < MEMORY_TELL_AGAIN_MS))
         return;
-    log_warning(
-        "the store is full and refuses changes (%llu): it takes %llu of %llu bytes; delete keys, raise maxmemory, "
-        "or choose a maxmemory-policy",
-        (unsigned long long)(store->refused - memory->told_refused), (unsigned long long)store_used(store),
-        (unsigned long long)store->options.memory_bytes_max);
+    log_warning("the store is full and refuses changes (%llu): it takes %llu of %llu bytes; %s",
+                (unsigned long long)(store->refused - memory->told_refused), (unsigned long long)store_used(store),
+                (unsigned long long)store->options.memory_bytes_max, store->refused_advice);
     memory->told_refused = store->refused;
     memory->told_ms = now_ms;
 }

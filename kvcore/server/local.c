@@ -256,6 +256,16 @@ static bool wants(struct store_keeper *keeper, uint64_t id)
     return local->watcher && local->watcher->wants(local->watcher, id);
 }
 
+static bool is_cached(struct store_keeper *keeper, uint64_t id, bool recall)
+{
+    struct local_watcher *watcher = ((struct local *)((char *)keeper - offsetof(struct local, keeper)))->watcher;
+    if (!watcher || !watcher->knows(watcher, id))
+        return false;
+    if (recall)
+        watcher->on_change(watcher, &(struct kv_change){.id = id, .kind = KV_CHANGE_ATTR}, 1);
+    return true;
+}
+
 static void query_open_inodes(struct store_keeper *keeper)
 {
     struct local *local = (struct local *)((char *)keeper - offsetof(struct local, keeper));
@@ -325,7 +335,7 @@ int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, 
     store_session_begin(&local->engine.store, &local->session);
     local->sink.on_effect = on_effect;
     store_add_sink(&local->engine.store, &local->sink);
-    local->keeper = (struct store_keeper){wants, query_open_inodes, &local->session};
+    local->keeper = (struct store_keeper){wants, is_cached, query_open_inodes, &local->session};
     local->engine.store.keeper = &local->keeper;
     *ret_local = local;
     return 0;

@@ -33,6 +33,8 @@ struct local_watcher {
      * backend's session, as if the backend had unlinked it with the option `hold`, and must be released in the same
      * way. */
     bool (*wants)(struct local_watcher *watcher, uint64_t id);
+    /* Does the owner's kernel know the inode? */
+    bool (*knows)(struct local_watcher *watcher, uint64_t id);
     /* A change has happened although its call has ended without success: it was cancelled while waiting for the disk,
      * or the log has failed. Borrowed for the call. */
     void (*on_late)(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply);

@@ -1,5 +1,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/view.h"
+#include "kvcore/tree/dir_policy.h"
 
 int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferred_kind *kind)
 {
@@ -58,7 +59,7 @@ void exec_fill_attr(const struct exec *exec, const struct node *node, struct kv_
         .btime_ns = node->btime_ns,
         .rdev = device ? ext->rdev : 0,
         .expires_ns = expires ? ext->expires_ns + exec->store->timeline.ahead_ns : 0,
-        .plain = !ext || !ext->xattrs,
+        .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(node),
     };
     if (exec->user && node_is_dir(node))
         view_attr(exec, node, ret_attr);

@@ -69,6 +69,8 @@ enum { CARRY_LATER = 1 };
 
 /* Makes the answer CARRIED_LATER. Returns CARRY_LATER. */
 int carry_later(struct carried *carried, const char *why);
+/* Is there memory for the message's effects? -ENOSPC with a text. */
+int carry_admit(struct exec *exec);
 /* The words for an error that the running request has met. */
 struct bytes carry_reason(const struct exec *exec, int error);
 enum { CARRY_SAME_TIME_NS = 100000000 }; /* timelines that differ by less are taken for equal, so expiries stay exact */

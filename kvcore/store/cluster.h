@@ -34,6 +34,7 @@ struct cluster {
     struct {
         uint64_t move, run; /* whose stream is being received; 0: none */
         uint64_t position;  /* bytes of it so far */
+        uint64_t bytes;     /* memory that it has added to the tree */
     } import;
     bool is_swept; /* the tree has nothing but owned and arriving slots */
     uint64_t swept_cookie, swept_dir;

@@ -85,6 +85,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
     effect->found = NULL; /* the effect may have moved or freed the node */
+    eviction_note_effect(exec->store, effect, !exec->session);
     if (exec->tells_touched && exec->session)
         touched_effect(&exec->store->touched, effect);
     if (exec->footprint.bounded)
@@ -97,24 +98,4 @@ int exec_apply(struct exec *exec, struct effect *effect)
         if (sink->on_effect)
             sink->on_effect(sink, exec->session, effect);
     return 0;
-}
-
-int exec_admit(struct exec *exec, uint64_t more_bytes)
-{
-    uint64_t used = store_used(exec->store), max = exec->store->options.memory_bytes_max;
-    /* Missing parents and inherited ACLs can make a record much longer than its request. */
-    if (exec->effect_bytes > RECORD_BYTES_MAX / 2)
-        return kv_reply_fail(exec->reply, -E2BIG,
-                             "%s: the changes are too many for one request, and only the first keys were set; send "
-                             "fewer keys at a time",
-                             kv_op_info(exec->request->op)->name);
-    if (more_bytes <= max && used <= max - more_bytes)
-        return 0;
-    exec->store->refused++;
-    return kv_reply_fail(
-        exec->reply, -ENOSPC,
-        "%s: the store is full: it takes %llu of %llu bytes (maxmemory), and this needs up to %llu more; "
-        "delete keys, give it more memory (maxmemory, or the limit of its container), or choose a maxmemory-policy",
-        kv_op_info(exec->request->op)->name, (unsigned long long)used, (unsigned long long)max,
-        (unsigned long long)more_bytes);
 }

@@ -12,7 +12,6 @@ struct clearance {
     bool has_looked;    /* the decision rests on the tree, not on the request alone */
     bool may_lapse;     /* the removal of a node could change it, so it is made again right before the handler runs */
     bool is_past_gate;  /* this is that second time */
-    bool will_fail;     /* a ref leads nowhere, so no right was checked for it, and nothing may be evicted */
     bool is_passage;    /* the request's node is a directory of which the user sees only a part */
     bool is_on_the_way; /* it is a directory above what the user may write */
 };
@@ -33,6 +32,10 @@ struct exec {
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
     uint64_t effect_bytes;         /* about what its effects take in the record */
     struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
+    struct room_need need;         /* for eviction, if exec_admit fails */
+    uint64_t granted_bytes;        /* eviction has made room for so much */
+    int room_error;                /* `carry`: why there is no memory for the message; 0: there is */
+    bool is_admitted;              /* exec_admit has succeeded */
     bool changed;
     bool has_effects;   /* it has changed the tree, not only sessions */
     bool tells_touched; /* changed nodes are noted in store->touched */
@@ -83,8 +86,9 @@ int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_nod
 /* Removes the expired node of a place, if there is one, so that another node can have the name. */
 int exec_clear(struct exec *exec, struct tree_place *place);
 
-/* Makes the missing parent directories of the place, as mkdir -p does. */
-int exec_make_parents(struct exec *exec, struct tree_place *place);
+/* Memory for a new inode at this place, and for one of its missing parents. */
+uint64_t exec_create_cost(const struct exec *exec, const struct tree_place *place, uint32_t type, uint64_t value_len);
+uint64_t exec_parent_cost(const struct tree_place *place, size_t name_len);
 
 /* -ENOENT if a parent directory of the place is missing, else 0. */
 int exec_need_parent(const struct tree_place *place);
@@ -148,9 +152,17 @@ int store_check_role(const struct store *store, bool reads_replica, enum kv_op o
 
 /* --- room for a request (room.c) --- */
 
-/* Makes room in memory for the request: frees the nodes that are already gone, then evicts files, until there is enough
- * room or nothing left to evict. */
-void store_make_room(struct store *store, const struct kv_request *request);
+/* Is there memory for the request? A handler calls it with its whole need before its first effect, so that it can run
+ * again after an eviction (eviction.h). Later calls for the same request check only the size of its record. -ENOSPC;
+ * -E2BIG with a text. */
+int exec_admit(struct exec *exec, uint64_t bytes);
+/* The same for bytes that are added to an existing file. */
+int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes);
+/* Evicts for the need that exec_admit has noted. The request must have changed nothing, and pointers into the tree
+ * become invalid. Returns an error of eviction_make_room. */
+int exec_evict(struct exec *exec);
+/* Rejects the request for lack of memory, with a text. `cause`: an error of eviction_make_room. Returns -ENOSPC. */
+int exec_reject_full(struct exec *exec, int cause);
 /* Checks that there is room on the disk for the request's record, and in the session for its answer. Negative with a
  * text in the reply. */
 int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply);
@@ -166,6 +178,8 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind);
 /* Removes every name of a node, and everything in it if it is a directory, in the name of no session. `why` is
  * EFFECT_EXPIRED or EFFECT_EVICTED. */
 int exec_drop(struct exec *exec, struct node *node, enum effect_flag why);
+/* Removes one name by an UNLINK, RMDIR or DETACH with these flags. */
+int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags);
 /* Removes an expired node with all its names, and a directory with everything below it. */
 int exec_expire(struct exec *exec, struct node *node);
 /* Has everything in this directory expired? 0, or -ENOTEMPTY: no, or there is too much in it to tell in short time.
@@ -175,13 +189,6 @@ int exec_check_children_expired(const struct exec *exec, const struct node *dir)
 /* Applies an effect and tells the sinks. KV_READONLY: the store follows, so its changes come from the primary alone. */
 int exec_apply(struct exec *exec, struct effect *effect);
 
-/* Is there memory for this many more bytes? -ENOSPC with a text; -E2BIG if the request's record is full. */
-int exec_admit(struct exec *exec, uint64_t more_bytes);
-
-/* Is there memory for this write to a file? -ENOSPC with a text. Overwriting memory that belongs to this file alone is
- * always allowed, so that it works in a full store. */
-int exec_admit_write(struct exec *exec, const struct node *node, uint64_t offset, uint64_t length);
-
 /* KV_VERSION if the option if_version differs from the node's version. A missing node (NULL) has version 0. */
 int exec_check_version(struct exec *exec, const struct node *node);
 
@@ -190,10 +197,13 @@ int exec_set_at(struct exec *exec, struct tree_place *place, struct bytes value,
 
 /* Sets the time at which the node expires. The node may move in memory. */
 int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns);
+/* The expiry after a `set`. INT64_MAX: the request has no time to live, so the file gets its directory's default, or as
+ * in Redis loses the old expiry. */
+int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns);
 /* Lets the node expire in ttl_ms. A ttl of 0 or less removes the node at once. -EINVAL: out of range. */
 int exec_set_ttl(struct exec *exec, struct node *node, int64_t ttl_ms);
 
-/* Creates a node at an empty place. Owner and mode come from the request's options, or else from the parent. */
+/* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else from the parent. */
 int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint32_t default_mode, struct bytes value,
                 uint64_t rdev, struct node **ret_node);
 
@@ -229,14 +239,32 @@ int exec_remove(struct exec *exec, struct effect *effect);
 
 /* --- directories that go with their contents (exec_detach.c) --- */
 
-/* Removes a directory with everything in it. `flags`: EFFECT_EXPIRED, and EFFECT_HOLD if the request's session will
- * hold the directory. */
+/* Removes a directory with everything in it. `flags`: EFFECT_EXPIRED or EFFECT_EVICTED, and EFFECT_HOLD if the
+ * request's session will hold the directory. */
 int exec_detach(struct exec *exec, struct node *dir, uint32_t flags);
 /* Has this directory or one above it expired, or lost its name? Then the directory is empty for every request. */
 bool exec_is_gone(struct exec *exec, const struct node *dir);
 /* The time at which the node or a directory above it expires, whichever is first. INT64_MAX: never, or it has expired
  * already. */
 int64_t exec_expires_ns(const struct exec *exec, const struct node *node);
+
+/* --- settings and marks of directories (exec_policy.c) --- */
+
+/* Checks the value of a setting, and removes the white space around it. -ENOTDIR or -EINVAL with a text. */
+int exec_check_setting(struct exec *exec, const struct node *node, struct bytes name, struct bytes *value);
+/* Adds marks (enum dir_mark) to a directory. Without memory for them the directory counts as clutter (evict.h). */
+void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks);
+/* Call it when expiry or eviction has removed an entry of the directory. */
+void exec_mark_if_emptied(struct exec *exec, struct node *dir);
+
+/* The expiry time that user.kv.default-ttl gives this file now; INT64_MAX: none. */
+int64_t exec_default_expiry(const struct exec *exec, const struct node *file);
+/* The file was created, or its contents were replaced: gives it the default time to live, if one applies. The file may
+ * move in memory. */
+int exec_renew_ttl(struct exec *exec, struct node **file);
+/* The file has been renamed or linked: gives it the default time to live if it has no expiry, unless the same setting
+ * applied in the directory `from`, which may be NULL. The file may move in memory. */
+void exec_inherit_ttl(struct exec *exec, struct node **file, const struct node *from);
 
 /* --- modes and POSIX ACLs (exec_acl.c) --- */
 
@@ -248,6 +276,8 @@ int exec_drop_setid(struct exec *exec, struct node **node);
 
 /* Does a new node in this directory inherit a default ACL? Then no umask applies. */
 bool exec_inherits(const struct node *dir, uint32_t type);
+/* Memory of the ACLs that a new inode in this directory inherits. */
+uint64_t exec_inherited_cost(const struct node *dir, uint32_t type);
 /* Applies a CREATE in a directory with a default ACL. */
 int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_node);
 /* Call it before the mode changes: gives an access ACL, if the node has one, the same permissions. The node may

@@ -69,6 +69,14 @@ bool exec_inherits(const struct node *dir, uint32_t type)
     return type != S_IFLNK && has_acl(dir, ACL_DEFAULT, &acl);
 }
 
+uint64_t exec_inherited_cost(const struct node *dir, uint32_t type)
+{
+    struct bytes acl;
+    if (!has_acl(dir, ACL_DEFAULT, &acl))
+        return 0;
+    return node_ext_cost(NULL) + (type == S_IFDIR ? 2 : 1) * (acl.len + 2 * sizeof ACL_DEFAULT);
+}
+
 int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_node)
 {
     char access[ACL_BYTES_MAX];

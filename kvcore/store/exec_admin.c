@@ -67,6 +67,7 @@ int exec_INFO(struct exec *exec)
                   (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms) / 1000);
     fields_number(&fields, "server.index", state_version(&store->state, store->state.index));
     fields_number(&fields, "memory.used_bytes", store->state.tree->mem.used);
+    fields_number(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store));
     fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
     fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
     fields_number(&fields, "keyspace.nodes", store->state.tree->node_count);
@@ -75,6 +76,7 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
     fields_number(&fields, "keyspace.expired", store->expired);
     fields_number(&fields, "keyspace.evicted", store->evicted);
+    fields_number(&fields, "keyspace.evicted_dirs", store->evicted_dirs);
     fields_number(&fields, "keyspace.refused", store->refused);
     fields_number(&fields, "stats.sessions", store->session_count);
     fields_number(&fields, "stats.requests", store->requests);
@@ -120,7 +122,7 @@ int exec_STATFS(struct exec *exec)
 {
     /* About what a node costs with its names and a short value, to estimate how many more would fit. */
     enum { NODE_TYPICAL_BYTES = 256 };
-    uint64_t used = exec->tree->mem.used, max = exec->store->options.memory_bytes_max;
+    uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
     uint64_t left = used < max ? max - used : 0;
     struct store_backing *backing = exec->store->backing;
     uint64_t room = backing && backing->room ? backing->room(backing) : UINT64_MAX;

@@ -10,8 +10,6 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/parcel.h"
 
-enum { TREE_FACTOR = 3 }; /* a batch takes at most so many times its bytes in the tree */
-
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
@@ -41,6 +39,38 @@ struct bytes carry_reason(const struct exec *exec, int error)
     const char *text = exec->reply->error ? exec->reply->text : error_text(error);
     return bytes_of(strncmp(text, prefix, sizeof prefix - 1) == 0 ? text + sizeof prefix - 1 : text);
 }
+
+/* Removals in the batch are not subtracted, and overwrites count in full. */
+static uint64_t effects_cost(const struct carry *carry)
+{
+    struct effect effect;
+    uint64_t bytes = 0;
+    for (size_t at = 0; at < carry->effects.len && parcel_next(carry->effects, &at, &effect) == 0;) {
+        if (effect.kind == EFFECT_CREATE)
+            bytes += node_cost(effect.mode, effect.name.len, effect.value.len, false);
+        else if (effect.kind == EFFECT_LINK)
+            bytes += node_link_cost(effect.name.len);
+        else if (effect.kind == EFFECT_EXPIRE || effect.kind == EFFECT_SET_XATTR)
+            bytes += node_ext_cost(NULL) + effect.name.len + effect.value.len;
+        else
+            bytes += rope_cost(effect.value.len);
+    }
+    return bytes;
+}
+
+/* Evicts for the message before it changes anything, since `carry` cannot run twice. If that fails, carry_admit rejects
+ * the message when its memory is needed. */
+static void make_room(struct exec *exec, const struct carry *carry)
+{
+    uint64_t cost = effects_cost(carry), arriving = carry->kind == CARRY_FILE ? 0 : cost;
+    exec->need.growing_id = carry->kind == CARRY_FILE ? carry->id : 0;
+    exec->store->cluster.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
+    if (exec_admit(exec, cost) == -ENOSPC)
+        exec->room_error = exec_evict(exec);
+    exec->store->cluster.import.bytes -= arriving;
+}
+
+int carry_admit(struct exec *exec) { return exec->room_error ? exec_reject_full(exec, exec->room_error) : 0; }
 
 /* --- the stream --- */
 
@@ -108,7 +138,8 @@ static int import_batch(struct exec *exec, const struct carry *carry, struct car
     uint64_t *position = &exec->store->cluster.import.position;
     if (carry->position > *position)
         return -EPROTO;
-    int rc = exec_admit(exec, carry->effects.len * TREE_FACTOR);
+    uint64_t *arrived = &exec->store->cluster.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
+    int rc = carry_admit(exec);
     for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
         struct effect effect;
         rc = parcel_next(carry->effects, &at, &effect);
@@ -117,6 +148,8 @@ static int import_batch(struct exec *exec, const struct carry *carry, struct car
         if (rc == 0)
             *position = carry->position + at;
     }
+    uint64_t after = *arrived + exec->tree->mem.used - exec->tree->mem.retained;
+    *arrived = after > before ? after - before : 0;
     return rc;
 }
 
@@ -151,7 +184,7 @@ static int begin_import(struct exec *exec, const struct carry *carry, struct car
         return rc;
     cluster->import.move = carry->number;
     cluster->import.run = carry->run;
-    cluster->import.position = 0;
+    cluster->import.position = cluster->import.bytes = 0;
     return 0;
 }
 
@@ -199,6 +232,8 @@ int exec_CARRY(struct exec *exec)
         return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
     int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
     exec_renew(exec);
+    if (rc == 0)
+        make_room(exec, &carry);
     if (rc == 0 && carry.kind == CARRY_FILE)
         rc = exec_take(exec, &carry, &carried);
     else if (rc == 0 && carry.kind != CARRY_MAP)

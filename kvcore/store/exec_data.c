@@ -9,33 +9,30 @@ int exec_READ(struct exec *exec)
     return rc < 0 ? rc : exec_reply_value(exec, node, exec->request->offset, exec->request->length);
 }
 
-int exec_admit_write(struct exec *exec, const struct node *node, uint64_t offset, uint64_t length)
-{
-    uint64_t cost = tree_write_cost(node, offset, length);
-    return cost ? exec_admit(exec, cost) : 0;
-}
-
 int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct node *node;
     int rc = exec_file(exec, &request->node, &node);
     if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
+        rc = exec_admit_growth(exec, node, tree_write_cost(node, request->offset, request->value.len));
     if (rc == 0)
-        rc = exec_admit_write(exec, node, request->offset, request->value.len);
+        rc = exec_drop_setid(exec, &node);
     if (rc < 0)
         return rc;
     if (request->value.len) {
+        bool replaces = request->offset == 0 && node_size(node) > 0 && request->value.len >= node_size(node);
         struct effect effect = exec_effect(exec, EFFECT_WRITE);
         effect.id = node->id;
         effect.found = node;
         effect.offset = request->offset;
         effect.value = request->value;
         rc = exec_apply(exec, &effect);
+        node = effect.ret_node;
+        if (rc == 0 && replaces)
+            rc = exec_renew_ttl(exec, &node);
         if (rc < 0)
             return rc;
-        node = effect.ret_node;
     }
     exec_reply_uint(exec, node_size(node));
     return 0;
@@ -64,7 +61,7 @@ static struct effect allocation(const struct exec *exec, const struct node *node
         uint64_t stored = node_stored_bytes(node);
         effect = exec_effect(exec, EFFECT_TRUNCATE);
         effect.offset = grows ? end : size;
-        *ret_cost = request->length > stored ? request->length - stored : 0;
+        *ret_cost = request->length > stored ? rope_cost(request->length - stored) : 0;
     }
     return effect;
 }
@@ -75,8 +72,6 @@ int exec_FALLOCATE(struct exec *exec)
     struct node *node;
     uint64_t cost;
     int rc = exec_file(exec, &request->node, &node);
-    if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
     if (rc < 0)
         return rc;
     if (request->length == 0)
@@ -86,9 +81,11 @@ int exec_FALLOCATE(struct exec *exec)
     if (is_too_long(request->offset, request->length))
         return -EFBIG;
     struct effect effect = allocation(exec, node, &cost);
+    rc = exec_admit_growth(exec, node, cost);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &node);
     effect.id = node->id;
     effect.found = node;
-    rc = cost ? exec_admit(exec, cost) : 0;
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
@@ -127,17 +124,19 @@ static uint64_t copy_part(const struct kv_request *request, uint64_t length, uin
     return length;
 }
 
-static int copy(struct exec *exec, uint64_t target_id, uint64_t source_id, uint64_t length)
+static int copy(struct exec *exec, struct node *target, uint64_t source_id, uint64_t length)
 {
     const struct kv_request *request = exec->request;
     uint64_t cost;
     struct effect effect = exec_effect(exec, EFFECT_COPY);
-    effect.id = target_id;
+    effect.id = target->id;
     effect.offset = request->target_offset;
     effect.source = source_id;
     effect.source_offset = request->offset;
     effect.length = copy_part(request, length, &cost);
-    int rc = exec_admit(exec, cost);
+    int rc = exec_admit_growth(exec, target, cost);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &target);
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
@@ -155,11 +154,7 @@ int exec_COPY(struct exec *exec)
     struct node *target, *source;
     int rc = exec_file(exec, &request->target, &target);
     if (rc == 0)
-        rc = exec_drop_setid(exec, &target);
-    if (rc < 0)
-        return rc;
-    uint64_t target_id = target->id;
-    rc = exec_file(exec, &request->node, &source); /* this call may move the target in memory */
+        rc = exec_file(exec, &request->node, &source);
     if (rc < 0)
         return rc;
     uint64_t size = node_size(source), left = from < size ? size - from : 0;
@@ -170,9 +165,9 @@ int exec_COPY(struct exec *exec)
     }
     if (is_too_long(to, length))
         return -EFBIG;
-    if (source->id == target_id && from < to + length && to < from + length)
+    if (source == target && from < to + length && to < from + length)
         return kv_reply_fail(exec->reply, -EINVAL, "copy: the two ranges of the file overlap");
-    return copy(exec, target_id, source->id, length);
+    return copy(exec, target, source->id, length);
 }
 
 /* The answer waits until all changes so far, of this node and all others, are synced (wait_of). */

@@ -1,5 +1,5 @@
-/* Directories that go with all their contents: because they have expired, or because somebody removes or replaces a
- * directory in which everything has expired.
+/* Directories that go with all their contents: because they have expired, are a large evicted unit, or because a client
+ * removes or replaces a directory in which everything has expired.
  *
  *   EFFECT_DETACH ──> nobody finds it any more ──> store_reap, a slice at a time: UNLINK, RMDIR, ... RELEASE
  *
@@ -16,18 +16,6 @@
 #include "kvcore/tree/dir.h"
 
 enum { REAP_RECORD_BYTES = 512 }; /* size of the record for one node */
-
-/* Applies an effect to an existing name. The name is copied first, since the sinks read it when the dentry is gone. */
-static int apply_to_name(struct exec *exec, enum effect_kind kind, uint32_t flags, const struct dentry *dentry)
-{
-    char name[NAME_BYTES_MAX];
-    struct effect effect = exec_effect(exec, kind);
-    memcpy(name, dentry->name, dentry->name_len);
-    effect.flags = flags;
-    effect.dir = dentry->dir->id;
-    effect.name = bytes_make(name, dentry->name_len);
-    return exec_remove(exec, &effect);
-}
 
 /* Makes the store keep the directory, and take it apart later. */
 static int adopt(struct exec *exec, uint64_t id)
@@ -53,7 +41,7 @@ int exec_detach(struct exec *exec, struct node *dir, uint32_t flags)
     int rc = adopt(exec, id);
     if (rc < 0)
         return rc;
-    rc = apply_to_name(exec, EFFECT_DETACH, flags, node_dir_dentry(dir));
+    rc = exec_remove_name(exec, node_dir_dentry(dir), EFFECT_DETACH, flags);
     if (rc < 0)
         abandon(exec, id);
     return rc;
@@ -105,7 +93,7 @@ static int reap_one(struct exec *exec)
         store->reaped_dir = dir->id;
         if (!node_is_dir(node) || dir_count(node_dir(node)) == 0) {
             bool expired = node_has_expired(node, exec->timeline_ns) && (node_is_dir(node) || node_nlink(node) == 1);
-            int rc = apply_to_name(exec, node_is_dir(node) ? EFFECT_RMDIR : EFFECT_UNLINK, 0, first);
+            int rc = exec_remove_name(exec, first, node_is_dir(node) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
             store->expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
         }

@@ -12,29 +12,30 @@ enum {
     CHECKED_MAX = 1 << 19, /* entries of one directory; to check so many takes about 50 ms */
 };
 
-/* Removes every name of a node. `why` is a flag of the effects. */
-static int drop_names(struct exec *exec, struct node *node, enum effect_flag why)
+/* The name is copied first, since the sinks read it when the dentry is gone. */
+int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags)
 {
-    char name[NAME_BYTES_MAX];
-    int rc = 0;
-    for (uint32_t names = node_nlink(node); rc == 0 && names > 0; names--) {
-        struct dentry *dentry = node->flags & NODE_LINKED ? &node_ext(node)->links->dentry : &node->dentry;
-        struct effect effect = exec_effect(exec, EFFECT_UNLINK);
-        memcpy(name, dentry->name, dentry->name_len); /* the sinks read the name when the dentry is gone */
-        effect.flags = why;
-        effect.dir = dentry->dir->id;
-        effect.name = bytes_make(name, dentry->name_len);
-        rc = exec_remove(exec, &effect);
-        node = effect.ret_node;
-    }
-    return rc;
+    char copy[NAME_BYTES_MAX];
+    struct effect effect = exec_effect(exec, kind);
+    effect.flags = flags;
+    effect.dir = name->dir->id;
+    effect.name = bytes_make(memcpy(copy, name->name, name->name_len), name->name_len);
+    return exec_remove(exec, &effect);
 }
 
 int exec_drop(struct exec *exec, struct node *node, enum effect_flag why)
 {
     struct session *session = exec->session;
+    uint64_t id = node->id;
+    int rc = 0;
     exec->session = NULL; /* the node goes for lack of time or memory, not because of the session that met it */
-    int rc = node_is_dir(node) ? exec_detach(exec, node, EFFECT_EXPIRED) : drop_names(exec, node, why);
+    for (uint32_t names = node_is_dir(node) ? 1 : node_nlink(node); rc == 0 && names > 0; names--) {
+        const struct dentry *name = node_first_dentry(node);
+        struct node *dir = name->dir;
+        rc = node_is_dir(node) ? exec_detach(exec, node, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
+        exec_mark_if_emptied(exec, dir);
+        node = names > 1 ? tree_find(exec->tree, id) : NULL;
+    }
     exec->session = session;
     return rc;
 }

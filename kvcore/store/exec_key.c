@@ -6,26 +6,28 @@
 
 #include <stdio.h>
 
-/* Finds the file at a place, or makes an empty one with its parents. */
-static int file_or_new(struct exec *exec, const struct kv_ref *ref, uint64_t offset, uint64_t more_bytes,
-                       struct node **ret_node)
+#define AT_END UINT64_MAX
+
+/* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Makes an
+ * empty file with its parents if there is none. */
+static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_node)
 {
     struct tree_place place;
-    if (offset > VALUE_BYTES_MAX || more_bytes > VALUE_BYTES_MAX - offset) /* checked before anything is created */
-        return -EFBIG;
-    int rc = exec_place(exec, ref, true, &place);
-    if (rc == 0)
-        rc = exec_admit(exec, more_bytes);
+    uint64_t length = exec->request->value.len;
+    int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
-    if (!place.node) {
-        rc = exec_make_parents(exec, &place);
-        return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_node);
-    }
-    if (!node_is_file(place.node))
+    if (place.node && !node_is_file(place.node))
         return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    if (offset == AT_END)
+        offset = place.node ? node_size(place.node) : 0;
+    if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
+        return -EFBIG;
     *ret_node = place.node;
-    return 0;
+    if (place.node)
+        return exec_admit_growth(exec, place.node, tree_write_cost(place.node, offset, length));
+    rc = exec_admit(exec, exec_create_cost(exec, &place, S_IFREG, offset % CHUNK_BYTES + length));
+    return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_node);
 }
 
 static int write_value(struct exec *exec, enum effect_kind kind, struct node *node, uint64_t offset, struct bytes value,
@@ -36,9 +38,7 @@ static int write_value(struct exec *exec, enum effect_kind kind, struct node *no
     effect.found = node;
     effect.offset = offset;
     effect.value = value;
-    int rc = exec_admit_write(exec, node, offset, value.len);
-    if (rc == 0)
-        rc = exec_apply(exec, &effect);
+    int rc = exec_apply(exec, &effect);
     if (rc == 0)
         *ret_node = effect.ret_node;
     return rc;
@@ -100,14 +100,19 @@ static int check_set(struct exec *exec, const struct node *node)
 
 int exec_set_at(struct exec *exec, struct tree_place *place, struct bytes value, struct node **ret_node)
 {
-    int rc;
-    if (!place->node) {
-        rc = exec_make_parents(exec, place);
-        return rc < 0 ? rc : exec_create(exec, place, S_IFREG, 0644, value, 0, ret_node);
-    }
+    if (!place->node)
+        return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_node);
     if (!node_is_file(place->node))
         return node_is_dir(place->node) ? -EISDIR : -EINVAL;
-    return write_value(exec, EFFECT_SET, place->node, 0, value, ret_node);
+    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->node, value.len));
+    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->node, 0, value, ret_node);
+}
+
+int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+{
+    if (expires_ns == INT64_MAX)
+        expires_ns = exec_default_expiry(exec, *node);
+    return expires_ns == node_expires_ns(*node) ? 0 : exec_set_expiry(exec, node, expires_ns);
 }
 
 int exec_SET(struct exec *exec)
@@ -123,9 +128,8 @@ int exec_SET(struct exec *exec)
         rc = expiry_time(exec, request->ttl_ms, &expires_ns);
     if (rc == 0)
         rc = exec_set_at(exec, &place, request->value, &node);
-    /* As in Redis, a `set` without a time to live removes the old expiry. */
-    if (rc == 0 && (expires_ns != INT64_MAX || node->flags & NODE_EXPIRES))
-        rc = exec_set_expiry(exec, &node, expires_ns);
+    if (rc == 0)
+        rc = exec_replace_expiry(exec, &node, expires_ns);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, node->version);
@@ -135,7 +139,7 @@ int exec_SET(struct exec *exec)
 int exec_APPEND(struct exec *exec)
 {
     struct node *node;
-    int rc = file_or_new(exec, &exec->request->node, 0, exec->request->value.len, &node);
+    int rc = file_to_write(exec, AT_END, &node);
     if (rc == 0)
         rc = exec_drop_setid(exec, &node);
     if (rc == 0 && exec->request->value.len)
@@ -203,7 +207,7 @@ int exec_SETRANGE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct node *node;
-    int rc = file_or_new(exec, &request->node, request->offset, request->value.len, &node);
+    int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &node);
     if (rc == 0 && request->value.len)
         rc = write_value(exec, EFFECT_WRITE, node, request->offset, request->value, &node);
     if (rc < 0)

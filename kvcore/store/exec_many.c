@@ -117,8 +117,17 @@ int exec_MGET(struct exec *exec)
     return 0;
 }
 
-/* Would a `set` of this key be refused in the present tree? */
-static int check_settable(struct exec *exec, const struct kv_ref *ref, struct bytes value, uint64_t *more_bytes)
+/* One key of an mset. */
+struct planned {
+    struct bytes key; /* first; empty: the ref is not a key */
+    size_t
+        missing_from; /* offset in the key of the first missing name, if a parent is missing; else the key's length */
+    uint64_t parent_cost; /* the least that one missing parent costs */
+};
+
+/* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
+static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, uint64_t *bytes,
+                    struct planned *ret_planned)
 {
     struct tree_place place;
     int rc = exec_place(exec, ref, true, &place);
@@ -126,7 +135,13 @@ static int check_settable(struct exec *exec, const struct kv_ref *ref, struct by
         return rc;
     if (place.node && !node_is_file(place.node))
         return node_is_dir(place.node) ? -EISDIR : -EINVAL;
-    *more_bytes += value.len + KEY_BYTES_MAX;
+    *bytes += place.node ? tree_set_cost(place.node, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
+    struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0};
+    *ret_planned = (struct planned){.key = key, .missing_from = key.len};
+    if (place.rest.len && place.name.data >= key.data && place.name.data < key.data + key.len) { /* no symlink */
+        ret_planned->missing_from = (size_t)(place.name.data - key.data);
+        ret_planned->parent_cost = exec_parent_cost(&place, 0);
+    }
     return 0;
 }
 
@@ -135,26 +150,46 @@ static int compare_keys(const void *a, const void *b)
     return bytes_compare(*(const struct bytes *)a, *(const struct bytes *)b);
 }
 
-/* Is one of the keys a directory above another? Either could be set, but not both. */
-static int check_apart(struct exec *exec)
+/* Is one of the sorted keys a directory above another? Either could be set, but not both. */
+static int check_apart(struct exec *exec, const struct planned *keys, size_t count)
 {
-    const struct kv_request *request = exec->request;
-    struct buf *rows = &exec->store->scratch[0];
-    rows->len = 0;
-    if (buf_reserve(rows, request->node_count * sizeof(struct bytes)) < 0)
-        return -ENOMEM;
-    struct bytes *keys = (struct bytes *)rows->data;
-    for (size_t i = 0; i < request->node_count; i++)
-        keys[i] = request->nodes[i].kind == KV_REF_KEY ? request->nodes[i].name : (struct bytes){0};
-    qsort(keys, request->node_count, sizeof *keys, compare_keys);
-    for (size_t i = 0; i < request->node_count; i++)
-        for (size_t len = 1; len < keys[i].len; len++) {
-            struct bytes above = {keys[i].data, len};
-            if (keys[i].data[len] == '/' && bsearch(&above, keys, request->node_count, sizeof *keys, compare_keys))
+    for (size_t i = 0; i < count; i++)
+        for (size_t len = 1; len < keys[i].key.len; len++) {
+            struct bytes above = {keys[i].key.data, len};
+            if (above.data[len] == '/' && bsearch(&above, keys, count, sizeof *keys, compare_keys))
                 return kv_reply_fail(exec->reply, -EISDIR, "mset: '%.*s' cannot be a value and a directory", (int)len,
                                      above.data);
         }
     return 0;
+}
+
+/* The memory of missing parents that plan_set has counted for more than one of the sorted keys. */
+static uint64_t repeated_parents_cost(const struct planned *keys, size_t count)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 1; i < count; i++) {
+        struct bytes key = keys[i].key, before = keys[i - 1].key;
+        for (size_t at = 0; at < key.len && at < before.len && key.data[at] == before.data[at]; at++)
+            bytes += key.data[at] == '/' && at > keys[i].missing_from ? keys[i].parent_cost : 0;
+    }
+    return bytes;
+}
+
+static int admit_mset(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct buf *rows = &exec->store->scratch[0];
+    uint64_t bytes = 0;
+    rows->len = 0;
+    int rc = buf_reserve(rows, request->node_count * sizeof(struct planned));
+    struct planned *keys = (struct planned *)rows->data;
+    for (size_t i = 0; rc == 0 && i < request->node_count; i++)
+        rc = plan_set(exec, &request->nodes[i], request->values[i], &bytes, &keys[i]);
+    if (rc < 0)
+        return rc;
+    qsort(keys, request->node_count, sizeof *keys, compare_keys);
+    rc = check_apart(exec, keys, request->node_count);
+    return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->node_count));
 }
 
 /* Refuses everything that can be seen beforehand, so that all keys change or none. One case is found only while
@@ -162,22 +197,15 @@ static int check_apart(struct exec *exec)
 int exec_MSET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    uint64_t more_bytes = 0;
-    int rc = 0;
-    for (size_t i = 0; rc == 0 && i < request->node_count; i++)
-        rc = check_settable(exec, &request->nodes[i], request->values[i], &more_bytes);
-    if (rc == 0)
-        rc = check_apart(exec);
-    if (rc == 0)
-        rc = exec_admit(exec, more_bytes);
+    int rc = admit_mset(exec);
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
         struct tree_place place;
         struct node *node;
         rc = exec_place(exec, &request->nodes[i], true, &place);
         if (rc == 0)
             rc = exec_set_at(exec, &place, request->values[i], &node);
-        if (rc == 0 && node->flags & NODE_EXPIRES)
-            rc = exec_set_expiry(exec, &node, INT64_MAX);
+        if (rc == 0)
+            rc = exec_replace_expiry(exec, &node, INT64_MAX);
     }
     return rc;
 }

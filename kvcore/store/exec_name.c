@@ -124,11 +124,8 @@ int exec_MKDIR(struct exec *exec)
     node = place.node;
     if (node && !node_is_dir(node))
         return -EEXIST;
-    if (!node) {
-        rc = exec_make_parents(exec, &place);
-        if (rc == 0)
-            rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &node);
-    }
+    if (!node)
+        rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &node);
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, node);
@@ -167,10 +164,11 @@ int exec_LINK(struct exec *exec)
         rc = place.node ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
         rc = exec_check_key(exec, &place);
-    if (rc == 0)
-        rc = exec_admit(exec, KEY_BYTES_MAX);
     if (rc == 0 && node_has_expired(node, exec->timeline_ns)) /* as link(2) of a file that has been removed */
         rc = -ENOENT;
+    if (rc == 0) /* the first name becomes a separate link, too */
+        rc = exec_admit(exec,
+                        node_ext_cost(node) + node_link_cost(node->dentry.name_len) + node_link_cost(place.name.len));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
@@ -183,6 +181,7 @@ int exec_LINK(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_forget_maker(exec, effect.ret_node);
+    exec_inherit_ttl(exec, &effect.ret_node, NULL);
     exec_reply_attr(exec, effect.ret_node);
     return 0;
 }
@@ -272,7 +271,14 @@ int exec_RENAME(struct exec *exec)
     rc = exec_clear(exec, &to);
     if (rc == 0)
         rc = remove_or_replace(exec, &effect, to.node);
-    return rc < 0 ? rc : reply_held(exec, effect.ret_held);
+    if (rc < 0)
+        return rc;
+    exec_inherit_ttl(exec, &effect.ret_node, to.node ? NULL : from.dir);
+    if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
+        struct node *other = tree_find(exec->tree, effect.ret_other);
+        exec_inherit_ttl(exec, &other, NULL);
+    }
+    return reply_held(exec, effect.ret_held);
 }
 
 /* --- listings --- */

@@ -2,6 +2,7 @@
  * contents. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/xattr.h"
 
 #include <stdio.h>
@@ -12,13 +13,11 @@ static int truncate_to(struct exec *exec, struct node **node, uint64_t size)
     effect.id = (*node)->id;
     effect.found = *node;
     effect.offset = size;
-    uint64_t cost = tree_cut_cost(*node, size);
-    int rc = cost ? exec_admit(exec, cost) : 0;
-    if (rc == 0)
-        rc = exec_apply(exec, &effect);
-    if (rc == 0)
-        *node = effect.ret_node;
-    return rc;
+    int rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+    *node = effect.ret_node;
+    return size == 0 ? exec_renew_ttl(exec, node) : 0;
 }
 
 int exec_SETATTR(struct exec *exec)
@@ -26,6 +25,8 @@ int exec_SETATTR(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct node *node;
     int rc = exec_node(exec, &request->node, &node);
+    if (rc == 0 && request->options & KV_OPT_SIZE)
+        rc = exec_admit(exec, tree_cut_cost(node, request->size));
     if (rc == 0)
         rc = exec_drop_setid(exec, &node);
     if (rc == 0 && request->options & KV_OPT_SIZE)
@@ -80,7 +81,8 @@ static int get_virtual(struct exec *exec, const struct node *node, struct bytes 
 
 static bool is_virtual(struct bytes name)
 {
-    return name.len >= strlen(XATTR_PREFIX) && memcmp(name.data, XATTR_PREFIX, strlen(XATTR_PREFIX)) == 0;
+    return name.len >= strlen(XATTR_PREFIX) && memcmp(name.data, XATTR_PREFIX, strlen(XATTR_PREFIX)) == 0 &&
+           !dir_policy_is_setting(name);
 }
 
 /* Sets the time to live: seconds from now, as text. */
@@ -132,7 +134,7 @@ int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct node *node;
-    struct bytes old;
+    struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
         rc = exec_node(exec, &request->node, &node);
@@ -142,13 +144,15 @@ int exec_SETXATTR(struct exec *exec)
         return -E2BIG;
     if (is_virtual(request->name))
         return set_virtual(exec, node, request->name, request->value);
+    if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, node, request->name, &value)) < 0)
+        return rc;
     const struct node_ext *ext = node_ext(node);
     bool there = ext && xattrs_get(ext->xattrs, request->name, &old);
     if (request->options & KV_OPT_NX && there)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !there)
         return -ENODATA;
-    rc = exec_admit(exec, request->name.len + request->value.len);
+    rc = exec_admit(exec, node_ext_cost(node) + request->name.len + value.len);
     if (rc < 0)
         return rc;
     if (exec_is_acl(request->name))
@@ -157,7 +161,7 @@ int exec_SETXATTR(struct exec *exec)
     effect.id = node->id;
     effect.found = node;
     effect.name = request->name;
-    effect.value = request->value;
+    effect.value = value;
     return exec_apply(exec, &effect);
 }
 

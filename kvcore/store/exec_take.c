@@ -49,7 +49,7 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     rc = exec_need_parent(place);
     if (rc == 0)
         rc = exec_check_key(exec, place);
-    return rc < 0 ? rc : exec_admit(exec, carry->effects.len + KEY_BYTES_MAX);
+    return rc < 0 ? rc : carry_admit(exec);
 }
 
 /* Makes the file without a name, or adds a piece to it. */
@@ -115,6 +115,8 @@ static int install(struct exec *exec, const struct carry *carry, uint64_t id, st
         exec_forget_maker(exec, node);
     if (rc == 0 && carry->expires_ns != INT64_MAX)
         (void)exec_set_expiry(exec, &node, carry_expiry(exec, carry, carry->expires_ns));
+    if (rc == 0)
+        exec_inherit_ttl(exec, &node, NULL);
     if (rc < 0)
         companions_forget(exec->store, id);
     exec_release(exec, id);
@@ -166,7 +168,7 @@ static int take_piece(struct exec *exec, const struct carry *carry, struct carri
     const struct placement *placement = &exec->store->state.placement;
     const struct incoming first = {.from = carry->from, .number = carry->number, .id = carry->id};
     struct buf note = {0};
-    int rc = exec_admit(exec, carry->effects.len);
+    int rc = carry_admit(exec);
     if (rc == 0 && !placement_incoming(placement, carry->from, carry->number))
         rc = exec_note(exec, placement_note_incoming(&note, &first), &note);
     if (rc == 0)

@@ -5,7 +5,10 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/warden.h"
 
-enum { SCRATCH_KEPT_BYTES_MAX = 4 << 20 };
+enum {
+    SCRATCH_KEPT_BYTES_MAX = 4 << 20,
+    EVICTION_ROUNDS = 4, /* an eviction raises a request's need if it takes a key or a parent that the request names */
+};
 
 static exec_handler *const handlers[KV_OP_COUNT] = {
 #define X(symbol, name, args, options, flags, reply) [KV_OP_##symbol] = exec_##symbol,
@@ -178,6 +181,31 @@ static int judge_again(struct exec *exec)
     return warden_judge(exec);
 }
 
+static int call_handler(struct exec *exec)
+{
+    int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
+    return rc < 0 ? rc : handlers[exec->request->op](exec);
+}
+
+/* The handler has run out of memory before its first effect: evicts, and calls it again. The evictions' records may have
+ * used the room in the log, so that is checked again. */
+static int call_after_eviction(struct exec *exec)
+{
+    bool is_rechecked = exec->clearance.may_lapse || exec->clearance.is_past_gate;
+    for (int round = 0; round < EVICTION_ROUNDS && !exec->changed; round++) {
+        int rc = exec_evict(exec);
+        if (rc < 0)
+            return exec_reject_full(exec, rc);
+        rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
+        exec->clearance.may_lapse = is_rechecked;
+        if (rc == 0)
+            rc = call_handler(exec);
+        if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)
+            return rc;
+    }
+    return exec_reject_full(exec, -ENOSPC);
+}
+
 /* Runs the handler, with the steps that every request needs around it. */
 static void run(struct exec *exec, enum durability level)
 {
@@ -193,9 +221,9 @@ static void run(struct exec *exec, enum durability level)
     exec->footprint.bounded = remembers && store->shared;
     exec->tells_touched = reply->tells_touched = kv_tells_touched(request->op, request->options);
     store->touched.count = 0;
-    int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
-    if (rc == 0)
-        rc = handlers[request->op](exec);
+    int rc = call_handler(exec);
+    if (rc == -ENOSPC && exec->need.bytes && !reply->error)
+        rc = call_after_eviction(exec);
     if (rc == 0 && exec->changed && remembers)
         remember(exec);
     exec_end(exec);
@@ -241,12 +269,12 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         if (store->backing && !store->follows) /* the answer may rest on any change so far */
             outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
-        if (info->flags & KV_OP_W && !clearance.will_fail)
-            store_make_room(store, request);
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;
         exec.clearance = clearance;
         run(&exec, level);
+        if (exec.has_effects)
+            eviction_prepare(store);
     }
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);

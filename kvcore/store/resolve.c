@@ -2,10 +2,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/gate.h"
+#include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/key.h"
-
-/* What a new name costs beside its value, for admission: node, dentry, ext, indexes. */
-enum { NODE_COST_BYTES = 512 };
 
 static int bad_name(struct exec *exec, const char *what, struct bytes name, int rc, const char *why)
 {
@@ -27,12 +25,20 @@ static void saw_place(struct exec *exec, const struct tree_place *place)
         exec_saw(exec, node->version);
 }
 
-/* Notes that the node at a place was read and used. */
+/* A mount sends several requests for one write, so under LFU they must not count as several uses. */
+static void use(struct exec *exec, struct node *node, bool by_id)
+{
+    struct evict *evict = &exec->store->evict;
+    exec->need.subjects[exec->need.subject_count++ % ROOM_SUBJECTS] = node->id;
+    if (!(evict->policy == EVICT_LFU && by_id && kv_op_info(exec->request->op)->flags & KV_OP_W))
+        evict_use(evict, exec->tree, node);
+}
+
+/* Notes that the inode at a place was read and used, or else the directory that lacks it. */
 static void found(struct exec *exec, const struct tree_place *place)
 {
     saw_place(exec, place);
-    if (place->node)
-        evict_use(&exec->store->evict, exec->tree, place->node);
+    use(exec, place->node ? place->node : place->dir, false);
 }
 
 /* Finds expired nodes too: a program may still have one open, which it goes on using like a removed file. */
@@ -44,7 +50,7 @@ static int find_id(struct exec *exec, uint64_t id, struct node **ret_node)
         return -ESTALE;
     }
     exec_saw(exec, node->version);
-    evict_use(&exec->store->evict, exec->tree, node);
+    use(exec, node, true);
     *ret_node = node;
     return 0;
 }
@@ -169,11 +175,25 @@ int exec_clear(struct exec *exec, struct tree_place *place)
     return expired ? exec_expire(exec, expired) : 0;
 }
 
-int exec_make_parents(struct exec *exec, struct tree_place *place)
+uint64_t exec_parent_cost(const struct tree_place *place, size_t name_len)
 {
-    int cleared = place->rest.len ? exec_clear(exec, place) : 0;
-    if (cleared < 0)
-        return cleared;
+    return node_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(place->dir, S_IFDIR);
+}
+
+uint64_t exec_create_cost(const struct exec *exec, const struct tree_place *place, uint32_t type, uint64_t value_len)
+{
+    struct bytes name = place->name, rest = place->rest;
+    int64_t ttl_ms;
+    bool expires = exec->request->options & KV_OPT_TTL || dir_policy_default_ttl(exec->tree, place->dir, &ttl_ms);
+    uint64_t bytes = exec_inherited_cost(place->dir, type);
+    for (; rest.len; key_next(&rest, &name))
+        bytes += exec_parent_cost(place, name.len);
+    return bytes + node_cost(type, name.len, value_len, expires);
+}
+
+/* Makes the missing parent directories of the place, as mkdir -p does. */
+static int make_parents(struct exec *exec, struct tree_place *place)
+{
     while (place->rest.len) {
         CHECK(!place->node);
         struct node *dir;
@@ -184,17 +204,19 @@ int exec_make_parents(struct exec *exec, struct tree_place *place)
         effect.mode = S_IFDIR | 0755 | (place->dir->mode & S_ISGID);
         effect.uid = place->dir->uid;
         effect.gid = place->dir->gid;
-        int rc = exec_check_key(exec, place);
-        if (rc == 0)
-            rc = exec_admit(exec, NODE_COST_BYTES);
+        int rc = exec_admit(exec, 0);
         if (rc == 0 && exec_inherits(place->dir, S_IFDIR))
             rc = exec_create_inheriting(exec, place->dir, &effect, &dir);
         else if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
             dir = effect.ret_node;
         if (rc < 0)
             return rc;
+        if (exec->request->op != KV_OP_MKDIR)
+            exec_mark_dir(exec, dir, DIR_IMPLICIT);
         place->dir = dir;
         key_next(&place->rest, &place->name);
+        if ((rc = exec_check_key(exec, place)) < 0)
+            return rc;
     }
     return 0;
 }
@@ -236,10 +258,7 @@ static int create(struct exec *exec, const struct node *dir, struct effect *effe
         if (rc == 0)
             *ret_node = effect->ret_node;
     }
-    if (rc < 0)
-        return rc;
-    evict_born(&exec->store->evict, exec->tree, *ret_node);
-    return 0;
+    return rc;
 }
 
 int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint32_t default_mode, struct bytes value,
@@ -249,20 +268,24 @@ int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint
         return -EEXIST;
     int rc = exec_check_key(exec, place);
     if (rc == 0)
-        rc = exec_admit(exec, NODE_COST_BYTES + value.len);
+        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, place, type, value.len));
     if (rc == 0)
         rc = exec_clear(exec, place);
+    if (rc == 0)
+        rc = make_parents(exec, place);
     if (rc < 0)
         return rc;
     struct effect effect = creation(exec, place->dir, place->name, type, default_mode);
     effect.value = value;
     effect.rdev = rdev;
-    return create(exec, place->dir, &effect, ret_node);
+    rc = create(exec, place->dir, &effect, ret_node);
+    return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_node);
 }
 
 int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_node)
 {
-    int rc = exec_admit(exec, NODE_COST_BYTES);
+    int rc =
+        exec_admit(exec, node_cost(S_IFREG, 0, 0, false) + node_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
     if (rc < 0)
         return rc;
     struct effect effect = creation(exec, dir, (struct bytes){0}, S_IFREG, 0644);

@@ -2,19 +2,88 @@
  * anything changes. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
-#include "kvcore/store/gate.h"
 
 enum {
-    EVICT_PER_REQUEST = 100000, /* a request that would need more evictions is refused */
-    REAP_AT_ONCE = 100,
-    EVICT_SLACK_BYTES = 1 << 16, /* beside a request's values: names, directories, growing indexes */
     /* About the most that a record takes: a fixed part, and a part for each byte of a key, which may name directories
      * that have to be made. */
     RECORD_BASE_BYTES = 4096,
     RECORD_KEY_FACTOR = 32,
 };
 
-/* Bytes of memory that a request may need, beside what every request may need. */
+/* --- in memory --- */
+
+int exec_admit(struct exec *exec, uint64_t bytes)
+{
+    /* Missing parents and inherited ACLs can make a record much longer than its request. */
+    if (exec->effect_bytes > RECORD_BYTES_MAX / 2)
+        return kv_reply_fail(exec->reply, -E2BIG,
+                             "%s: the changes are too many for one request, and only the first keys were set; send "
+                             "fewer keys at a time",
+                             kv_op_info(exec->request->op)->name);
+    if (!exec->is_admitted && bytes > exec->granted_bytes) {
+        uint64_t limit = store_limit(exec->store);
+        if (bytes > limit || store_used(exec->store) > limit - bytes) {
+            exec->need.bytes = bytes;
+            return -ENOSPC;
+        }
+    }
+    exec->is_admitted = true;
+    return 0;
+}
+
+int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes)
+{
+    exec->need.growing_id = file->id;
+    return exec_admit(exec, bytes);
+}
+
+static const char *advice(const struct store *store, int cause)
+{
+    if (cause == -EDQUOT)
+        return "the log has no room to record evictions; free space on the disk";
+    if (cause == -EFBIG)
+        return "the file or request would displace too much of the cache; raise maxmemory, or store less";
+    if (store->evict.policy == EVICT_NONE)
+        return "delete keys, give it more memory (maxmemory, or the limit of its container), or choose a "
+               "maxmemory-policy";
+    if (store->evict.policy == EVICT_TTL)
+        return "volatile-ttl evicts only files that expire and are not locked or below user.kv.evict=never; delete "
+               "keys, "
+               "or raise maxmemory";
+    return "the rest is locked, in use, migrating or below user.kv.evict=never; delete keys, or raise maxmemory";
+}
+
+int exec_reject_full(struct exec *exec, int cause)
+{
+    struct store *store = exec->store;
+    store->refused++;
+    store->refused_advice = advice(store, cause);
+    return kv_reply_fail(
+        exec->reply, -ENOSPC,
+        "%s: the store is full: it takes %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+        kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
+        (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
+        store->refused_advice);
+}
+
+int exec_evict(struct exec *exec)
+{
+    struct store *store = exec->store;
+    struct store_note note = store->note; /* belongs to the request's record, not to those of the evictions */
+    store->note = (struct store_note){0};
+    int rc = eviction_make_room(store, &exec->need);
+    store->note = note;
+    exec_renew(exec);
+    if (rc < 0)
+        return rc;
+    exec->granted_bytes = exec->need.bytes;
+    exec->need = (struct room_need){0};
+    return 0;
+}
+
+/* --- on the disk, and for the answer --- */
+
+/* Bytes of values that a request's record may hold. */
 static uint64_t growth_of(const struct kv_request *request)
 {
     uint64_t bytes = request->value.len;
@@ -36,41 +105,6 @@ static bool shrinks(const struct kv_request *request)
     return op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RELEASE || op == KV_OP_EXPIRE ||
            op == KV_OP_PERSIST || op == KV_OP_REMOVEXATTR;
 }
-
-/* How much a file is worth keeping: a kernel that has cached it uses it without telling us. */
-static enum evict_mind mind_of(void *user, uint64_t id)
-{
-    const struct store *store = user;
-    struct store_keeper *keeper = store->keeper;
-    if ((keeper && keeper->wants(keeper, id)) ||
-        (store->state.placement.map && !gate_is_open(store, tree_find(store->state.tree, id))))
-        return EVICT_NEVER;
-    return store->coherence && leases_has(&store->coherence->leases, id) ? EVICT_LAST : EVICT_GLADLY;
-}
-
-/* Most requests pay one comparison here, since a store is seldom just below its limit. */
-void store_make_room(struct store *store, const struct kv_request *request)
-{
-    uint64_t need = growth_of(request) + EVICT_SLACK_BYTES, max = store->options.memory_bytes_max;
-    if (need > max || store_used(store) <= max - need || shrinks(request) ||
-        !store_may_shrink(store, EVICT_SLACK_BYTES))
-        return;
-    while (store_used(store) > max - need && (store_expire(store, REAP_AT_ONCE) || store_reap(store, REAP_AT_ONCE)))
-        continue;
-    if (store->evict.policy == EVICT_NONE)
-        return;
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
-    for (int left = EVICT_PER_REQUEST; left > 0 && store_used(store) > max - need; left--) {
-        uint64_t id = evict_next(&store->evict, store->state.tree, mind_of, store);
-        if (!id || exec_drop(&exec, tree_find(store->state.tree, id), EFFECT_EVICTED) < 0)
-            break;
-        store->evicted++;
-    }
-    exec_end(&exec);
-}
-
-/* --- on the disk, and for the answer --- */
 
 static uint64_t ref_bytes(const struct kv_ref *ref) { return RECORD_NAME_BYTES + ref->name.len * RECORD_KEY_FACTOR; }
 

@@ -25,6 +25,7 @@ void store_close(struct store *store)
 {
     store_drop_sessions(store);
     locks_close(&store->locks);
+    eviction_close(&store->eviction);
     buf_close(&store->cluster.verdicts);
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->parting, &store->state.tree->mem);
@@ -86,11 +87,29 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
     return 0;
 }
 
+static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+/* A victim is draining while the mounts are asked about it, so the two amounts overlap. */
 uint64_t store_used(const struct store *store)
 {
-    uint64_t used = store->state.tree->mem.used, parting = store->coherence ? store->coherence->farewells.bytes : 0;
-    parting = parting < FAREWELL_BYTES_MAX ? parting : FAREWELL_BYTES_MAX;
-    return used > parting ? used - parting : 0;
+    const struct mem *mem = &store->state.tree->mem;
+    uint64_t queried = store->coherence ? lower(store->coherence->farewells.bytes, FAREWELL_BYTES_MAX) : 0;
+    uint64_t draining =
+        lower(eviction_draining_bytes(&store->eviction), FAREWELL_BYTES_MAX + store->options.memory_bytes_max / 2);
+    uint64_t used = mem->used - mem->retained;
+    return used - lower(used, queried > draining ? queried : draining);
+}
+
+/* Arriving slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit
+ * rises, so that a full shard can take over another of its size and keep its own hottest files. */
+uint64_t store_limit(const struct store *store)
+{
+    uint64_t max = store->options.memory_bytes_max, arrived = store->cluster.import.bytes, quarter = max / 4;
+    enum stage stage = store->state.placement.stage;
+    if (arrived <= max - quarter || store->evict.policy == EVICT_NONE ||
+        (stage != STAGE_ARRIVING && stage != STAGE_ARRIVED))
+        return max;
+    return max + lower(arrived - (max - quarter), quarter);
 }
 
 void store_add_sink(struct store *store, struct store_sink *sink)

@@ -11,8 +11,8 @@
  * and so does a writing request that needs its name or its memory. A program that has the file open still reaches it by
  * id, like a removed file.
  *
- * A FULL STORE refuses changes that need more memory (-ENOSPC). With an eviction policy (kvcore/tree/evict.h) it first
- * removes as many files as the request could need room for, each by an unlink like that of an expired file.
+ * A FULL STORE rejects writes that need more memory (-ENOSPC). With an eviction policy it first removes as many files
+ * as the request needs room for (eviction.h), each by an unlink like that of an expired file.
  *
  * DURABILITY. A sink writes the changes to disk (journal.h). The store only says how far on the way to the disk its
  * changes must be before the answer may leave (store_outcome), and asks beforehand whether the disk has room
@@ -31,6 +31,7 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/store/cluster.h"
 #include "kvcore/store/deferred.h"
+#include "kvcore/store/eviction.h"
 #include "kvcore/store/state.h"
 #include "kvcore/store/timeline.h"
 #include "kvcore/store/touched.h"
@@ -72,6 +73,8 @@ struct store_backing {
  * effect. */
 struct store_keeper {
     bool (*wants)(struct store_keeper *keeper, uint64_t id);
+    /* For eviction: may the inode be in a cache? With `recall`, the cache then drops its attributes. */
+    bool (*is_cached)(struct store_keeper *keeper, uint64_t id, bool recall);
     /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
     void (*query_open_inodes)(struct store_keeper *keeper);
     struct session *session; /* the session that then holds these nodes */
@@ -146,17 +149,20 @@ struct store {
     struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
     struct cluster cluster;
     struct evict evict;
+    struct eviction eviction;
     struct open_inodes open_inodes;
     int64_t started_ms;
     struct timeline timeline;
     uint64_t next_session;
     uint64_t session_count; /* number of sessions of all kinds */
     struct session_list all_sessions;
-    struct store_note note; /* for the record of the running request; cleared when that ends */
-    uint64_t requests;      /* counts all requests so far */
-    uint64_t expired;       /* counts nodes removed because they expired */
-    uint64_t evicted;       /* counts nodes removed because the store was full */
-    uint64_t refused;       /* counts changes refused because the store was full */
+    struct store_note note;     /* for the record of the running request; cleared when that ends */
+    uint64_t requests;          /* counts all requests so far */
+    uint64_t expired;           /* counts nodes removed because they expired */
+    uint64_t evicted;           /* counts files removed because the store was full, ... */
+    uint64_t evicted_dirs;      /* ... and directories */
+    uint64_t refused;           /* counts changes refused because the store was full */
+    const char *refused_advice; /* the cause of the last of those, and what to do; static */
     uint64_t op_counts[KV_OP_COUNT];
     struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
 };
@@ -227,8 +233,10 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released);
 /* Releases the nameless nodes that no mount uses, as far as all mounts have answered by now. */
 void store_part(struct store *store);
 
-/* Bytes of memory that count against memory_bytes_max. Nodes that are about to be freed do not count. */
+/* Bytes of memory that count against memory_bytes_max. Memory that is about to be freed does not count (eviction.h). */
 uint64_t store_used(const struct store *store);
+/* The most that store_used may be: memory_bytes_max, and a quarter more at most while a migration fills a cache. */
+uint64_t store_limit(const struct store *store);
 
 /* Begins a session. Its id is unique within a run of the store. */
 void store_session_begin(struct store *store, struct session *session);

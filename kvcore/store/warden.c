@@ -378,7 +378,7 @@ static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right rig
         return judge_place(&trial, ref, right, flags);
     if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
         return refuse_unknown(&trial, ref, right);
-    exec->clearance.may_lapse = exec->clearance.will_fail = true;
+    exec->clearance.may_lapse = true;
     return 0;
 }
 

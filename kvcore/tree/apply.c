@@ -4,6 +4,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/tree/dir.h"
+#include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/names.h"
 #include "kvcore/tree/tree.h"
 #include "kvcore/tree/value.h"
@@ -459,6 +460,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
                                           : xattrs_remove(xattrs, &tree->mem, effect->name);
     if (rc < 0)
         return rc;
+    dir_policy_index(tree, node);
     touch_attr(node, effect);
     effect->ret_node = node;
     return 0;

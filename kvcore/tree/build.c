@@ -12,6 +12,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/tree/bulk.h"
 #include "kvcore/tree/dir.h"
+#include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/key.h"
 #include "kvcore/tree/xattr.h"
@@ -330,6 +331,7 @@ int build_xattr(struct build *build, struct bytes name, struct bytes value)
         xattrs_get(ext->xattrs, name, &there))
         return wrong(build, "an xattr is none, or comes twice");
     int rc = xattrs_set(&ext->xattrs, mem_of(build), name, value);
+    dir_policy_index(build->tree, build->node);
     return rc == -ENOSPC ? wrong(build, "a node has more xattrs than it may") : rc;
 }
 

@@ -17,7 +17,7 @@ struct dentry {
     struct node *dir; /* the directory that holds the name; NULL for the root's and for a node without a name */
     uint8_t name_len;
     uint8_t kind : 1; /* enum dentry_kind */
-    uint8_t heat : 7; /* of the node, used only in the dentry inside it: how warm the node is (evict.h) */
+    uint8_t heat : 7; /* of the node, used only in the dentry inside it: see heat.h */
     char name[];      /* no terminator */
 } __attribute__((packed, aligned(4)));
 

@@ -56,7 +56,7 @@ enum effect_flag {
     EFFECT_HOLD = 4,
     EFFECT_EXTEND = 8,   /* PUNCH: the size becomes at least offset + length */
     EFFECT_EXPIRED = 16, /* UNLINK, DETACH: the node, or all in it, has expired; only the history tells it */
-    EFFECT_EVICTED = 32, /* UNLINK: the store was full; likewise */
+    EFFECT_EVICTED = 32, /* UNLINK, RMDIR, DETACH: the store was full; likewise */
     /* The node is on its way between two shards, and no client sees it here. So the history and the caches are not
      * told, and the root keeps its times. */
     EFFECT_MOVED = 64,

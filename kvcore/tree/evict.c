@@ -1,8 +1,46 @@
 #include "kvcore/tree/evict.h"
 
+#include "kvcore/tree/dir.h"
+#include "kvcore/tree/dir_policy.h"
+
+enum {
+    CUTOFF_UNKNOWN = HEAT_MAX + 1,
+    PROBE_AGE_MIN = 2,
+    LFU_PROBE_PERIOD = 4, /* passes between two probes of a file, on average */
+    DECAY_TURNOVERS = 2,  /* LFU: inodes cool by one while the whole cache is replaced this often */
+    CLUTTER_SHARE = 4,
+    /* Passes of one search. It may begin in the middle of one, and need one more each to count, to probe, to count
+     * again and to evict. */
+    PASSES_BEFORE_LAST = 5,
+    PASSES_MAX = PASSES_BEFORE_LAST + 2,
+    EMPTIED_SHARE = 8,    /* volatile-ttl: emptied directories go before files when they are this part of the inodes */
+    EXPIRING_SORTED = 31, /* the top five levels of the heap are compared by time, the rest is taken in heap order */
+};
+
+enum class {
+    CLASS_CANDIDATE,
+    CLASS_CLUTTER,
+    CLASS_UNIT_MEMBER,
+    CLASS_PROTECTED,
+    CLASS_OTHER, /* a directory with entries, or an unlinked inode */
+};
+
+enum check { CHECK_READY, CHECK_PROBED, CHECK_BLOCKED };
+
+/* One call of evict_next or evict_survey. */
+struct search {
+    struct evict *evict;
+    const struct tree *tree;
+    struct evict_owner *owner;
+    bool evicts;
+    bool takes_last; /* EVICT_LAST protects no longer */
+};
+
 void evict_init(struct evict *evict, enum evict_policy policy)
 {
-    *evict = (struct evict){.policy = policy, .chance = 0x9e3779b9u};
+    *evict = (struct evict){.policy = policy, .cutoff = CUTOFF_UNKNOWN};
+    heat_init(&evict->heat, policy == EVICT_LRU ? HEAT_LRU : policy == EVICT_LFU ? HEAT_LFU : HEAT_NONE);
+    evict->ticks = evict->heat.ticks;
 }
 
 const char *evict_policy_name(unsigned policy)
@@ -16,199 +54,322 @@ const char *evict_policy_name(unsigned policy)
     return policy < sizeof names / sizeof names[0] ? names[policy] : NULL;
 }
 
-/* --- heat --- */
-
-static unsigned heat_of(const struct node *node) { return node->dentry.heat; }
-static void set_heat(struct node *node, unsigned heat) { node->dentry.heat = heat & HEAT_MAX; }
-
-/* xorshift32 (Marsaglia, "Xorshift RNGs", 2003). */
-static uint32_t draw(struct evict *evict)
-{
-    uint32_t x = evict->chance;
-    x ^= x << 13;
-    x ^= x >> 17;
-    x ^= x << 5;
-    return evict->chance = x;
-}
-
-static void count_use(struct evict *evict, const struct tree *tree)
-{
-    if (++evict->uses <= tree->node_count / 8)
-        return;
-    evict->uses = 0;
-    evict->tick = (evict->tick + 1) & HEAT_MAX;
-}
-
 void evict_born(struct evict *evict, const struct tree *tree, struct node *node)
 {
-    if (evict->policy == EVICT_LRU) {
-        count_use(evict, tree);
-        set_heat(node, evict->tick);
-    } else if (evict->policy == EVICT_LFU) {
-        set_heat(node, HEAT_BORN); /* a colder node would go before it could be used again */
-    }
+    evict->exhausted = false;
+    heat_born(&evict->heat, tree, node);
 }
 
 void evict_use(struct evict *evict, const struct tree *tree, struct node *node)
 {
-    unsigned heat = heat_of(node);
-    if (evict->policy == EVICT_LRU) {
-        count_use(evict, tree);
-        if (heat != evict->tick)
-            set_heat(node, evict->tick);
-    } else if (evict->policy == EVICT_LFU && heat < HEAT_MAX) {
-        unsigned over = heat > HEAT_BORN ? heat - HEAT_BORN : 0;
-        if (draw(evict) % (over * 10 + 1) == 0)
-            set_heat(node, heat + 1);
+    if (node->flags & NODE_PROBED)
+        node->flags &= (uint8_t)~NODE_PROBED;
+    heat_use(&evict->heat, tree, node);
+}
+
+/* --- which inodes may go --- */
+
+static bool is_empty_dir(const struct node *node) { return node_is_dir(node) && dir_count(node_dir(node)) == 0; }
+
+static bool is_top_level(const struct node *node) { return node_first_dentry(node)->dir->id == ROOT_ID; }
+
+static enum class classify_empty_dir(const struct evict *evict, const struct node *dir) {
+    unsigned marks = dir_policy_marks(dir); if (dir_policy_has_setting(dir)) return CLASS_PROTECTED;
+    if (marks & DIR_IMPLICIT) return CLASS_CANDIDATE;
+    if (evict->policy == EVICT_NONE || is_top_level(dir)) return CLASS_PROTECTED;
+    return marks & DIR_EMPTIED ? CLASS_CANDIDATE : CLASS_CLUTTER;
+}
+
+static enum class classify(const struct evict *evict, const struct tree *tree, const struct node *node) {
+    const struct node *unit; if (node->id == ROOT_ID || node_nlink(node) == 0) return CLASS_OTHER;
+    enum evict_scope scope = dir_policy_scope(tree, node, &unit);
+    if (scope == SCOPE_NEVER ||
+        (evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES))) return CLASS_PROTECTED;
+    if (scope == SCOPE_UNIT_MEMBER) return CLASS_UNIT_MEMBER;
+    if (is_empty_dir(node) && (scope == SCOPE_DEFAULT || evict->heat.kind == HEAT_NONE ||
+                               dir_policy_has_setting(node))) return classify_empty_dir(evict, node);
+    if (scope == SCOPE_UNIT || node_is_file(node)) return CLASS_CANDIDATE;
+    if (node_is_dir(node)) return CLASS_OTHER;
+    return is_top_level(node) ? CLASS_PROTECTED : CLASS_CLUTTER;
+}
+
+bool evict_is_protected(const struct evict *evict, const struct tree *tree, const struct node *node)
+{
+    return classify(evict, tree, node) == CLASS_PROTECTED;
+}
+
+uint64_t evict_protected_bytes(const struct evict *evict)
+{
+    uint64_t present = evict->present.protected_bytes, last = evict->last.protected_bytes;
+    return present > last ? present : last;
+}
+
+static bool is_allowed(const struct search *search, const struct node *node)
+{
+    enum evict_priority priority = search->owner->priority(search->owner, node);
+    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->takes_last);
+}
+
+static bool is_member_allowed(const struct search *search, const struct node *node)
+{
+    const struct node *unit;
+    if (node_is_dir(node) && dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
+        return false;
+    if (search->evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES))
+        return false;
+    return is_allowed(search, node);
+}
+
+/* The last check of a victim, and of all inodes in it if it is a unit. Under volatile-ttl use does not count, so only
+ * empty directories are probed. */
+static enum check check_victim(const struct search *search, struct node *victim)
+{
+    struct evict_owner *owner = search->owner;
+    bool probes = search->evict->heat.kind != HEAT_NONE || is_empty_dir(victim);
+    if (!is_allowed(search, victim))
+        return CHECK_BLOCKED;
+    bool probed = probes && owner->probe(owner, victim);
+    const struct dentry *name = node_is_dir(victim) ? node_dir_dentry(victim) : NULL;
+    while (name && (name = tree_next_below(victim, name))) {
+        if (!is_member_allowed(search, dentry_node(name)))
+            return CHECK_BLOCKED;
+        probed |= probes && owner->probe(owner, dentry_node(name));
+    }
+    return probed ? CHECK_PROBED : CHECK_READY;
+}
+
+/* --- the hand --- */
+
+/* Ages the counts and the cutoff by the ticks that have passed, so that they still describe the same inodes. */
+static void follow_ticks(struct evict *evict)
+{
+    uint64_t passed = evict->heat.ticks - evict->ticks;
+    evict->ticks = evict->heat.ticks;
+    for (uint64_t i = 0; i < passed && i < HEAT_AGE_MAX; i++) {
+        evict->counts[HEAT_AGE_MAX] += evict->counts[HEAT_AGE_MAX - 1];
+        memmove(evict->counts + 1, evict->counts, (HEAT_AGE_MAX - 1) * sizeof *evict->counts);
+        evict->counts[0] = 0;
+        evict->cutoff += evict->cutoff < HEAT_AGE_MAX;
     }
 }
 
-static unsigned coldness(const struct evict *evict, const struct node *node, bool last)
+static void end_pass(struct evict *evict)
 {
-    unsigned cold = evict->policy == EVICT_LRU ? (evict->tick - heat_of(node)) & HEAT_MAX : HEAT_MAX - heat_of(node);
-    return last ? cold : cold + HEAT_MAX + 1;
+    uint64_t colder = 0, wanted = evict->present.candidates / EVICT_STEPS_PER_VICTIM + 1;
+    evict->cutoff = CUTOFF_UNKNOWN;
+    while (evict->present.candidates && colder < wanted)
+        colder += evict->counts[--evict->cutoff];
+    evict->last = evict->present;
+    evict->present = (struct evict_pass){0};
+    memset(evict->counts, 0, sizeof evict->counts);
 }
 
-/* --- the hand and the pool --- */
-
-static bool may_go(const struct node *node) { return node_is_file(node) && node_nlink(node) > 0; }
-
-/* The next node by id, from the hand's position, going round. NULL: there is none. */
-static struct node *hand_next(struct evict *evict, const struct tree *tree)
+static bool is_cluttered(const struct search *search)
 {
-    for (unsigned slots = 0; slots <= SLOTS; slots++) {
-        uint64_t sequence;
-        struct node *node = tree_next(tree, evict->slot, evict->sequence, &sequence);
-        if (node) {
-            evict->sequence = sequence + 1;
-            return node;
-        }
-        evict->slot = (evict->slot + 1) % SLOTS;
-        evict->sequence = 0;
-    }
-    return NULL;
+    const struct evict_pass *last = &search->evict->last;
+    uint64_t max = search->owner->memory_bytes_max;
+    return last->clutter_bytes > (max > last->protected_bytes ? max - last->protected_bytes : max) / CLUTTER_SHARE;
 }
 
-static void pool_drop(struct evict *evict, unsigned at)
+static bool is_probe_due(struct evict *evict, const struct node *node)
 {
-    evict->pool[at] = evict->pool[--evict->pool_count];
-    evict->pool_last[at] = evict->pool_last[evict->pool_count];
+    if (evict->policy == EVICT_LFU)
+        return heat_one_in(&evict->heat, LFU_PROBE_PERIOD);
+    unsigned age = heat_coldness(&evict->heat, node);
+    return age >= PROBE_AGE_MIN && (evict->cutoff == CUTOFF_UNKNOWN || age >= evict->cutoff / 3);
 }
 
-/* The pooled node at `at`, if it may still go; else removes it from the pool. */
-static struct node *pooled(struct evict *evict, const struct tree *tree, unsigned at)
+/* Gives clients time to use an inode visibly. Under LFU the time until the hand returns must do. */
+static void spare(struct evict *evict, struct node *node)
 {
-    struct node *node = tree_find(tree, evict->pool[at]);
-    if (node && may_go(node))
-        return node;
-    pool_drop(evict, at);
-    return NULL;
+    if (evict->policy == EVICT_LRU)
+        heat_limit_coldness(&evict->heat, node, evict->cutoff == CUTOFF_UNKNOWN ? 0 : evict->cutoff / 2);
 }
 
-/* The warmest node of the pool, or with `coldest` the coldest; its place in *ret_at. NULL: the pool is empty. */
-static struct node *pool_extreme(struct evict *evict, const struct tree *tree, bool coldest, unsigned *ret_at)
+static void count_candidate(struct evict *evict, unsigned coldness)
 {
-    struct node *found = NULL;
-    unsigned extreme = 0;
-    for (unsigned at = 0; at < evict->pool_count;) {
-        struct node *node = pooled(evict, tree, at);
-        if (!node)
-            continue;
-        unsigned cold = coldness(evict, node, evict->pool_last[at]);
-        if (!found || (coldest ? cold > extreme : cold < extreme)) {
-            found = node;
-            extreme = cold;
-            *ret_at = at;
-        }
-        at++;
-    }
-    return found;
+    evict->counts[coldness]++;
+    evict->present.candidates++;
 }
 
-static bool pool_has(const struct evict *evict, uint64_t id)
+/* True: the candidate is the victim. A victim is counted as the new file that takes its place, or a pass that evicts
+ * many would put the next cutoff among the hot files. */
+static bool visit_candidate(const struct search *search, struct node *node)
 {
-    for (unsigned at = 0; at < evict->pool_count; at++)
-        if (evict->pool[at] == id)
+    struct evict *evict = search->evict;
+    if (search->evicts && (search->takes_last || heat_coldness(&evict->heat, node) >= evict->cutoff)) {
+        enum check check = check_victim(search, node);
+        if (check != CHECK_PROBED) {
+            if (check == CHECK_BLOCKED && evict->policy == EVICT_LRU) /* a locked unit is in use */
+                heat_limit_coldness(&evict->heat, node, 0);
+            if (check == CHECK_BLOCKED)
+                return false;
+            count_candidate(evict, evict->policy == EVICT_LRU ? 0 : HEAT_MAX - HEAT_BORN);
+            evict->present.victims++;
             return true;
+        }
+        spare(evict, node);
+    } else if (!is_allowed(search, node)) {
+        return false;
+    } else if (is_probe_due(evict, node)) {
+        search->owner->probe(search->owner, node);
+    }
+    count_candidate(evict, heat_coldness(&evict->heat, node));
     return false;
 }
 
-static void pool_put(struct evict *evict, unsigned at, const struct node *node, bool last)
+/* True: the inode is the victim. */
+static bool visit(const struct search *search, struct node *node)
 {
-    evict->pool[at] = node->id;
-    evict->pool_last[at] = last;
+    struct evict *evict = search->evict;
+    enum class class = classify(evict, search->tree, node);
+    if (class == CLASS_PROTECTED)
+        evict->present.protected_bytes += node_memory_bytes(node);
+    if (evict->heat.kind == HEAT_NONE)
+        return false;
+    if (evict->last.victims)
+        heat_decay(&evict->heat, node, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
+    if (class == CLASS_CLUTTER)
+        evict->present.clutter_bytes += node_memory_bytes(node);
+    if (class == CLASS_UNIT_MEMBER && is_probe_due(evict, node))
+        search->owner->probe(search->owner, node);
+    return (class == CLASS_CANDIDATE || (class == CLASS_CLUTTER && is_cluttered(search))) &&
+           visit_candidate(search, node);
 }
 
-/* Puts the node into the pool if there is room or a warmer node to replace. The node that is left out may cool by one
- * degree: about once while the whole cache is replaced. */
-static void pool_offer(struct evict *evict, const struct tree *tree, struct node *node, bool last)
+void evict_survey(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps)
 {
-    unsigned at;
-    struct node *left = node;
-    if (pool_has(evict, node->id))
-        return;
-    if (evict->pool_count < EVICT_POOL) {
-        pool_put(evict, evict->pool_count++, node, last);
-        return;
+    const struct search search = {.evict = evict, .tree = tree, .owner = owner};
+    follow_ticks(evict);
+    for (; steps > 0; steps--) {
+        struct node *node = tree_cursor_next(tree, &evict->hand);
+        if (node)
+            visit(&search, node);
+        else
+            end_pass(evict);
     }
-    struct node *warmest = pool_extreme(evict, tree, false, &at);
-    if (evict->pool_count < EVICT_POOL) { /* some nodes of the pool were gone */
-        pool_put(evict, evict->pool_count++, node, last);
-        return;
-    }
-    if (coldness(evict, node, last) > coldness(evict, warmest, evict->pool_last[at])) {
-        pool_put(evict, at, node, last);
-        left = warmest;
-    }
-    if (evict->policy == EVICT_LFU && heat_of(left) > 0 && draw(evict) % EVICT_LOOK == 0)
-        set_heat(left, heat_of(left) - 1);
 }
 
-/* Chooses the coldest node of the pool. The owner may have changed its mind since the hand passed, so it is asked
- * again. */
-static uint64_t pool_choose(struct evict *evict, const struct tree *tree, evict_ask *ask, void *user)
+void evict_emptied(struct evict *evict, struct node *dir, bool was_cached)
 {
-    unsigned at;
-    struct node *coldest;
-    while ((coldest = pool_extreme(evict, tree, true, &at))) {
-        enum evict_mind mind = ask ? ask(user, coldest->id) : EVICT_GLADLY;
-        if (mind == EVICT_GLADLY || (mind == EVICT_LAST && evict->pool_last[at]))
-            return coldest->id;
-        evict->pool_last[at] = true;
-        if (mind == EVICT_NEVER)
-            pool_drop(evict, at);
-    }
-    return 0;
+    if (evict->policy == EVICT_LFU) /* the directory's heat was that of its files */
+        heat_reset(dir);
+    if (was_cached)
+        spare(evict, dir);
+    else
+        evict->next_id = dir->id;
 }
 
-static uint64_t next_by_heat(struct evict *evict, const struct tree *tree, evict_ask *ask, void *user)
+/* The directory that the last victim has left empty, if it may go now. So a chain of directories goes in one pass. */
+static struct node *take_emptied(const struct search *search)
 {
-    uint64_t looked = 0;
-    for (unsigned gladly = 0, last = 0; gladly < EVICT_LOOK && last < EVICT_LOOK_FAR && looked < tree->node_count;
-         looked++) {
-        struct node *node = hand_next(evict, tree);
-        if (!node)
-            break;
-        enum evict_mind mind = !may_go(node) ? EVICT_NEVER : ask ? ask(user, node->id) : EVICT_GLADLY;
-        if (mind == EVICT_NEVER)
+    struct evict *evict = search->evict;
+    struct node *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
+    evict->next_id = 0;
+    if (!dir || !is_empty_dir(dir) || classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
+        (evict->policy == EVICT_LRU && heat_coldness(&evict->heat, dir) < evict->cutoff))
+        return NULL;
+    enum check check = check_victim(search, dir);
+    if (check == CHECK_PROBED)
+        spare(evict, dir);
+    return check == CHECK_READY ? dir : NULL;
+}
+
+static struct node *next_by_heat(struct search *search, uint64_t *steps)
+{
+    struct evict *evict = search->evict;
+    for (unsigned passes = 0; *steps > 0;) {
+        struct node *node = tree_cursor_next(search->tree, &evict->hand);
+        (*steps)--;
+        if (node && visit(search, node))
+            return node;
+        if (node)
             continue;
-        gladly += mind == EVICT_GLADLY;
-        last += mind == EVICT_LAST;
-        pool_offer(evict, tree, node, mind == EVICT_LAST);
+        end_pass(evict);
+        if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !is_cluttered(search))
+            passes = PASSES_BEFORE_LAST;
+        search->takes_last = passes >= PASSES_BEFORE_LAST;
+        if (passes == PASSES_MAX)
+            break;
     }
-    return pool_choose(evict, tree, ask, user);
+    return NULL;
 }
 
-uint64_t evict_next(struct evict *evict, const struct tree *tree, evict_ask *ask, void *user)
+/* --- volatile-ttl and noeviction --- */
+
+/* Takes the directories of tree->emptied in turn. A cached one is probed at its first turn, and goes at its second. */
+static struct node *next_emptied(const struct search *search, struct tree *tree, uint64_t *steps)
 {
-    switch (evict->policy) {
-    case EVICT_NONE:
-        return 0;
-    case EVICT_TTL:
-        return expiry_next_file(tree);
-    case EVICT_LRU:
-    case EVICT_LFU:
-        break;
+    struct evict *evict = search->evict;
+    for (uint64_t left = 2 * (tree->emptied.count + 1), id; left > 0 && *steps > 0; left--, (*steps)--) {
+        if (!radix_next(&tree->emptied, evict->next_emptied, &id)) {
+            evict->next_emptied = 0;
+            continue;
+        }
+        evict->next_emptied = id + 1;
+        struct node *dir = tree_find(tree, id);
+        if (!is_empty_dir(dir) || classify(evict, tree, dir) != CLASS_CANDIDATE)
+            radix_remove(&tree->emptied, &tree->mem, id);
+        else if (check_victim(search, dir) == CHECK_READY)
+            return dir;
     }
-    return next_by_heat(evict, tree, ask, user);
+    return NULL;
+}
+
+/* The file at this position of the heap, or its unit. NULL: it may not go. */
+static struct node *expiring_victim(const struct search *search, size_t at)
+{
+    struct node *node = tree_find(search->tree, search->tree->expiry.files.entries[at].id);
+    const struct node *unit;
+    if (dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
+        return NULL;
+    node = unit == node ? node : tree_find(search->tree, unit->id);
+    return check_victim(search, node) == CHECK_READY ? node : NULL;
+}
+
+static struct node *next_expiring(const struct search *search, uint64_t *steps)
+{
+    const struct expiry_heap *heap = &search->tree->expiry.files;
+    struct node *victim = NULL, *node;
+    int64_t victim_ns = INT64_MAX;
+    for (size_t at = 0; at < heap->count && at < EXPIRING_SORTED; at++)
+        if (heap->entries[at].expires_ns < victim_ns && (node = expiring_victim(search, at))) {
+            victim = node;
+            victim_ns = heap->entries[at].expires_ns;
+        }
+    for (size_t left = heap->count; !victim && left > 0 && *steps > 0; left--, (*steps)--)
+        victim = expiring_victim(search, search->evict->next_expiring++ % heap->count);
+    return victim;
+}
+
+static struct node *next_by_expiry(struct search *search, struct tree *tree, uint64_t *steps)
+{
+    struct node *victim =
+        tree->emptied.count > tree->node_count / EMPTIED_SHARE ? next_emptied(search, tree, steps) : NULL;
+    if (!victim)
+        victim = next_expiring(search, steps);
+    if (!victim)
+        victim = next_emptied(search, tree, steps);
+    search->takes_last = !victim && *steps > 0;
+    if (search->takes_last)
+        victim = next_expiring(search, steps);
+    if (victim) { /* keeps protected_bytes current */
+        evict_survey(search->evict, tree, search->owner, EVICT_STEPS_PER_VICTIM);
+        *steps -= *steps < EVICT_STEPS_PER_VICTIM ? *steps : EVICT_STEPS_PER_VICTIM;
+    }
+    return victim;
+}
+
+struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps)
+{
+    struct search search = {.evict = evict, .tree = tree, .owner = owner, .evicts = true};
+    follow_ticks(evict);
+    struct node *victim = take_emptied(&search);
+    if (!victim && evict->policy == EVICT_NONE)
+        victim = next_emptied(&search, tree, steps);
+    else if (!victim)
+        victim = evict->policy == EVICT_TTL ? next_by_expiry(&search, tree, steps) : next_by_heat(&search, steps);
+    if (victim || *steps > 0)
+        evict->exhausted = !victim;
+    return victim;
 }

@@ -1,53 +1,71 @@
-/* Eviction: chooses the file that a full store removes next.
+/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it (kvcore/store/eviction.c).
  *
- * Each node has a heat of seven bits, whose meaning depends on the policy.
+ * CANDIDATES are regular files, units (dir_policy.h), and empty directories that expiry or eviction has emptied or that
+ * a key operation has created. Symlinks, special files and other empty directories are CLUTTER: programs count on them,
+ * so they become candidates only when they take a quarter of the memory, and never at the top level.
  *
- *   EVICT_LRU  The tick of the node's last use. A tick is not a time but a number of uses, an eighth of the number of
- *              nodes: so an idle store forgets nothing. After 128 ticks, 16 uses for each node, the counter comes round
- *              and an older node looks young; in a full store none is left by then.
- *   EVICT_LFU  How often the node was used, as a logarithm: a use raises the heat with a chance that falls as the heat
- *              rises (about 80,000 uses for the highest; Morris, "Counting large numbers of events in small registers",
- *              1978). A node that is considered but not evicted cools by one now and then, about once while the whole
- *              store is replaced. So files that were popular once go in the end.
- *   EVICT_TTL  The heat is not used: the file that expires next goes first, and one that never expires stays.
+ * LRU AND LFU. A hand passes over all inodes by id, as in CLOCK, and counts the candidates by coldness (heat.h). At the
+ * end of a pass the coldest sixteenth of them gives the CUTOFF, and the next pass evicts those at or beyond it. So a
+ * victim costs about 16 steps, and a long run of hot files loses none. Rejected: random samples, as in Redis, since ids
+ * have gaps; and a pool of the coldest inodes seen, which runs empty in such a run.
  *
- * A hand goes round all nodes by id, as in CLOCK. Each choice looks at the next EVICT_LOOK files, keeps the coldest
- * files seen so far in a pool of EVICT_POOL, and takes the coldest of the pool. Rejected: to draw nodes at random, as
- * Redis does. Ids have gaps where old nodes are gone, and the node behind a gap would be drawn too often. Rejected too:
- * an exact list in order of use, which would take 16 bytes a key, and writes to two neighbours at each read.
+ * PROBES. A kernel that has cached a file reads it without a request, so the file cools although it is in use. When a
+ * cached file has reached a third of the cutoff age, its lease is recalled, and the next read is visible. A cached file
+ * at the cutoff is probed and spared for the moment. So files and keys are ranked by the same rule.
  *
- * Directories, symlinks, special files and files without a name are never evicted. The owner may know more about a file
- * (`enum evict_mind`). A file that should go last counts as warmer than all that may go gladly. The hand looks further
- * to find one of these, but not without end.
+ *   use ──────────── probe ─────────────────────── cutoff
+ *    reads are invisible | a read heats the file  |  evicted
+ *
+ * VOLATILE-TTL evicts the file that expires next, and emptied directories. NOEVICTION removes only emptied directories
+ * that a key operation has created. Both find the directories in tree->emptied.
  */
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
 
-#include "kvcore/tree/tree.h"
+#include "kvcore/tree/heat.h"
 
 enum evict_policy {
-    EVICT_NONE, /* a full store refuses changes that need memory */
+    EVICT_NONE, /* a full store rejects writes that need memory */
     EVICT_LRU,
     EVICT_LFU,
     EVICT_TTL,
 };
 
-enum { EVICT_POOL = 16, EVICT_LOOK = 16, EVICT_LOOK_FAR = 128, HEAT_MAX = 127, HEAT_BORN = 5 };
+enum { EVICT_STEPS_PER_VICTIM = 16 };
 
-/* How the owner wants a file to be treated. */
-enum evict_mind { EVICT_GLADLY, EVICT_LAST, EVICT_NEVER };
-typedef enum evict_mind evict_ask(void *user, uint64_t id);
+enum evict_priority {
+    EVICT_NORMAL,
+    EVICT_LAST, /* only if there is no other victim */
+    EVICT_NEVER,
+};
+
+/* What only the tree's owner knows about an inode. The callbacks must not change the tree. */
+struct evict_owner {
+    enum evict_priority (*priority)(struct evict_owner *owner, const struct node *node);
+    /* If a client has cached the inode: recalls its lease, so that the next use is visible, and returns true. */
+    bool (*probe)(struct evict_owner *owner, struct node *node);
+    uint64_t memory_bytes_max;
+};
+
+/* The counts of one pass of the hand. */
+struct evict_pass {
+    uint64_t candidates, victims;
+    uint64_t protected_bytes; /* of inodes that a setting or the policy excludes */
+    uint64_t clutter_bytes;
+};
 
 struct evict {
     enum evict_policy policy;
-    unsigned tick;   /* EVICT_LRU: the present tick, 0..HEAT_MAX */
-    uint64_t uses;   /* uses in the present tick */
-    uint32_t chance; /* EVICT_LFU: state of a small random generator, which need not be secret */
-    unsigned slot;   /* position of the hand: slot and sequence */
-    uint64_t sequence;
-    uint64_t pool[EVICT_POOL];  /* ids */
-    bool pool_last[EVICT_POOL]; /* the owner said EVICT_LAST when the hand passed */
-    unsigned pool_count;
+    struct heat heat;
+    struct tree_cursor hand;
+    struct evict_pass present, last; /* the running pass, and the last complete one */
+    uint64_t counts[HEAT_MAX + 1];   /* the running pass's candidates by coldness */
+    unsigned cutoff;                 /* the least coldness of a victim; above HEAT_MAX: not known */
+    uint64_t ticks;                  /* the tick by which `counts` and `cutoff` give ages */
+    bool exhausted;                  /* the last search found no victim, and no inode has been created since */
+    uint64_t next_id;                /* an inode to consider before the hand moves on; 0: none */
+    uint64_t next_emptied;           /* position in tree->emptied */
+    size_t next_expiring;            /* position in the heap of expiring files */
 };
 
 void evict_init(struct evict *evict, enum evict_policy policy);
@@ -55,12 +73,24 @@ void evict_init(struct evict *evict, enum evict_policy policy);
 /* "noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl", the names of Redis. Static; NULL: no such policy. */
 const char *evict_policy_name(unsigned policy);
 
-/* Call these when a node was created or used. Cheap; without a policy that needs them they do nothing. */
+/* Call these when an inode was created or used. Cheap. */
 void evict_born(struct evict *evict, const struct tree *tree, struct node *node);
 void evict_use(struct evict *evict, const struct tree *tree, struct node *node);
 
-/* The id of the file to evict next, or 0: there is none. Returns the same file again if it was not removed. `ask` may
- * be NULL: every file may go. */
-uint64_t evict_next(struct evict *evict, const struct tree *tree, evict_ask *ask, void *user);
+/* Call it when a victim's removal has emptied this directory. `was_cached`: a client may have been using the directory
+ * invisibly, so the directory is spared for a while. Otherwise it is considered next. */
+void evict_emptied(struct evict *evict, struct node *dir, bool was_cached);
+
+/* The next victim; a directory goes with its contents. Takes up to *steps steps, and subtracts them. NULL: there is no
+ * victim (evict->exhausted), or *steps has reached 0. */
+struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
+
+/* Advances the hand without evicting: probes cached files, and updates the cutoff and the counts. */
+void evict_survey(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);
+
+/* Memory of the inodes that a setting or the policy excludes from eviction, as far as the hand has seen. */
+uint64_t evict_protected_bytes(const struct evict *evict);
+/* Does the inode count towards that? */
+bool evict_is_protected(const struct evict *evict, const struct tree *tree, const struct node *node);
 
 #endif

@@ -181,6 +181,8 @@ static void free_node(struct tree *tree, struct node *node)
 {
     if (node->flags & NODE_EXPIRES)
         expiry_set(tree, node, INT64_MAX);
+    if (node_is_dir(node))
+        radix_remove(&tree->emptied, &tree->mem, node->id);
     CHECK(id_map_remove(tree, node->id) == node);
     node_free(node, &tree->mem);
     tree->node_count--;

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/tree/dir.h"
+#include "kvcore/tree/step.h"
 #include "kvcore/tree/xattr.h"
 
 #include <malloc.h>
@@ -12,6 +13,10 @@ static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 
 /* The size of a directory as ls shows it: one block, as on most file systems. */
 enum { DIR_SIZE_BYTES = 4096 };
+
+/* For estimates: an inode's share of its directory's indexes and of the id map; an entry of the expiry heap, which
+ * grows by doubling; the index of a directory with one entry, and the directory's marks (dir_policy.h). */
+enum { INDEX_COST_BYTES = 32, EXPIRY_COST_BYTES = 32, DIR_COST_BYTES = 160 };
 
 uint64_t node_size(const struct node *node)
 {
@@ -64,6 +69,37 @@ static size_t node_bytes(size_t name_len, bool ext, size_t inline_len)
     size_t bytes = offsetof(struct node, dentry) + offsetof(struct dentry, name) + name_len +
                    (ext ? sizeof(struct node_ext *) : 0) + inline_len;
     return bytes > sizeof(struct node) ? bytes : sizeof(struct node); /* the struct may end in padding */
+}
+
+uint64_t node_link_cost(size_t name_len)
+{
+    return step_up(offsetof(struct link, dentry) + offsetof(struct dentry, name) + name_len) + INDEX_COST_BYTES;
+}
+
+uint64_t node_ext_cost(const struct node *node)
+{
+    return node && node->flags & NODE_EXT ? 0 : step_up(sizeof(struct node_ext)) + sizeof(struct node_ext *);
+}
+
+uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
+{
+    if (S_ISDIR(mode))
+        return step_up(node_bytes(0, true, 0)) + node_ext_cost(NULL) + node_link_cost(name_len) + DIR_COST_BYTES;
+    bool is_inline = value_len <= INLINE_BYTES_MAX,
+         has_ext = !is_inline || expires || !(S_ISREG(mode) || S_ISLNK(mode));
+    return step_up(node_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
+           (has_ext ? step_up(sizeof(struct node_ext)) : 0) + (is_inline ? 0 : rope_cost(value_len)) +
+           (expires ? EXPIRY_COST_BYTES : 0);
+}
+
+uint64_t node_memory_bytes(const struct node *node)
+{
+    const struct dentry *name = node_first_dentry(node);
+    if (node_is_dir(node))
+        return node_cost(node->mode, name ? name->name_len : 0, 0, false);
+    return step_up(node_bytes(node->dentry.name_len, node->flags & NODE_EXT, node->inline_len)) + INDEX_COST_BYTES +
+           (node->flags & NODE_EXT ? step_up(sizeof(struct node_ext)) : 0) +
+           (node->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(node)->rope, true) : 0);
 }
 
 struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len)

@@ -37,6 +37,7 @@ enum node_flag {
     NODE_ROPE = 1 << 2, /* the value is ext->rope, not inline */
     NODE_EXPIRES = 1 << 3,
     NODE_UNNAMED = 1 << 4, /* made without a name, and has had none yet: link(2) may still give it one */
+    NODE_PROBED = 1 << 5,  /* an embedded mount was told to drop the attributes, and has not used the inode since */
 };
 
 struct node {
@@ -117,6 +118,14 @@ static inline bool node_has_expired(const struct node *node, int64_t now_ns)
 {
     return node->flags & NODE_EXPIRES && node_ext(node)->expires_ns <= now_ns;
 }
+
+/* About the memory that the inode takes with its value and one name, without its xattrs and a directory's entries. */
+uint64_t node_memory_bytes(const struct node *node);
+/* The same for an inode that would be created with this mode, name and value. */
+uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires);
+/* The memory that one more name takes; the most that an ext adds to an inode. */
+uint64_t node_link_cost(size_t name_len);
+uint64_t node_ext_cost(const struct node *node);
 
 /* The node's first name; NULL: it has none. */
 const struct dentry *node_first_dentry(const struct node *node);

@@ -67,6 +67,7 @@ void tree_free(struct tree *tree)
             free_with_links(tree, node);
     }
     id_map_close(tree);
+    radix_close(&tree->emptied, &tree->mem);
     mem_free(&tree->mem, tree->expiry.files.entries);
     mem_free(&tree->mem, tree->expiry.dirs.entries);
     bulk_free(tree);
@@ -90,6 +91,35 @@ struct node *tree_lookup(const struct node *dir, struct bytes name)
 {
     struct dentry *dentry = dir_find(node_dir(dir), name);
     return dentry ? dentry_node(dentry) : NULL;
+}
+
+struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor)
+{
+    for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
+        const struct tree_slot *slot = &tree->slots[cursor->slot];
+        if (!slot->nodes.count && cursor->slot != id_slot(ROOT_ID))
+            continue;
+        uint64_t sequence;
+        struct node *node = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
+        cursor->end = cursor->end ? cursor->end : slot->next_sequence;
+        if (node && sequence < cursor->end) {
+            cursor->sequence = sequence + 1;
+            return node;
+        }
+    }
+    cursor->slot = 0;
+    return NULL;
+}
+
+const struct dentry *tree_next_below(const struct node *top, const struct dentry *name)
+{
+    struct dentry *next;
+    if (node_is_dir(dentry_node(name)) && dir_list(node_dir(dentry_node(name)), (struct bytes){0}, &next, 1))
+        return next;
+    for (; dentry_node(name) != top; name = node_dir_dentry(name->dir))
+        if (dir_list(node_dir(name->dir), dentry_name(name), &next, 1))
+            return next;
+    return NULL;
 }
 
 uint64_t tree_next_sequence(const struct tree *tree)
@@ -349,15 +379,22 @@ int tree_seek(const struct node *node, uint64_t offset, bool hole, uint64_t *ret
     return 0;
 }
 
+uint64_t tree_set_cost(const struct node *node, uint64_t length)
+{
+    uint64_t before = node->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(node)->rope, false) : node->inline_len;
+    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + node_ext_cost(node) : length;
+    return after > before ? after - before : 0;
+}
+
 uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t length)
 {
     if (length == 0 || offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return 0; /* nothing will be written */
     if (node->flags & NODE_ROPE)
         return rope_write_cost(&node_ext(node)->rope, offset, length);
-    if (offset > node->inline_len)
-        return length;
     uint64_t end = offset + length;
+    if (end > INLINE_BYTES_MAX)
+        return rope_write_cost(&(struct rope){0}, offset, length) + node_ext_cost(node);
     return end > node->inline_len ? end - node->inline_len : 0;
 }
 

@@ -36,7 +36,9 @@ struct tree {
     struct node *root;
     uint64_t node_count;
     struct expiry expiry;
-    struct bulk *bulk;            /* NULL: no bulk is on */
+    bool has_settings;    /* some directory has, or has had, a setting of dir_policy.h */
+    struct radix emptied; /* ids of directories with the mark DIR_EMPTIED; those that cannot go may be missing */
+    struct bulk *bulk;    /* NULL: no bulk is on */
     struct tree_watcher *watcher; /* NULL: no snapshot is being taken (watcher.h) */
     struct tree_slot slots[SLOTS];
 };
@@ -59,6 +61,20 @@ uint64_t tree_next_sequence(const struct tree *tree);
 struct node *tree_find(const struct tree *tree, uint64_t id);
 /* The first node created in a slot with a sequence >= `from`. NULL: there is none. */
 struct node *tree_next(const struct tree *tree, unsigned slot, uint64_t from, uint64_t *ret_sequence);
+
+/* A position among all inodes, in the order of slots and sequences. Zeroed: the start. */
+struct tree_cursor {
+    unsigned slot;
+    uint64_t sequence;
+    uint64_t end; /* inodes that are created in the slot after the cursor has entered it are left for the next pass */
+};
+
+/* The inode at the cursor, which advances. NULL: the cursor has reached the end, and is at the start again. */
+struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor);
+
+/* The name after `name` in a depth-first walk of the directory `top`, which begins with top's own name. NULL: the
+ * end. */
+const struct dentry *tree_next_below(const struct node *top, const struct dentry *name);
 
 /* Finds a name in a directory. NULL: no such name. */
 struct node *tree_lookup(const struct node *dir, struct bytes name);
@@ -138,7 +154,8 @@ size_t tree_value(const struct node *node, uint64_t offset, uint64_t length, str
 /* As rope_seek, for a file's value. */
 int tree_seek(const struct node *node, uint64_t offset, bool hole, uint64_t *ret_offset);
 
-/* Memory that a write to a file, or a cut at `offset` (see rope_cut_cost), would add. For admission. */
+/* Memory that a new value, a write, or a cut at `offset` (see rope_cut_cost) would add to a file. For admission. */
+uint64_t tree_set_cost(const struct node *node, uint64_t length);
 uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t length);
 uint64_t tree_cut_cost(const struct node *node, uint64_t offset);
 

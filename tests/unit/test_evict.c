@@ -22,12 +22,14 @@ struct cache {
     uint64_t ids[KEYS]; /* 0: not there */
     unsigned count;
     unsigned hits;
+    uint64_t steps;
+    const char *tag; /* the end of every name */
 };
 
-static struct bytes key_name(int key)
+static struct bytes key_name(const struct cache *cache, int key)
 {
-    static char name[16];
-    return bytes_make(name, (size_t)snprintf(name, sizeof name, "k%d", key));
+    static char name[32];
+    return bytes_make(name, (size_t)snprintf(name, sizeof name, "k%d%s", key, cache->tag));
 }
 
 static struct node *create(struct tree *tree, struct bytes name, uint32_t mode, struct bytes value)
@@ -46,14 +48,34 @@ static int key_of(const struct node *node)
     return atoi(name + 1);
 }
 
-static int give_up(struct cache *cache, evict_ask *ask, void *user)
+/* An owner that gives the files with even keys one priority. No client has cached anything. */
+struct owner {
+    struct evict_owner owner; /* first */
+    enum evict_priority even;
+};
+
+static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
 {
-    uint64_t id = evict_next(&cache->evict, cache->tree, ask, user);
-    struct node *node = tree_find(cache->tree, id);
+    return key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
+}
+
+static bool probe(struct evict_owner *owner, struct node *node)
+{
+    (void)owner;
+    (void)node;
+    return false;
+}
+
+static int give_up(struct cache *cache, enum evict_priority even)
+{
+    struct owner owner = {{priority_of, probe, UINT64_MAX}, even};
+    uint64_t steps = UINT64_MAX;
+    struct node *node = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
+    cache->steps += UINT64_MAX - steps;
     if (!node)
         return -1;
     int key = key_of(node);
-    struct effect effect = {.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = key_name(key)};
+    struct effect effect = {.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = key_name(cache, key)};
     assert_int_equal(tree_apply(cache->tree, &effect), 0);
     cache->ids[key] = 0;
     cache->count--;
@@ -69,8 +91,8 @@ static void use(struct cache *cache, int key)
         return;
     }
     if (cache->count == CAPACITY)
-        assert_true(give_up(cache, NULL, NULL) >= 0);
-    struct node *node = create(cache->tree, key_name(key), S_IFREG | 0644, bytes_of("v"));
+        assert_true(give_up(cache, EVICT_NORMAL) >= 0);
+    struct node *node = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
     evict_born(&cache->evict, cache->tree, node);
     cache->ids[key] = node->id;
     cache->count++;
@@ -78,7 +100,7 @@ static void use(struct cache *cache, int key)
 
 static struct cache cache_new(enum evict_policy policy)
 {
-    struct cache cache = {.tree = tree_new(1, 0, 0, 0755, 0)};
+    struct cache cache = {.tree = tree_new(1, 0, 0, 0755, 0), .tag = ""};
     assert_non_null(cache.tree);
     evict_init(&cache.evict, policy);
     return cache;
@@ -129,7 +151,8 @@ static void lru_hits_nearly_as_often_as_an_exact_one(void **state)
         use(&cache, uses[i]);
     unsigned exact = exact_lru_hits(uses);
     print_message("hits: %u of %d, exact %u\n", cache.hits, USES, exact);
-    assert_true(cache.hits > exact * 97 / 100);
+    assert_true(cache.hits > exact * 99 / 100);
+    assert_true(cache.steps < (USES - cache.hits) * 2ull * EVICT_STEPS_PER_VICTIM);
     cache_free(&cache);
 }
 
@@ -144,9 +167,41 @@ static void what_was_just_used_outlives_what_was_not(void **state)
             use(&cache, key);
     unsigned warm_lost = 0;
     for (int i = 0; i < CAPACITY * 4 / 10; i++) /* the last cold ones take the hand long to find */
-        warm_lost += give_up(&cache, NULL, NULL) % 2 == 0;
+        warm_lost += give_up(&cache, EVICT_NORMAL) % 2 == 0;
     assert_int_equal(warm_lost, 0);
     cache_free(&cache);
+}
+
+/* The hot files are the oldest of their slot, so the hand meets them all in a row. */
+static void a_long_run_of_hot_files_loses_none(void **state)
+{
+    (void)state;
+    struct cache cache = cache_new(EVICT_LRU);
+    cache.tag = "{one slot}";
+    for (int key = 0; key < KEYS; key++) {
+        use(&cache, key);
+        for (int hot = 0; key % 50 == 0 && hot < CAPACITY / 2 && hot < key; hot++) {
+            assert_int_not_equal(cache.ids[hot], 0);
+            use(&cache, hot);
+        }
+    }
+    cache_free(&cache);
+}
+
+/* Seven bits of heat wrap around many times meanwhile. */
+static void an_unused_file_stays_cold_through_any_number_of_reads(void **state)
+{
+    (void)state;
+    for (int rounds = 10; rounds < 30; rounds++) {
+        struct cache cache = cache_new(EVICT_LRU);
+        for (int key = 0; key < CAPACITY; key++)
+            use(&cache, key);
+        for (int i = 0; i < rounds * CAPACITY / 2; i++)
+            use(&cache, i * 2 % CAPACITY);
+        for (int i = 0; i < CAPACITY / 4; i++)
+            assert_int_equal(give_up(&cache, EVICT_NORMAL) % 2, 1);
+        cache_free(&cache);
+    }
 }
 
 static unsigned popular_kept_through_a_scan(enum evict_policy policy)
@@ -202,28 +257,24 @@ static void ttl_gives_up_what_expires_next_and_nothing_else(void **state)
             assert_int_equal(tree_apply(cache.tree, &effect), 0);
     }
     for (int key = 9; key > 0; key -= 2)
-        assert_int_equal(give_up(&cache, NULL, NULL), key);
-    assert_int_equal(give_up(&cache, NULL, NULL), -1);
+        assert_int_equal(give_up(&cache, EVICT_NORMAL), key);
+    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
     cache_free(&cache);
 }
-
-static bool is_even(void *user, uint64_t id) { return key_of(tree_find(((struct cache *)user)->tree, id)) % 2 == 0; }
-static enum evict_mind keep_even(void *user, uint64_t id) { return is_even(user, id) ? EVICT_NEVER : EVICT_GLADLY; }
-static enum evict_mind even_last(void *user, uint64_t id) { return is_even(user, id) ? EVICT_LAST : EVICT_GLADLY; }
 
 static void only_files_go_and_none_that_is_to_be_kept(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LRU);
-    assert_int_equal(give_up(&cache, NULL, NULL), -1);
+    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
     create(cache.tree, bytes_of("dir"), S_IFDIR | 0755, (struct bytes){0});
     create(cache.tree, bytes_of("link"), S_IFLNK | 0777, bytes_of("target"));
     create(cache.tree, bytes_of("fifo"), S_IFIFO | 0644, (struct bytes){0});
     for (int key = 0; key < 100; key++)
         use(&cache, key);
     for (int i = 0; i < 50; i++)
-        assert_int_equal(give_up(&cache, keep_even, &cache) % 2, 1);
-    assert_int_equal(give_up(&cache, keep_even, &cache), -1);
+        assert_int_equal(give_up(&cache, EVICT_NEVER) % 2, 1);
+    assert_int_equal(give_up(&cache, EVICT_NEVER), -1);
     assert_int_equal(cache.tree->node_count, 1 + 3 + 50);
     cache_free(&cache);
 }
@@ -235,7 +286,7 @@ static void what_is_to_go_last_goes_when_nothing_else_is_left(void **state)
     for (int key = 99; key >= 0; key--) /* the even ones are no warmer than the others */
         use(&cache, key);
     for (int i = 0; i < 100; i++)
-        assert_int_equal(give_up(&cache, even_last, &cache) % 2, i < 50);
+        assert_int_equal(give_up(&cache, EVICT_LAST) % 2, i < 50);
     cache_free(&cache);
 }
 
@@ -244,7 +295,7 @@ static void without_a_policy_nothing_goes(void **state)
     (void)state;
     struct cache cache = cache_new(EVICT_NONE);
     use(&cache, 1);
-    assert_int_equal(give_up(&cache, NULL, NULL), -1);
+    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
     assert_null(evict_policy_name(EVICT_TTL + 1));
     cache_free(&cache);
 }
@@ -255,6 +306,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(lru_hits_nearly_as_often_as_an_exact_one),
         cmocka_unit_test(what_was_just_used_outlives_what_was_not),
+        cmocka_unit_test(a_long_run_of_hot_files_loses_none),
+        cmocka_unit_test(an_unused_file_stays_cold_through_any_number_of_reads),
         cmocka_unit_test(lfu_keeps_what_is_popular_through_a_scan),
         cmocka_unit_test(lfu_gives_up_in_the_end_what_was_popular_once),
         cmocka_unit_test(ttl_gives_up_what_expires_next_and_nothing_else),

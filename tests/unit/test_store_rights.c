@@ -131,12 +131,17 @@ static void a_name_that_is_evicted_meanwhile_gives_no_right(void **state)
     EXPECT(0, site.root, SYMLINK, KEY("ro/link"), .value = bytes_of("../rw/f"));
     EXPECT(0, al, SET, KEY("ro/link"));
     EXPECT(0, site.root, LINK, KEY("rw/f"), TO("ro/same"));
-    EXPECT(0, al, SET, KEY("ro/same"));
+    EXPECT(0, al, SET, KEY("ro/same"), .value = bytes_make(site.watches.spots, 4096));
     evict_init(&site.store.evict, EVICT_LRU);
-    site.store.options.memory_bytes_max = (1 << 16) + 4096; /* so that a request evicts everything first */
+    site.store.options.memory_bytes_max = store_used(&site.store);
     EXPECT(-EACCES, al, SET, KEY("hid/g"));
     assert_int_equal(site.store.evicted, 0);
-    EXPECT(-EACCES, al, SET, KEY("ro/same"), .value = bytes_make(site.watches.spots, 4096));
+    const struct bytes value = bytes_make(site.watches.spots, 300);
+    const struct kv_ref refs[] = {kv_ref_key(bytes_of("ro/same")), kv_ref_key(bytes_of("rw/1")),
+                                  kv_ref_key(bytes_of("rw/2")), kv_ref_key(bytes_of("rw/3")),
+                                  kv_ref_key(bytes_of("rw/4"))};
+    const struct bytes values[] = {value, value, value, value, value};
+    EXPECT(-EACCES, al, MSET, .nodes = refs, .values = values, .node_count = 5);
     assert_int_equal(site_id(&site, "ro/same"), 0);
 }
 
@@ -403,7 +408,7 @@ static void a_request_that_must_fail_evicts_nothing(void **state)
     const struct bytes value = bytes_make(site.watches.spots, 4096);
     (void)state;
     evict_init(&site.store.evict, EVICT_LRU);
-    site.store.options.memory_bytes_max = (1 << 16) + 4096; /* so that a request evicts everything first */
+    site.store.options.memory_bytes_max = store_used(&site.store);
     EXPECT(-EINVAL, nobody, SET, KEY("no//key"), .value = value);
     EXPECT(-EINVAL, nobody, SET, .node = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
     EXPECT(-ENOTDIR, al, SET, .node = kv_ref_name(site_id(&site, "ro/f"), bytes_of("x")), .value = value);

@@ -1,0 +1,67 @@
+/* Frees memory for a write in a full store. kvcore/tree/evict.h chooses the victims.
+ *
+ *   handler ──> exec_admit fails, nothing has changed ──> eviction_make_room ──> the handler runs again
+ *
+ * So the handler's own estimate decides both admission and eviction, and a request that fails for another reason
+ * evicts nothing. Memory is taken in this order: expired inodes, removed directories, slots that have migrated away,
+ * victims.
+ *
+ * MEMORY THAT IS ABOUT TO BE FREED does not count (store_used), or eviction would gain nothing and empty the store:
+ * what only a snapshot retains (mem.h), and victims that stay until the mounts' kernels have dropped them.
+ *
+ * A FILE THAT CANNOT FIT. The final size of a file that is written piece by piece is unknown. Such a file evicts others
+ * only while it takes less than GROWING_FILE_PERCENT of the evictable memory. A request of known size may evict all
+ * that it needs, and is rejected early if that cannot be enough.
+ */
+#ifndef KV_STORE_EVICTION_H
+#define KV_STORE_EVICTION_H
+
+#include "kvcore/tree/effect.h"
+#include "kvcore/tree/radix.h"
+
+struct store;
+
+enum { ROOM_SUBJECTS = 4 };
+
+/* The memory that a request needs. */
+struct room_need {
+    uint64_t bytes;                   /* 0: the request has not run out of memory */
+    uint64_t growing_id;              /* the file that is extended; 0: none */
+    uint64_t subjects[ROOM_SUBJECTS]; /* the last inodes that the request has found; they are not evicted for it */
+    unsigned subject_count;
+};
+
+/* Victims that were unlinked in one period, and are still held for mounts. */
+struct draining {
+    struct radix sizes; /* id -> bytes */
+    uint64_t bytes;
+};
+
+struct eviction {
+    struct mem mem;
+    struct draining draining[2]; /* of the present period, and of the one before */
+    int64_t period_ms;           /* start of the present period */
+    uint64_t peak_bytes;         /* memory up to which the store's growth has advanced the hand */
+    uint64_t survey_steps;       /* steps that the hand still has to take for that growth */
+};
+
+void eviction_close(struct eviction *eviction);
+
+/* Frees memory until the need fits, by records of its own. Returns 0, -EFBIG (the file or value is too large for this
+ * store), -ENOSPC (nothing more can be removed) or -EDQUOT (the log has no room for the removals). */
+int eviction_make_room(struct store *store, const struct room_need *need);
+
+/* Call it after each write. Probes cached files from half of the limit on, so that the hot ones are known by the time
+ * the store is full. */
+void eviction_prepare(struct store *store);
+
+/* Call it after each effect. `by_store`: no client has asked for the effect. */
+void eviction_note_effect(struct store *store, const struct effect *effect, bool by_store);
+
+/* Memory of victims that are about to be freed. */
+static inline uint64_t eviction_draining_bytes(const struct eviction *eviction)
+{
+    return eviction->draining[0].bytes + eviction->draining[1].bytes;
+}
+
+#endif

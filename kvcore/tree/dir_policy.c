@@ -1,0 +1,116 @@
+#include "kvcore/tree/dir_policy.h"
+
+#include "kvcore/base/duration.h"
+#include "kvcore/tree/xattr.h"
+
+enum { DURATION_TEXT_BYTES = 64 };
+
+static bool get(const struct node *dir, const char *name, struct bytes *ret_value)
+{
+    const struct xattrs *xattrs = node_ext(dir)->xattrs;
+    return xattrs && xattrs_get(xattrs, bytes_of(name), ret_value);
+}
+
+static const struct node *parent_of(const struct node *dir)
+{
+    const struct dentry *dentry = node_dir_dentry(dir);
+    return dentry ? dentry->dir : NULL;
+}
+
+static bool parse_ttl(struct bytes value, int64_t *ret_ms)
+{
+    char text[DURATION_TEXT_BYTES];
+    if (value.len == 0 || value.len >= sizeof text || memchr(value.data, '\0', value.len))
+        return false;
+    memcpy(text, value.data, value.len);
+    text[value.len] = '\0';
+    return duration_parse(text, ret_ms) == 0 && *ret_ms > 0 && *ret_ms <= DEFAULT_TTL_MS_MAX;
+}
+
+bool dir_policy_is_setting(struct bytes name)
+{
+    return bytes_equal(name, bytes_of(XATTR_EVICT)) || bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL));
+}
+
+bool dir_policy_is_valid(struct bytes name, struct bytes value)
+{
+    int64_t ms;
+    if (bytes_equal(name, bytes_of(XATTR_DEFAULT_TTL)))
+        return parse_ttl(value, &ms);
+    return bytes_equal(value, bytes_of("never")) || bytes_equal(value, bytes_of("unit"));
+}
+
+bool dir_policy_has_setting(const struct node *dir)
+{
+    struct bytes value;
+    return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value);
+}
+
+unsigned dir_policy_marks(const struct node *dir)
+{
+    struct bytes value;
+    return get(dir, XATTR_MARKS, &value) && value.len ? (unsigned char)value.data[0] : 0;
+}
+
+bool dir_policy_has_other_xattrs(const struct node *node)
+{
+    const struct node_ext *ext = node_ext(node);
+    struct bytes name, value;
+    for (size_t at = 0; ext && ext->xattrs && xattrs_next(ext->xattrs, &at, &name, &value);)
+        if (!bytes_equal(name, bytes_of(XATTR_MARKS)))
+            return true;
+    return false;
+}
+
+void dir_policy_index(struct tree *tree, const struct node *node)
+{
+    if (!node_is_dir(node))
+        return;
+    tree->has_settings |= dir_policy_has_setting(node);
+    if (dir_policy_marks(node) & DIR_EMPTIED)
+        (void)radix_set(&tree->emptied, &tree->mem, node->id, tree);
+}
+
+static enum evict_scope scope_of_name(const struct dentry *name, const struct node **ret_unit)
+{
+    const struct node *node = dentry_node(name), *child = node;
+    struct bytes value;
+    for (const struct node *dir = name->dir; dir; child = dir, dir = parent_of(dir)) {
+        if (!get(dir, XATTR_EVICT, &value))
+            continue;
+        if (!bytes_equal(value, bytes_of("unit")))
+            return SCOPE_NEVER;
+        *ret_unit = child;
+        return child == node ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+    }
+    return SCOPE_DEFAULT;
+}
+
+enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *node, const struct node **ret_unit)
+{
+    enum evict_scope scope = SCOPE_DEFAULT;
+    struct bytes value;
+    *ret_unit = node;
+    if (!tree->has_settings)
+        return SCOPE_DEFAULT;
+    if (node_is_dir(node) && get(node, XATTR_EVICT, &value))
+        return SCOPE_NEVER;
+    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
+        const struct node *unit = node;
+        enum evict_scope of_name = scope_of_name(name, &unit);
+        if (of_name > scope) {
+            scope = of_name;
+            *ret_unit = unit;
+        }
+    }
+    return scope;
+}
+
+const struct node *dir_policy_default_ttl(const struct tree *tree, const struct node *dir, int64_t *ret_ms)
+{
+    struct bytes value;
+    for (; tree->has_settings && dir; dir = parent_of(dir))
+        if (get(dir, XATTR_DEFAULT_TTL, &value) && parse_ttl(value, ret_ms))
+            return dir;
+    return NULL;
+}
