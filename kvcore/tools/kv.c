@@ -66,6 +66,14 @@ static const struct command commands[] = {
     {"ttl", "[--ms] KEY", "Print the seconds until a key expires, -1 when it does not",
      "  --ms    print milliseconds\n", run_ttl},
     {"persist", "KEY", "Let a key not expire", NULL, run_persist},
+    {"policy", "[--evict never|unit] [--default-ttl DURATION] DIR",
+     "Show or set how files below DIR are evicted and expire",
+     "Without an option it shows the settings that apply. The nearest directory's setting counts; the value inherit\n"
+     "removes one.\n\n"
+     "  --evict never             nothing below DIR is evicted\n"
+     "  --evict unit              each child of DIR is evicted whole\n"
+     "  --default-ttl DURATION    files that are created or replaced below DIR get this time to live\n\n" DURATION_HELP,
+     run_policy},
     {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, in order of names",
      "PREFIX is a directory's key, the root when it is left out.\n\n"
      "  -l, --long      mode, links, owner, group, size, time of change, name\n"

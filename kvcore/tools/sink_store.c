@@ -274,6 +274,13 @@ static int make_dir(struct sink_store *store, const struct item *item)
         mkdir.options |= KV_OPT_PARENTS;
         rc = tool_call(store->tool, &mkdir)->error;
     }
+    /* The other xattrs follow the contents, but this one must protect them while the store fills. */
+    for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
+        struct kv_request set = {
+            .op = KV_OP_SETXATTR, .node = mkdir.node, .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+        if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
+            rc = put(store, item->path, &set, -EPERM);
+    }
     return rc < 0 ? rc : dir_enter(store, item, fresh);
 }
 

@@ -7,6 +7,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/tools/id_paths.h"
 #include "kvcore/tools/own_mount.h"
+#include "kvcore/tree/dir_policy.h"
 
 #include <fcntl.h>
 #include <fts.h>
@@ -145,7 +146,10 @@ static int disk_next(struct source *source, struct copy *copy, struct item *ret_
 }
 
 /* Is this a virtual xattr of a kvfs mount? */
-static bool is_made_up(const char *name) { return strncmp(name, "user.kv.", 8) == 0; }
+static bool is_made_up(const char *name)
+{
+    return strncmp(name, "user.kv.", 8) == 0 && !dir_policy_is_setting(bytes_of(name));
+}
 
 static int find_xattrs(struct source_disk *disk, struct item *item)
 {
