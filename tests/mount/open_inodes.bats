@@ -7,6 +7,10 @@ load ../shard
 load ../cluster
 load ../proxy
 
+# A store with this policy queries at each write that does not fit, and evicts nothing, since no file has a time to live.
+SMALL=(--maxmemory 2M --maxmemory-policy volatile-ttl)
+SMALL_EMBEDDED=maxmemory=2mb,maxmemory-policy=volatile-ttl
+
 setup() {
     setup_nodes
     M=$T/mnt PROGRAMS=()
@@ -33,7 +37,7 @@ end_programs() {
     PROGRAMS=()
 }
 
-# fill STORE [KEY]: writes below KEY until a store of 2 MB without an eviction policy is full.
+# fill STORE [KEY]: writes below KEY until a SMALL store is full.
 fill() {
     local i
     for i in {1..30}; do kv -s "$1" set "${2:-fill}/$i" <"$T/big" &>/dev/null || return 0; done
@@ -60,19 +64,20 @@ uses_three() {
 }
 
 @test "a mount reports working directories, open directories and files open for writing" {
-    start_server --maxmemory 2M
+    start_server "${SMALL[@]}"
     mount_kvfs "$KV_STORE" "$M"
     uses_three "$KV_STORE"
 }
 
 @test "so does a mount with an embedded store" {
-    mount_kvfs "$T/data" "$M" -o maxmemory=2mb
+    is_long
+    mount_kvfs "$T/data" "$M" -o "$SMALL_EMBEDDED"
     uses_three "$T/data"
 }
 
 @test "so does a mount through a proxy" {
     is_long
-    start_node a --maxmemory 2M
+    start_node a "${SMALL[@]}"
     start_proxy p "kv://$(address_of a)"
     mount_kvfs "kv://$(address_of p)" "$M"
     uses_three "kv://$(address_of a)"
@@ -88,8 +93,9 @@ uses_three() {
 }
 
 @test "bind mounts and mount points in another namespace are in use" {
+    is_long
     [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
-    start_server --listen 127.0.0.1:0 --maxmemory 2M
+    start_server --listen 127.0.0.1:0 "${SMALL[@]}"
     kv mkdir -p 'top/a volume' top/covered
     mount_kvfs "$(tcp_address)/top" "$M" -o submounts
     mkdir "$T/bound"
@@ -102,9 +108,9 @@ uses_three() {
 
 @test "the reports of an idle full store stay current" {
     is_long
-    start_server --maxmemory 2M
+    start_server "${SMALL[@]}"
     mount_kvfs "$KV_STORE" "$M"
-    mount_kvfs "$T/data" "$T/embedded" -o maxmemory=2mb
+    mount_kvfs "$T/data" "$T/embedded" -o "$SMALL_EMBEDDED"
     mkdir "$M/d" "$T/embedded/d"
     fill "$KV_STORE"
     fill "$T/data"
@@ -120,7 +126,7 @@ uses_three() {
 
 @test "the report of a killed mount ends with its session" {
     is_long
-    start_server --maxmemory 2M --lease 1s
+    start_server "${SMALL[@]}" --lease 1s
     mount_kvfs "$KV_STORE" "$M"
     mkdir "$M/d"
     start_program "cd $M/d"
@@ -132,8 +138,8 @@ uses_three() {
 
 @test "a mount reports to the new primary after a failover" {
     is_long
-    start_node a --maxmemory 2M
-    start_node b --maxmemory 2M --replica-of "$(address_of a)"
+    start_node a "${SMALL[@]}"
+    start_node b "${SMALL[@]}" --replica-of "$(address_of a)"
     wait_until in_sync a b
     KV_STORE=kv://$(address_of a),$(address_of b)
     export KV_STORE
@@ -161,16 +167,76 @@ second_node_queries() {
 
 @test "a full shard of a cluster queries for itself" {
     is_long
-    start_cluster 2 0 --maxmemory 2M
+    start_cluster 2 0 "${SMALL[@]}"
     second_node_queries "$(key_of 2)"
 }
 
 @test "so does a full node of a kv+hash store" {
     is_long
-    start_node n1a --maxmemory 2M
-    start_node n2a --maxmemory 2M
+    start_node n1a "${SMALL[@]}"
+    start_node n2a "${SMALL[@]}"
     KV_STORE=$(hash_of n1a n2a)
     export KV_STORE
     kv mkdir k{1..20}
     second_node_queries "$(on n2a ls | head -n 1 | tr -d /)"
+}
+
+# --- what eviction spares ---
+
+# write_megabytes COUNT: writes new files through the mount, 64 KB each.
+write_megabytes() { head -c "$1M" /dev/zero | split -b 64K -a 3 - "$(mktemp -d "$M/cache/XXXXXX")/"; }
+
+has_reports() { ! is_in_use "$KV_STORE" 0; }
+
+# spares_what_is_in_use: KV_STORE is an LRU cache of 4 MB. Each thing in use has an unused twin, which must be evicted.
+spares_what_is_in_use() {
+    mkdir -p "$M"/cache/{cwd,unused} "$M"/units/{cwd,unused}/sub
+    kv policy --evict unit units
+    for file in cache/{cwd/f,unused/f,written,closed} units/{cwd,unused}/f; do echo first >"$M/$file"; done
+    start_program "cd $M/units/cwd/sub"
+    start_program "cd $M/cache/cwd && exec 4>>../written"
+    write_megabytes 3
+    wait_until has_reports
+    write_megabytes 8
+
+    is "" kv ls cache/cwd
+    fails kv stat cache/unused
+    fails kv stat cache/closed
+    fails kv stat units/unused
+    is first kv get units/cwd/f
+    echo second >>"/proc/${PROGRAMS[1]}/fd/4"
+    is $'first\nsecond' kv get cache/written
+    echo new >"/proc/${PROGRAMS[1]}/cwd/g"
+    is new kv get cache/cwd/g
+}
+
+@test "a file open for writing and an emptied working directory survive while the cache is overwritten twice" {
+    start_server --maxmemory 4M --maxmemory-policy allkeys-lru
+    mount_kvfs "$KV_STORE" "$M"
+    spares_what_is_in_use
+}
+
+@test "they survive in an embedded store, and are evicted once their programs have ended" {
+    is_long
+    export KV_STORE=$T/data
+    mount_kvfs "$KV_STORE" "$M" -o maxmemory=4mb,maxmemory-policy=allkeys-lru
+    spares_what_is_in_use
+    end_programs
+    wait_until is_in_use "$KV_STORE" 0
+    write_megabytes 16
+    for key in cache/cwd cache/written units/cwd; do fails kv stat $key; done
+}
+
+@test "the emptied directory of a subdirectory mount survives" {
+    is_long
+    start_server --listen 127.0.0.1:0 --maxmemory 4M --maxmemory-policy allkeys-lru
+    kv mset cache/mounted/f v cache/unused/f v
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$(tcp_address)/cache/mounted" "$T/sub"
+    wait_until has_reports
+    write_megabytes 12
+    fails kv stat cache/unused
+    is "" ls "$T/sub"
+    echo new >"$T/sub/g"
+    is new kv get cache/mounted/g
 }
