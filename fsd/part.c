@@ -24,10 +24,12 @@ int part_find(struct client *client, const struct address *store, char *ret_why,
 /* Cuts off the directory's key `part` and the slash behind it. False: the key lies elsewhere. */
 static bool cut(struct bytes part, struct bytes *key)
 {
-    if (!key->data || key->len < part.len || memcmp(key->data, part.data, part.len) != 0 ||
-        (part.len && key->len > part.len && key->data[part.len] != '/'))
+    if (!key->data || !part.len) /* part.data is NULL on a mount of the whole store */
+        return key->data;
+    if (key->len < part.len || memcmp(key->data, part.data, part.len) != 0 ||
+        (key->len > part.len && key->data[part.len] != '/'))
         return false;
-    size_t len = part.len && key->len > part.len ? part.len + 1 : part.len;
+    size_t len = key->len > part.len ? part.len + 1 : part.len;
     *key = bytes_make(key->data + len, key->len - len);
     return true;
 }

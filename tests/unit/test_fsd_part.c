@@ -78,12 +78,21 @@ static void watcher_hears_of_what_is_below_and_no_name_from_outside(void **state
     assert_string_equal(told("rename", "above", "elsewhere"), "");
 }
 
+static void a_mount_of_the_whole_store_gets_events_unchanged(void **state)
+{
+    (void)state;
+    struct event event = {.what = bytes_of("rename"), .key = bytes_of("a/b"), .to = bytes_of("c")};
+    assert_true(part_event((struct bytes){0}, &event));
+    assert_true(bytes_equal(event.key, bytes_of("a/b")) && bytes_equal(event.to, bytes_of("c")));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(root_and_directory_change_places_and_nothing_else_does),
         cmocka_unit_test(ids_are_swapped_on_the_way_to_the_server_and_back),
         cmocka_unit_test(watcher_hears_of_what_is_below_and_no_name_from_outside),
+        cmocka_unit_test(a_mount_of_the_whole_store_gets_events_unchanged),
     };
     return cmocka_run_group_tests_name("fsd_part", tests, NULL, NULL);
 }
