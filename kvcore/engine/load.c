@@ -74,7 +74,9 @@ int loading_open(struct engine_loading *loading, uint64_t history_bytes)
 
 void loading_close(struct engine_loading *loading)
 {
-    loading->state.tree = NULL; /* if loading has failed, recovery has freed the tree */
+    /* A failed recovery has freed its tree. A successful one still owns it if the start was refused afterwards. */
+    loading->state.tree = loading->recovery.tree;
+    loading->recovery.tree = NULL;
     state_close(&loading->state);
     buf_close(&loading->epoch);
 }
