@@ -6,8 +6,10 @@ load ../lib
 load ../expect
 
 teardown() {
-    teardown_kvfs
-    [ -z "${GROUP:-}" ] || wait_until rmdir "$GROUP"
+    local status=0
+    teardown_kvfs || status=1
+    [ -z "${GROUP:-}" ] || wait_until rmdir "$GROUP" || status=1
+    return $status
 }
 
 # make_group MIB: a control group below our own with so much memory, in GROUP.
@@ -38,6 +40,7 @@ may_take() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
 
 @test "in a container of 150 MiB files are refused, and the mount lives" {
     local i said
+    [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
     make_group 150
     mkdir "$T/mnt"
     (inside "$KV_BIN/kvfs" "$T/data" "$T/mnt" >"$T/kvfs.log" 2>&1 </dev/null 3>&-)
