@@ -54,6 +54,9 @@ MALLOC_LIBS = $(if $(SAN),,$(call ask,MALLOC_LIBS,--libs jemalloc))
 CFLAGS ?= -O2 -g
 WARNINGS := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes $(if $(SAN),,-Werror)
 SAN_FLAGS := $(if $(SAN),-fsanitize=$(SAN) $(if $(filter-out thread,$(SAN)),-fno-sanitize-recover=all))
+# With gcc's two shared runtimes, the undefined-behaviour sanitizer ignores log_path, and a daemon's report is lost.
+SAN_STATIC = $(if $(and $(findstring address,$(SAN)),$(findstring undefined,$(SAN))), \
+	$(if $(findstring clang,$(shell $(CC) --version)),,-static-libasan -static-libubsan))
 COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame-pointer $(WARNINGS) $(SAN_FLAGS)
 # Each program loads the libraries that it uses, and no others.
 LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
@@ -260,7 +263,7 @@ $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 $(BIN)/kvcored $(BIN)/kvsentinel $(BIN)/kvproxy $(BIN)/kv $(BIN)/kvfs $(LIBEXEC)/kv-copy:
 	@mkdir -p $(@D)
 	$(if $(V),,@echo 'link $@')
-	$(Q)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
+	$(Q)$(LINK) $(SAN_STATIC) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
 
 $(BIN)/mount.kvfs: $(BIN)/kvfs
 	$(Q)ln -sf kvfs $@

@@ -58,3 +58,7 @@ remove_leftovers() {
         kill -KILL "$pid" 2>/dev/null
     done
 }
+
+# sanitizer_reports FILE...: prints those that exist. The leak checker also warns if it cannot suspend a thread that is
+# just ending; that is no report.
+sanitizer_reports() { cat "$@" 2>/dev/null </dev/null | grep -v 'was not suspended. False leaks'; }

@@ -159,7 +159,7 @@ umount_all() {
 }
 
 teardown_kvfs() {
-    local status=0 left
+    local status=0 left report
     # Its own background jobs may sit on the mount.
     cd / || status=1
     umount_all || status=1
@@ -169,11 +169,15 @@ teardown_kvfs() {
         echo "left behind: $left"
         status=1
     fi
-    # The leak checker may not get hold of a thread that is just ending, and says so.
-    if cat "${KV_TEST_FOLDER:-/nowhere}"/sanitizer/report* 2>/dev/null | grep -v 'was not suspended. False leaks'; then
-        status=1
-    fi
-    rm -f "${KV_TEST_FOLDER:-/nowhere}"/sanitizer/report*
+    # tests/run prints the reports. They are renamed so that they do not fail the next test too.
+    for report in "${KV_TEST_FOLDER:-/nowhere}"/sanitizer/report.*; do
+        [ -e "$report" ] || continue
+        if sanitizer_reports "$report" >/dev/null; then
+            echo "a sanitizer's report on process ${report##*.} follows the tests of this file"
+            status=1
+        fi
+        mv "$report" "${report%/*}/seen.${report##*.}"
+    done
     # bats shows what a test printed only if it failed.
     if [ -s "$T/server.log" ]; then
         echo "the server's log:"
