@@ -277,7 +277,6 @@ PROGRAMS = {"joblib": Joblib, "ccache": Ccache, "npm": Npm, "keys": Keys}
 
 
 def main():
-    os.nice(10)  # in real use the programs run on other hosts, and cannot starve the nodes
     settings = Settings(**json.loads(sys.argv[1]))
     program, pause_s = PROGRAMS[settings.program](settings), 0.0
     while not select.select([sys.stdin], [], [], pause_s)[0]:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The parts of `make soak` that belong in every check: see run.py.
+# One minute of `make soak`, with the Python cache alone and at a low request rate: see run.py.
 
 load ../lib
 
@@ -7,4 +7,11 @@ python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
 
 @test "the growth check tells a leak from warm-up, a sawtooth and a burst" {
     python test_growth.py
+}
+
+@test "joblib gets no error from a full cache during snapshots, failovers and slot moves" {
+    local missing
+    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    python run.py --seconds 60 --programs joblib --store-mib 4 --pace 0.4 --logs "$T/logs" \
+        ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} || { tail -n 60 "$T/logs/events.log" "$T/logs/daemons.log" && return 1; }
 }
