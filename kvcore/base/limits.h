@@ -155,9 +155,10 @@
 #define CLIENT_CONNECT_MS          3000         /* one attempt to connect: resolve, connect, hello */
 #define CLIENT_BACKOFF_FIRST_MS    20           /* wait between two attempts to connect; doubles up to ... */
 #define CLIENT_BACKOFF_LAST_MS     1000
-#define CLIENT_REMOVED_MS          2000  /* a change waits so long for a removed shard to say what has become of it */
-#define CLIENT_MEMBERS_MS          3000  /* how often a client that is not idle asks who belongs to the shard */
-#define CLIENT_DEAD_PEER_MS        10000 /* a peer whose machine acknowledges nothing for this long is gone */
+#define CLIENT_REMOVED_MS          2000   /* a change waits so long for a removed shard to say what has become of it */
+#define CLIENT_MEMBERS_MS          3000   /* how often a client that is not idle asks who belongs to the shard */
+#define CLIENT_DEAD_PEER_MS        10000  /* a peer whose machine acknowledges nothing for this long is gone */
+#define CONN_KEEPALIVE_MS          120000 /* the same, for a server's idle client that holds no lock */
 
 static_assert(CLIENT_REMOVED_MS > CLIENT_BACKOFF_LAST_MS, "a removed shard is tried once more");
 static_assert(SESSION_ALONG_MS > 3 * CLIENT_MEMBERS_MS, "a client with locks learns of a new shard in time");

@@ -226,17 +226,6 @@ void attempt_too_slow(struct uplink *uplink, struct client_node *node)
 
 /* --- connect ----------------------------------------------------------------------------------------------- */
 
-/* Lets the kernel notice a peer whose machine has vanished: it probes an idle connection, and gives up one whose data
- * are not acknowledged. */
-static void watch_peer(uv_tcp_t *tcp)
-{
-    uv_os_fd_t fd;
-    int dead_ms = CLIENT_DEAD_PEER_MS;
-    uv_tcp_keepalive(tcp, 1, CLIENT_DEAD_PEER_MS / 2000);
-    if (uv_fileno((uv_handle_t *)tcp, &fd) == 0)
-        setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &dead_ms, sizeof dead_ms);
-}
-
 int line_greet(struct line *line, bool with_session, bool from_replica)
 {
     const struct uplink *uplink = line->uplink;
@@ -296,7 +285,7 @@ static void on_connect(uv_connect_t *connect, int status)
     if (!node)
         return;
     if (status == 0 && node->at.host[0])
-        watch_peer(&line->conn.tcp);
+        conn_set_peer_timeout(&line->conn);
     if (status == 0)
         status = conn_use_tls(&line->conn, uplink->address.login.tls, node->at.host);
     if (status == 0)

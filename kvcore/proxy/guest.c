@@ -147,6 +147,8 @@ static void take_for_session(struct asker asker, const struct message *message, 
         return;
     }
     guest->holds |= holds;
+    if (message->request.op == KV_OP_LOCK)
+        conn_set_peer_timeout(&guest->conn);
     forward_begin(asker, &message->request);
 }
 
@@ -266,6 +268,7 @@ struct guest *guest_new(struct proxy *proxy, bool unix_socket)
 int guest_start(struct guest *guest, uint64_t number)
 {
     guest->number = number;
+    conn_set_keepalive(&guest->conn);
     return conn_start(&guest->conn);
 }
 

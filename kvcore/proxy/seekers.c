@@ -51,6 +51,7 @@ static void review(struct guest *guest)
     char why[ERROR_TEXT_BYTES];
     if (scouts_find(&proxy->scouts, guest->shard, &end, why, sizeof why)) {
         seeker_end(guest);
+        conn_set_peer_timeout(&guest->conn); /* the proxy does not see which tunnels carry locks */
         tunnel_open(&proxy->tunnels, &guest->conn, guest->visitor.user, guest->shard, &end, &guest->aside);
     } else if (uv_now(proxy->loop) >= guest->seek_until_ms) {
         seeker_end(guest);

@@ -6,6 +6,7 @@
 #include "kvcore/rpc/fields.h"
 
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -116,6 +117,29 @@ int conn_start(struct conn *conn)
     if (conn_has_output(conn))
         conn_flush_soon(conn);
     return 0;
+}
+
+/* Probes begin after half of `timeout_ms`, and take the other half. */
+static void set_timeouts(struct conn *conn, int timeout_ms, int unacknowledged_ms)
+{
+    const int on = 1, probes = 5, idle_s = timeout_ms / 2000, interval_s = idle_s / probes;
+    uv_os_fd_t fd;
+    if (conn->handle.type != UV_TCP || uv_fileno(&conn->handle, &fd) < 0)
+        return;
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
+    setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged_ms, sizeof unacknowledged_ms);
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
+}
+
+void conn_set_keepalive(struct conn *conn) { set_timeouts(conn, CONN_KEEPALIVE_MS, 0); }
+
+void conn_set_peer_timeout(struct conn *conn)
+{
+    if (!conn->has_peer_timeout)
+        set_timeouts(conn, CLIENT_DEAD_PEER_MS, CLIENT_DEAD_PEER_MS);
+    conn->has_peer_timeout = true;
 }
 
 /* --- output --- */

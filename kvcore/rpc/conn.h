@@ -142,6 +142,7 @@ struct conn {
     bool started, reading, paused, held, writing, closing, in_batch;
     bool sniffs;    /* the first byte is still to come */
     bool has_ended; /* the peer has ended TLS behind what waits in `in` */
+    bool has_peer_timeout;
 };
 
 /* Prepares a zeroed conn and its libuv handle, TCP or Unix socket. The caller then accepts or connects on conn->stream,
@@ -166,6 +167,15 @@ static inline bool conn_is_secure(const struct conn *conn) { return conn->link &
 
 /* Begins to read. After an error the caller must still close the connection. */
 int conn_start(struct conn *conn);
+
+/* These make the kernel close a TCP connection whose peer's machine has died. They do nothing on a Unix socket.
+ *
+ * conn_set_keepalive probes an idle connection, and closes it after CONN_KEEPALIVE_MS without a response.
+ *
+ * conn_set_peer_timeout closes it after CLIENT_DEAD_PEER_MS, also if data is in flight. The kernel applies that timeout
+ * to a live peer whose receive buffer stays full, too. So a server uses it only where other clients depend on it. */
+void conn_set_keepalive(struct conn *conn);
+void conn_set_peer_timeout(struct conn *conn);
 
 /* Gives a connection without output the buffer that was sent last, which saves growing a new one. For output that is
  * made outside a batch. */

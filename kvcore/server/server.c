@@ -445,6 +445,9 @@ static void execute(struct peer *peer, const struct message *message)
         peer->session->message = number_of(message);
         outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
         follow(peer, &outcome);
+        /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
+        if ((message->request.op == KV_OP_LOCK || peer->session->locker.count) && !peer->session->member.joined)
+            conn_set_peer_timeout(&peer->conn);
         if (peer->conn.apart && tells(message, &outcome))
             peer->conn.apart = false;
         if (is_part && !placement->map)
@@ -713,6 +716,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     if (rc == 0) {
         server->accepted++;
         snprintf(peer->own.address, sizeof peer->own.address, "%.47s", peer->visitor.peer);
+        conn_set_keepalive(&peer->conn);
         rc = conn_start(&peer->conn);
     }
     if (rc < 0)
