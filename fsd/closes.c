@@ -326,6 +326,12 @@ void closes_look(struct closes *closes, const struct kv_request *lock)
         holders_look(&closes->holders, lock->node.id, true);
 }
 
+void closes_poll(struct closes *closes, uint64_t id)
+{
+    read_events(closes);
+    holders_look(&closes->holders, id, true);
+}
+
 /* --- life --- */
 
 bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
@@ -343,6 +349,7 @@ bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
     }
     closes->last = &closes->first;
     granted_init(&closes->granted);
+    lock_check_init(&closes->check, loop, fs);
     closes->work.data = closes->poll.data = closes->soon.data = closes->regular.data = closes;
     CHECK(uv_timer_init(loop, &closes->soon) == 0 && uv_timer_init(loop, &closes->regular) == 0);
     CHECK(uv_poll_init(loop, &closes->poll, closes->group) == 0);
@@ -358,6 +365,7 @@ void closes_close(struct closes *closes)
     uv_close((uv_handle_t *)&closes->poll, NULL);
     uv_close((uv_handle_t *)&closes->soon, NULL);
     uv_close((uv_handle_t *)&closes->regular, NULL);
+    lock_check_close(&closes->check);
     granted_close(&closes->granted);
     if (!closes->looking_up)
         free_all(closes);

@@ -20,6 +20,7 @@
 #include "fsd/fs.h"
 #include "fsd/granted.h"
 #include "fsd/holders.h"
+#include "fsd/lock_check.h"
 
 #include <stdatomic.h>
 
@@ -27,6 +28,7 @@ struct closes {
     struct fs *fs;
     struct holders holders;
     struct granted granted;
+    struct lock_check check;
     int group;         /* the fanotify(7) group that reports closes */
     bool told_nothing; /* fanotify has refused to watch some file */
     uv_poll_t poll;
@@ -51,6 +53,8 @@ void closes_close(struct closes *closes);
 
 /* Somebody is about to ask for a lock: unlocks what may be in its way and belongs to an owner that is gone. */
 void closes_look(struct closes *closes, const struct kv_request *lock);
+/* Ends the locks on this file whose owners are gone or have closed it. */
+void closes_poll(struct closes *closes, uint64_t id);
 /* The store has given a lock to a newcomer. Answers the request: with 0, or with ENOLCK after giving the lock back, if
  * this mount cannot see when the owner goes. */
 void closes_admit(struct closes *closes, fuse_req_t req, const struct kv_request *lock);

@@ -2,8 +2,10 @@
 
 #include "fsd/status.h"
 
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/kcmp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -12,7 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { RETRIES = 20000, RETRY_US = 100 };
+enum { RETRIES = 20000, RETRY_US = 100, COMPARISONS_MAX = 8 };
 
 /* Reads the system call that the thread waits in. 0; 1: the thread is not asleep; or errno. */
 static int read_call(uint32_t thread, struct descriptors_call *ret_call)
@@ -105,4 +107,67 @@ bool descriptors_map(uint32_t process, uint64_t device, uint64_t id)
     if (file)
         fclose(file);
     return maps;
+}
+
+/* Finds the entry with `data` in an epoll instance. kcmp(2) names an entry by the descriptor number under which it was
+ * added, and by its position among the entries with that number. 1: found; 0: not found; or errno. */
+static int find_slot(int epoll, const void *data, struct kcmp_epoll_slot *ret_slot)
+{
+    char path[64], line[256];
+    struct kcmp_epoll_slot slot = {.efd = (uint32_t)epoll};
+    unsigned long long listed = 0;
+    unsigned fd;
+    snprintf(path, sizeof path, "/proc/self/fdinfo/%d", epoll);
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return -errno;
+    while (listed != (uintptr_t)data && fgets(line, sizeof line, file))
+        (void)sscanf(line, "tfd: %u events: %*x data: %llx", &slot.tfd, &listed);
+    bool found = listed == (uintptr_t)data;
+    rewind(file);
+    while (found && fgets(line, sizeof line, file)) {
+        if (sscanf(line, "tfd: %u events: %*x data: %llx", &fd, &listed) != 2)
+            continue;
+        if (listed == (uintptr_t)data)
+            break;
+        slot.toff += fd == slot.tfd;
+    }
+    fclose(file);
+    *ret_slot = slot;
+    return found;
+}
+
+/* 1: one of the thread's descriptors leads to the entry's description; 0: none; or errno. */
+static int has_slot(uint32_t thread, const struct kcmp_epoll_slot *slot)
+{
+    char path[64];
+    const struct dirent *entry;
+    int rc = 0;
+    snprintf(path, sizeof path, "/proc/%u/fd", thread);
+    DIR *dir = opendir(path);
+    if (!dir)
+        return -errno;
+    while (rc == 0 && (entry = readdir(dir))) {
+        if (entry->d_name[0] == '.')
+            continue;
+        long order = syscall(SYS_kcmp, thread, getpid(), KCMP_EPOLL_TFD, strtoul(entry->d_name, NULL, 10), slot);
+        rc = order == 0 ? 1 : order < 0 && errno != EBADF && errno != ENOENT ? -errno : 0;
+    }
+    closedir(dir);
+    return rc;
+}
+
+/* The entry's position shifts when other descriptions are added or closed, so the comparison counts only if the
+ * position is the same afterwards. */
+int descriptors_share(uint32_t thread, int epoll, const void *data)
+{
+    struct kcmp_epoll_slot slot = {0}, after = {0};
+    int found = find_slot(epoll, data, &slot);
+    for (int tries = 0; found == 1 && tries < COMPARISONS_MAX; tries++, slot = after) {
+        int rc = has_slot(thread, &slot);
+        found = find_slot(epoll, data, &after);
+        if (found == 1 && after.toff == slot.toff)
+            return rc;
+    }
+    return found == 1 ? -EAGAIN : found;
 }

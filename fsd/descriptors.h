@@ -30,4 +30,8 @@ bool descriptors_map(uint32_t process, uint64_t device, uint64_t id);
  * file system waits for. */
 bool descriptors_lead_to(uint32_t process, int fd, uint64_t device, uint64_t id);
 
+/* Does the thread have a descriptor of the open file description that our epoll instance lists with `data`? 1: yes;
+ * 0: no, or the description is closed; or errno. */
+int descriptors_share(uint32_t thread, int epoll, const void *data);
+
 #endif

@@ -77,6 +77,18 @@ static void on_restart(void *user)
     buf_close(&nodes);
 }
 
+static void on_locks_checked(void *user) { client_confirm_locks(((struct feed *)user)->client); }
+
+/* Also after a slot migration: a lock that was lost at the source is missing at the target. */
+static void check_locks(void *user)
+{
+    struct feed *feed = user;
+    if (feed->fs->closes)
+        lock_check_start(&feed->fs->closes->check, on_locks_checked, feed);
+    else if (feed->client)
+        on_locks_checked(feed);
+}
+
 static void on_lease(void *user, bool held)
 {
     struct feed *feed = user;
@@ -184,6 +196,7 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
     options->on_trust = on_trust;
     options->on_recall = on_recall;
     options->on_restart = on_restart;
+    options->on_connect = options->on_map = check_locks;
     options->on_gone = on_gone;
     options->on_inuse_query = on_inuse_query;
     options->on_late = on_late;

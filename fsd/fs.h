@@ -26,6 +26,7 @@
 #include "fsd/attr.h"
 #include "fsd/busy_poll.h"
 #include "fsd/dentries.h"
+#include "fsd/fence.h"
 #include "fsd/gone.h"
 #include "fsd/inodes.h"
 #include "fsd/kernel.h"
@@ -94,6 +95,7 @@ struct fs_call {
     struct kv_request second;   /* what an operation of two steps asks for next */
     bool asks_when_told;        /* after awaits_kernel: send `second`; false: only answer the kernel */
     struct buf kept;            /* bytes that `second` borrows; the kernel's message is gone by then */
+    struct fence_call fence;    /* the request that was sent under a lock */
     fs_finish *finish_entitled; /* see asker_entitle */
     int end_code;               /* the error that ends the call at its deadline */
     int64_t deadline_ms;

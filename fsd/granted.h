@@ -1,5 +1,6 @@
 /* The locks that the store has given to this mount. They are remembered so that the mount can claim them from a server
- * that was started anew. */
+ * that was started anew. A lock that the store has taken away stays in a second table until its owner unlocks it or
+ * closes the file (fence.h). */
 #ifndef KV_FSD_GRANTED_H
 #define KV_FSD_GRANTED_H
 
@@ -9,6 +10,8 @@
 struct granted {
     struct locks locks;
     struct locker locker;
+    struct locks lost; /* all as shared locks, since lost locks of different times may overlap */
+    struct locker lost_locker;
 };
 
 void granted_init(struct granted *granted);
@@ -16,9 +19,16 @@ void granted_close(struct granted *granted);
 
 /* Notes a lock that the store has given (KV_OP_LOCK), or one that is given back (KV_OP_UNLOCK). */
 void granted_note(struct granted *granted, const struct kv_request *request);
+/* Call it before sending a lock request that may convert a lock. The store gives up the old lock before it replies, and
+ * may grant it to another owner. */
+void granted_note_conversion(struct granted *granted, const struct kv_request *lock);
+/* Moves all locks on the file to the lost ones, and logs them. */
+void granted_note_loss(struct granted *granted, uint64_t id);
+/* Has this owner lost a lock on the file? */
+bool granted_has_lost(struct granted *granted, uint64_t id, uint64_t owner);
 /* Has the owner of `lock` locked any part of its range? */
 bool granted_has(struct granted *granted, const struct kv_request *lock);
-/* Calls `tell` with a request for each lock. */
+/* Calls `tell` with a request that reclaims each lock. */
 void granted_tell(const struct granted *granted, void (*tell)(void *user, const struct kv_request *lock), void *user);
 
 #endif

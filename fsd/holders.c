@@ -1,6 +1,7 @@
 #include "fsd/holders.h"
 
 #include "fsd/descriptors.h"
+#include "fsd/status.h"
 #include "kvcore/base/check.h"
 
 #include <errno.h>
@@ -77,6 +78,14 @@ static bool end_locks(struct holders *holders, struct holder *holder)
 bool holder_has_open(const struct holder *holder)
 {
     return descriptors_lead_to(holder->process, holder->fd, holder->device, holder->id);
+}
+
+bool holders_includes(struct holders *holders, const struct holder *holder, uint32_t thread)
+{
+    struct status status;
+    if (holder->process)
+        return status_read((pid_t)thread, &status, NULL) < 0 || (uint32_t)status.process == holder->process;
+    return descriptors_share(thread, set_of(holders, holder->id)->epoll, holder) != 0;
 }
 
 /* Marks the holders that epoll lists. If there are more than LISTED_AT_ONCE, the kernel lists them in turn; so when one

@@ -64,6 +64,10 @@ struct holder *holders_find(struct holders *holders, uint64_t id, uint64_t owner
 /* For a process: does it still have the file open by the descriptor that we know? */
 bool holder_has_open(const struct holder *holder);
 
+/* Does this thread belong to the holder: to its process, or to a process that has its open file description? Also true
+ * if that cannot be determined. Reads /proc, so it is slow. */
+bool holders_includes(struct holders *holders, const struct holder *holder, uint32_t thread);
+
 /* For an open file description, before holders_add: refers to the description that `fd` leads to. The caller may close
  * `fd` then. May be called from another thread. Or errno. */
 int holders_refer(struct holders *holders, struct holder *holder, int fd);

@@ -32,6 +32,12 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     bool record = request->options & KV_OPT_OFFSET;
     int rc = reply->error;
     struct kv_request unlock = unlock_of(request);
+    if (granted_has_lost(&closes->granted, call->id, request->owner)) { /* only an unlock or a close ends that */
+        if (rc != KV_LOCKLOST)
+            closes_unlock(closes, &unlock);
+        fuse_reply_err(call->req, EIO);
+        return NULL;
+    }
     if (rc == -EAGAIN && holders_look(&closes->holders, call->id, true))
         return request; /* an owner of locks was gone: ask again */
     if (!rc && !holder) {
@@ -57,7 +63,8 @@ static const struct kv_request *finish_unlock(struct fs_call *call, const struct
 {
     if (call->given_up || reply->error == -ETIMEDOUT)
         closes_unlock(call->fs->closes, &call->second);
-    fuse_reply_err(call->req, reply->error && reply->error != -ESTALE ? fs_errno(call, reply->error) : 0);
+    bool has_ended = reply->error == -ESTALE || reply->error == -EACCES; /* with the file, or with the permission */
+    fuse_reply_err(call->req, reply->error && !has_ended ? fs_errno(call, reply->error) : 0);
     return NULL;
 }
 
@@ -75,22 +82,39 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     call->waits = waits;
     call->second.options |= waits ? KV_OPT_WAIT : 0;
     closes_look(call->fs->closes, request);
+    granted_note_conversion(&call->fs->closes->granted, request);
     fs_submit(call, &call->second);
 }
 
-static void unlock(fuse_req_t req, const struct kv_request *request, bool all)
+/* Notes the unlock on the mount, and returns its request. */
+static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct closes *closes = fs_of(req)->closes;
-    struct holder *holder = holders_find(&closes->holders, request->node.id, request->owner);
-    struct fs_call *call = fs_call(req, finish_unlock);
-    if (!call)
-        return;
-    if (holder && all)
+    struct closes *closes = call->fs->closes;
+    const struct kv_request *request = &call->second;
+    struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
+    (void)reply;
+    if (holder && !request->offset && !request->length)
         holder->has[(request->options & KV_OPT_OFFSET) != 0] = false;
     granted_note(&closes->granted, request);
+    call->finish = finish_unlock;
+    return request;
+}
+
+/* The unlock of a lost lock lifts the fence. So the kernel first has to discard the pages that were changed through a
+ * mapping, or it would write them back afterwards. */
+static void unlock(fuse_req_t req, const struct kv_request *request)
+{
+    struct fs_call *call = fs_call(req, start_unlock);
+    if (!call)
+        return;
+    struct fs *fs = call->fs;
     call->id = request->node.id;
     call->second = *request;
-    fs_submit(call, &call->second);
+    if (granted_has_lost(&fs->closes->granted, call->id, request->owner) &&
+        notifier_inode(fs->notifier, call->id, true))
+        fs_await_kernel(call, false);
+    else
+        fs_submit(call, start_unlock(call, NULL));
 }
 
 void op_flock(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, int operation)
@@ -100,7 +124,7 @@ void op_flock(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, int o
     request.pid = (uint32_t)fuse_req_ctx(req)->pid;
     if (operation & LOCK_UN) {
         request = unlock_of(&request);
-        unlock(req, &request, true);
+        unlock(req, &request);
     } else {
         lock(req, &request, !(operation & LOCK_NB));
     }
@@ -114,7 +138,7 @@ void op_setlk(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, struc
     request.pid = (uint32_t)flock->l_pid;
     if (flock->l_type == F_UNLCK) {
         request = unlock_of(&request);
-        unlock(req, &request, flock->l_start == 0 && flock->l_len == 0);
+        unlock(req, &request);
     } else {
         lock(req, &request, sleep);
     }

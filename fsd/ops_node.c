@@ -62,7 +62,7 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
         return;
     }
     const struct kv_attr *known = fs_knows(fs) ? known_attr(&fs->known, id_of_ino(ino)) : NULL;
-    if (known) {
+    if (known && !(file && fence_forbids_caching(fs, known->id))) {
         fs_reply_known(req, &question, known);
         return;
     }

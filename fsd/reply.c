@@ -59,7 +59,8 @@ int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry
     *ret_entry = (struct fuse_entry_param){
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
-        .attr_timeout = is_unchecked(call) || (kernel && kernel->loose) ? 0 : timeout,
+        .attr_timeout =
+            is_unchecked(call) || (kernel && kernel->loose) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
         .entry_timeout = fs->keeps_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
     };
     return 0;
@@ -172,6 +173,8 @@ void fs_reply_known(fuse_req_t req, const struct fs_question *question, const st
 void fs_reply_stat(fuse_req_t req, bool asks_birth, const struct kv_attr *attr, double timeout_s)
 {
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
+    if (fence_forbids_caching(fs_of(req), attr->id))
+        timeout_s = 0;
     if (!asks_birth) {
         fuse_reply_attr(req, &stat, timeout_s);
         return;

@@ -23,6 +23,7 @@ static void call_free(struct fs_call *call)
     struct fs *fs = call->fs;
     forget_deadline(call);
     buf_close(&call->kept);
+    fence_call_close(&call->fence);
     call->next = fs->free_calls;
     fs->free_calls = call;
     if (call->tells)
@@ -58,8 +59,11 @@ static const struct kv_reply *ask(struct fs_call *call, const struct kv_request 
     fs->asked = *request;
     if (fs->leased && request->op != KV_OP_READDIR)
         fs->asked.options |= info->options & KV_OPT_LEASE;
+    const struct kv_reply *reply = fence_prepare(call, request, &fs->asked.options);
+    if (reply)
+        return reply;
     call->ask = known_ask(&fs->known, &fs->asked);
-    const struct kv_reply *reply = backend_submit(fs->backend, &fs->asked, &call->call);
+    reply = backend_submit(fs->backend, &fs->asked, &call->call);
     if (reply)
         known_answer(&fs->known, &call->ask, reply);
     return reply;
@@ -69,7 +73,9 @@ static const struct kv_reply *ask(struct fs_call *call, const struct kv_request 
 static bool advance(struct fs_call *call, const struct kv_reply *reply)
 {
     while (reply) {
-        const struct kv_request *next = call->finish(call, reply);
+        const struct kv_request *next = fence_retry(call, reply);
+        if (!next)
+            next = call->finish(call, reply);
         if (call->awaits_kernel)
             return true;
         if (!next) {

@@ -21,7 +21,8 @@
     X(BUSY, "the node is at a limit, try again")                                                                       \
     X(VERSION, "the node has another version than asked for")                                                          \
     X(UNCERTAIN, "the connection broke: the change may or may not have happened")                                      \
-    X(TLS, "the connection cannot be made secure")
+    X(TLS, "the connection cannot be made secure")                                                                     \
+    X(LOCKLOST, "the session has lost its lock on the file")
 
 enum kv_error {
     KV_ERROR_BASE = -1000,

@@ -440,35 +440,91 @@ void locks_leave(struct locks *locks, struct lock_wait *wait)
     file_free_if_idle(locks, file);
 }
 
+static void owner_end(struct locks *locks, struct lock_owner *owner)
+{
+    while (!RB_EMPTY(&owner->locks))
+        lock_end(locks, owner, RB_ROOT(&owner->locks));
+    owner_free_if_idle(owner);
+}
+
 void locks_end(struct locks *locks, struct locker *locker)
 {
-    struct lock_owner *owner;
     CHECK(LIST_EMPTY(&locker->waits));
-    while ((owner = LIST_FIRST(&locker->owners))) {
-        struct lock_file *file = owner->file;
-        enum family family = family_of(&owner->first);
-        while (!RB_EMPTY(&owner->locks))
-            lock_end(locks, owner, RB_ROOT(&owner->locks));
-        owner_free_if_idle(owner);
+    while (locker->count)
+        locks_end_on(locks, locker_any_node(locker), locker);
+}
+
+/* `locker` NULL: the locks of all sessions. */
+static void end_owners(struct locks *locks, struct lock_file *file, const struct locker *locker)
+{
+    for (int family = 0; family < FAMILIES; family++) {
+        for (struct lock_owner *owner = TAILQ_FIRST(&file->owners[family]), *next; owner; owner = next) {
+            next = TAILQ_NEXT(owner, of_file);
+            if (!locker || owner->first.locker == locker)
+                owner_end(locks, owner);
+        }
         serve(locks, file, family);
-        file_free_if_idle(locks, file);
     }
+    file_free_if_idle(locks, file);
+}
+
+void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker)
+{
+    struct lock_file *file = file_find(locks, node);
+    if (file)
+        end_owners(locks, file, locker);
 }
 
 void locks_end_node(struct locks *locks, uint64_t node)
 {
     struct lock_file *file = file_find(locks, node);
-    for (int family = 0; file && family < FAMILIES; family++) {
-        struct lock_owner *owner;
-        CHECK(TAILQ_EMPTY(&file->waits[family]));
-        while ((owner = TAILQ_FIRST(&file->owners[family]))) {
-            while (!RB_EMPTY(&owner->locks))
-                lock_end(locks, owner, RB_ROOT(&owner->locks));
-            owner_free_if_idle(owner);
-        }
-    }
-    if (file)
-        file_free_if_idle(locks, file);
+    if (!file)
+        return;
+    CHECK(TAILQ_EMPTY(&file->waits[FAMILY_FLOCK]) && TAILQ_EMPTY(&file->waits[FAMILY_RECORD]));
+    end_owners(locks, file, NULL);
+}
+
+struct move {
+    const struct locker *from;
+    struct locks *target;
+    struct locker *to;
+    int rc;
+};
+
+static bool copy_lock(void *user, uint64_t node, const struct lock_claim *claim, bool waits)
+{
+    struct move *move = user;
+    struct lock_claim copy = *claim;
+    copy.locker = move->to;
+    if (!waits && claim->locker == move->from)
+        move->rc = locks_take(move->target, node, &copy, NULL);
+    return move->rc == 0;
+}
+
+void locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target, struct locker *to)
+{
+    struct move move = {from, target, to, 0};
+    locks_each(locks, node, copy_lock, &move);
+    if (move.rc < 0)
+        locks_end_on(target, node, to);
+    locks_end_on(locks, node, from);
+}
+
+uint64_t locker_any_node(const struct locker *locker)
+{
+    const struct lock_owner *owner = LIST_FIRST(&locker->owners);
+    return owner ? owner->file->node : 0;
+}
+
+bool locks_held_by(const struct locks *locks, uint64_t node, const struct locker *locker)
+{
+    const struct lock_file *file = locker->count ? file_find(locks, node) : NULL;
+    const struct lock_owner *owner;
+    for (int family = 0; file && family < FAMILIES; family++)
+        TAILQ_FOREACH(owner, &file->owners[family], of_file)
+            if (owner->first.locker == locker)
+                return true;
+    return false;
 }
 
 void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user)

@@ -82,6 +82,19 @@ void locks_leave(struct locks *locks, struct lock_wait *wait);
 /* Ends all locks of a session, which may grant those that others wait for. The session must have no waiting request. */
 void locks_end(struct locks *locks, struct locker *locker);
 
+/* Ends the session's locks on one node. */
+void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker);
+
+/* Moves the locks of `from` on a node into another table, where they belong to `to`. If that fails for any of them, by
+ * a conflict or for lack of room, `to` is left without locks on the node. */
+void locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target, struct locker *to);
+
+/* A node on which the session holds a lock. 0: there is none. */
+uint64_t locker_any_node(const struct locker *locker);
+
+/* Does the session hold any lock on this node? */
+bool locks_held_by(const struct locks *locks, uint64_t node, const struct locker *locker);
+
 /* Ends all locks on a node, for which no request may wait. */
 void locks_end_node(struct locks *locks, uint64_t node);
 

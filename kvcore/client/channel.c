@@ -147,19 +147,24 @@ static int request_of(const struct pending *pending, struct decoder *decoder, st
     return message.error;
 }
 
-/* Removes the options that the peer may reject: `split` is for a proxy, and an older node does not know `traverse`. */
-static int append_request(const struct channel *channel, struct conn *conn, const struct pending *pending)
+/* Options that the peer would reject: `split` is for a proxy, and an older node lacks `traverse` and fencing. */
+static uint64_t unsupported_options(const struct channel *channel)
 {
     const struct uplink *uplink = &channel->uplink;
-    uint64_t unsupported =
-        (uplink->served.is_proxy ? 0 : KV_OPT_SPLIT) | (uplink->takes_traverse ? 0 : KV_OPT_TRAVERSE);
-    if (!(pending->options & unsupported))
+    bool lacks_fencing = uplink->session && !uplink->has_fencing;
+    return (uplink->served.is_proxy ? 0 : KV_OPT_SPLIT) | (uplink->takes_traverse ? 0 : KV_OPT_TRAVERSE) |
+           (lacks_fencing ? KV_FENCING_OPTIONS : 0);
+}
+
+static int append_request(const struct channel *channel, struct conn *conn, const struct pending *pending)
+{
+    if (!(pending->options & unsupported_options(channel)))
         return buf_append(&conn->out, pending->frame.data, pending->frame.len);
     struct decoder *decoder = decoder_new();
     struct kv_request request = {0};
     int rc = request_of(pending, decoder, &request);
     if (rc == 0) {
-        request.options &= ~unsupported;
+        request.options &= ~unsupported_options(channel);
         rc = encode_request(&conn->out, pending->id, &request);
     }
     decoder_free(decoder);
@@ -200,10 +205,12 @@ static void send_waiting(struct channel *channel)
 
 void channel_tell(struct channel *channel, const struct kv_request *request)
 {
-    if (!uplink_is_up(&channel->uplink))
+    /* A node cannot tell a forgotten session from a new one, so its successor would accept the reclaim. */
+    if (!uplink_is_up(&channel->uplink) || (request->options & KV_OPT_RECLAIM && channel->was_forgotten))
         return;
     struct conn *conn = uplink_conn(&channel->uplink);
     struct kv_request rooted = root_request(channel->root, request);
+    rooted.options &= ~unsupported_options(channel);
     if (encode_notification(&conn->out, &rooted) < 0)
         uplink_break(&channel->uplink, -ENOMEM, "no memory for what the server has to know");
     else
@@ -211,6 +218,14 @@ void channel_tell(struct channel *channel, const struct kv_request *request)
 }
 
 bool channel_has_leases(const struct channel *channel) { return channel->uplink.lease_ms; }
+
+void channel_confirm_locks(struct channel *channel)
+{
+    const struct kv_request checked = {.op = KV_OP_CLAIM, .options = KV_OPT_CHECKED};
+    channel->was_forgotten = false;
+    if (channel->uplink.has_fencing)
+        channel_tell(channel, &checked);
+}
 
 void channel_recalled(struct channel *channel, uint64_t ticket)
 {
@@ -264,13 +279,14 @@ static void on_up(struct uplink *uplink)
     text_add(&why, "connected to %s", channel->text);
     if (uplink->in_shard && uplink_node(uplink, &node))
         text_add(&why, ", at %s port %d", node.host, node.port);
-    channel->ever_up = true;
     channel->refused = 0;
     channel->table.rounds = uplink->takes_rounds;
     if (channel->table.lasting && !uplink->resumed) {
+        channel->was_forgotten |= channel->ever_up;
         pending_session_lost(&channel->table);
         tell_soon(channel);
     }
+    channel->ever_up = true;
     channel->table.lasting = uplink->wants_session || uplink->session;
     if (uplink->restarted && channel->options.on_restart)
         channel->options.on_restart(channel->options.user);
@@ -280,6 +296,8 @@ static void on_up(struct uplink *uplink)
         return; /* there was no memory for the claims, which broke the connection */
     channel_lease_up(channel);
     send_waiting(channel);
+    if (channel->options.on_connect)
+        channel->options.on_connect(channel->options.user);
     if (minds_locks(channel))
         uplink_expect(uplink);
     tell_state(channel, true, why.data);
@@ -352,6 +370,14 @@ static void answer_deliver(struct channel *channel, struct pending *pending)
         return;
     }
     uplink_proved(&channel->uplink);
+    if (op == KV_OP_LOCK && !reply.error && pending->call && !pending->ending && channel_lease_is_over(channel)) {
+        /* The node may have expired the session since it granted the lock, and granted it to another client. */
+        pending_resend(&channel->table, pending, deadline_from_now(channel));
+        deadline_set(channel);
+        channel_lease_ping(channel);
+        send_waiting(channel);
+        return;
+    }
     if (reply.error && reply.stamp)
         channel->on_stamp(channel->options.user);
     if (channel->is_routed && channel->lease.term_ms && !channel->lease.held)

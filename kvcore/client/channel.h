@@ -39,6 +39,7 @@ void channel_break(struct channel *channel, const char *why);
 struct backend *channel_backend(struct channel *channel);
 void channel_recalled(struct channel *channel, uint64_t ticket);
 void channel_tell(struct channel *channel, const struct kv_request *request);
+void channel_confirm_locks(struct channel *channel);
 void channel_check_lease(struct channel *channel);
 bool channel_node(const struct channel *channel, struct address_node *ret_node);
 bool channel_lacks_primary(const struct channel *channel);

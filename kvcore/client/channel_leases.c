@@ -31,7 +31,7 @@ static void on_pong(struct kv_call *call, const struct kv_reply *reply)
     lease_alarm_set(channel);
 }
 
-static void lease_ping(struct channel *channel)
+void channel_lease_ping(struct channel *channel)
 {
     struct kv_request request = {.op = KV_OP_PING};
     if (channel->ping_sent_ms)
@@ -40,6 +40,11 @@ static void lease_ping(struct channel *channel)
     channel->ping = (struct kv_call){.on_reply = on_pong};
     if (backend_submit(&channel->backend, &request, &channel->ping))
         channel->ping_sent_ms = 0;
+}
+
+bool channel_lease_is_over(const struct channel *channel)
+{
+    return channel->lease.term_ms && lease_now_ms() >= channel->lease.until_ms;
 }
 
 void channel_check_lease(struct channel *channel)
@@ -55,7 +60,7 @@ void channel_on_lease_alarm(struct alarm *alarm)
     struct channel *channel = alarm->data;
     channel_check_lease(channel);
     if (lease_pings(&channel->lease, lease_now_ms()))
-        lease_ping(channel);
+        channel_lease_ping(channel);
     lease_alarm_set(channel);
 }
 
@@ -68,7 +73,7 @@ void channel_lease_up(struct channel *channel)
         channel->options.on_lease(channel->options.user, true);
     tell_trust(channel);
     if (uplink->served.cluster) /* a shard announces a new map only to a client that has spoken since its hello */
-        lease_ping(channel);
+        channel_lease_ping(channel);
     lease_alarm_set(channel);
 }
 

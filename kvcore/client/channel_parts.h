@@ -33,11 +33,12 @@ struct channel {
     int64_t ping_sent_ms;
     enum told told; /* the state that on_state was last told */
     bool ever_up;
-    unsigned gathered; /* requests in the connection's output buffer */
-    bool is_greeted;   /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
-    bool is_routed;    /* a router stands before it, whose caller may trust the leases of other channels */
-    bool has_locked;   /* see channel_mind_locks */
-    bool given_up;     /* channel_give_up was called */
+    unsigned gathered;  /* requests in the connection's output buffer */
+    bool is_greeted;    /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
+    bool is_routed;     /* a router stands before it, whose caller may trust the leases of other channels */
+    bool has_locked;    /* see channel_mind_locks */
+    bool was_forgotten; /* the node had forgotten the session, and the caller has not checked its locks since */
+    bool given_up;      /* channel_give_up was called */
     bool closing;
     int down_code; /* error of the last failed attempt or broken connection */
     int refused;   /* error that ends every request until a later attempt succeeds; 0: none */
@@ -52,6 +53,10 @@ struct channel {
 /* The connection is up, or gone: the leases begin, if the node grants any, or end. */
 void channel_lease_up(struct channel *channel);
 void channel_lease_down(struct channel *channel);
+/* Has the node granted leases, and may the session have expired there by now? */
+bool channel_lease_is_over(const struct channel *channel);
+/* Renews the leases, unless a renewal is in flight. */
+void channel_lease_ping(struct channel *channel);
 void channel_on_lease_alarm(struct alarm *alarm);
 
 #endif

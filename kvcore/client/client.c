@@ -140,6 +140,14 @@ int client_report_inuse(struct client *client, const struct kv_request *report)
     return rc;
 }
 
+void client_confirm_locks(struct client *client)
+{
+    const struct member *member;
+    TAILQ_FOREACH(member, &client->members, list)
+        if (!member->closing)
+            channel_confirm_locks(member->channel);
+}
+
 void client_check_lease(struct client *client)
 {
     const struct member *member;

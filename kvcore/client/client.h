@@ -90,6 +90,9 @@ struct client_options {
      * all that again by client_tell before it returns; afterwards others can take it. NULL: the session never holds
      * anything. */
     void (*on_restart)(void *user);
+    /* The client has a new connection to a shard. Its session may have lost locks there, so a caller with locks checks
+     * them and then calls client_confirm_locks. May be NULL. */
+    void (*on_connect)(void *user);
     /* These nodes have lost their last name. The caller must answer with a request KV_OP_KEEP that names those still in
      * use. Borrowed for the call. */
     void (*on_gone)(void *user, const struct kv_gone *gone);
@@ -124,6 +127,10 @@ void client_tell(struct client *client, const struct kv_request *request);
 /* Sends a request KV_OP_INUSE to every shard that grants leases, now and on each new connection, until the next call.
  * The bytes of its keys are borrowed until then. -ENOMEM: nothing is sent, now or later. */
 int client_report_inuse(struct client *client, const struct kv_request *report);
+
+/* Reports to all connected shards that the caller has checked each of its locks since the last on_connect. Until then a
+ * shard at which the session has lost a lock lets it reclaim none after a restart or failover. */
+void client_confirm_locks(struct client *client);
 
 /* Ends the leases if their time is over. Call it before answering from a cache: the client's own timer may be late,
  * because the process was stopped or the machine is busy. */

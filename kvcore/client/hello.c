@@ -112,6 +112,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         welcome.restarted = number_of(&reply, "restarted", 1);
         welcome.takes_rounds = number_of(&reply, "rounds", 1);
         welcome.takes_traverse = number_of(&reply, "traverse", 1);
+        welcome.has_fencing = number_of(&reply, "fencing", 1);
     }
     *ret_welcome = welcome;
 }

@@ -41,6 +41,7 @@ struct welcome {
     bool restarted;   /* ... but has restarted since */
     bool takes_rounds;
     bool takes_traverse;
+    bool has_fencing;
 };
 
 /* Reads the answer to hello. `while_loading`: a node that loads its data serves us as well. */

@@ -207,6 +207,13 @@ static void on_restart(void *user)
     client->restarted = NULL;
 }
 
+static void on_connect(void *user)
+{
+    const struct client_options *options = &((const struct member *)user)->client->options;
+    if (options->on_connect)
+        options->on_connect(options->user);
+}
+
 static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
 {
     const struct member *member = user;
@@ -235,6 +242,7 @@ static int member_new(struct client *client, const struct address *address, stru
     options.client.on_trust = on_trust;
     options.client.on_recall = on_recall;
     options.client.on_restart = on_restart;
+    options.client.on_connect = on_connect;
     options.client.on_gone = on_gone;
     options.client.on_inuse_query = on_inuse_query;
     options.client.on_late = on_late;

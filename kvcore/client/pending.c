@@ -164,6 +164,15 @@ static void leave_place(struct pending_table *table, struct pending *pending)
     pending->place = PENDING_NOWHERE;
 }
 
+void pending_resend(struct pending_table *table, struct pending *pending, int64_t deadline_ms)
+{
+    leave_place(table, pending);
+    pending->place = PENDING_WAITING;
+    TAILQ_INSERT_HEAD(&table->waiting, pending, queue);
+    if (pending->excused)
+        deadline_put(table, pending, deadline_ms);
+}
+
 /* Frees the slot when no answer is expected and no call is waiting to be told. */
 static void release_if_done(struct pending_table *table, struct pending *pending)
 {

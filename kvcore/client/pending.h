@@ -83,6 +83,10 @@ struct pending *pending_find(const struct pending_table *table, uint32_t id);
 /* Moves a request from waiting to sent. Suspends the deadline if the server may take its time with the answer. */
 void pending_mark_sent(struct pending_table *table, struct pending *pending);
 
+/* Discards the reply that has come, and puts the request first among the waiting ones. If its deadline was suspended,
+ * it gets `deadline_ms`. */
+void pending_resend(struct pending_table *table, struct pending *pending, int64_t deadline_ms);
+
 /* May a request that was sent be sent again? */
 bool pending_may_resend(const struct pending_table *table, const struct pending *pending);
 

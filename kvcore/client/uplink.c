@@ -144,6 +144,7 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->restarted = welcome->restarted;
     uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
     uplink->takes_traverse = welcome->takes_traverse;
+    uplink->has_fencing = welcome->has_fencing;
     if (uplink_stands_by(uplink))
         uplink_expect(uplink);
     uplink->events->on_up(uplink);

@@ -107,6 +107,7 @@ struct uplink {
     bool restarted;             /* the peer knew the session, but has restarted since */
     bool takes_rounds;          /* the peer knows the option `round` */
     bool takes_traverse;        /* the peer knows the option `traverse` */
+    bool has_fencing;           /* the peer knows KV_FENCING_OPTIONS */
     int64_t hello_sent_ms;      /* a time of clock_mono_ms */
     bool proved;                /* the peer has answered a request */
     struct identity served;     /* the node that has served us last; may be set after uplink_start, to name a shard */

@@ -7,7 +7,7 @@
  *
  * Flags: 1 the client runs on the store's own host; 2 (in a snapshot) it has lapsed; 4 its covers stay as they
  * are, and are empty if it is new or had lapsed. Without that flag they have everything. 8, 16: was_lapsed,
- * was_unknown.
+ * was_unknown. 32: locks_unchecked.
  *
  * A SESSION in a snapshot: varint: id; bytes: its event `begins`; varint: how many answers; of each varints: message
  * id, index, and bytes: the answer. An answer with the message id 0 is the event 4, which an older kvfs skips.
@@ -23,6 +23,7 @@ enum {
     FLAG_COVERS = 4,
     FLAG_WAS_LAPSED = 8,
     FLAG_WAS_UNKNOWN = 16,
+    FLAG_LOCKS_UNCHECKED = 32,
     KEY_BYTES = 8
 };
 
@@ -47,9 +48,10 @@ int session_event_encode(struct buf *out, enum session_event event, const struct
     char head[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
     if (event != SESSION_BEGINS)
         return buf_append(out, head, 1);
-    head[1] = (char)((lasting->same_host ? FLAG_SAME_HOST : 0) | (lasting->lapsed ? FLAG_LAPSED : 0) |
-                     (has_covers(lasting) ? FLAG_COVERS : 0) | (lasting->was_lapsed ? FLAG_WAS_LAPSED : 0) |
-                     (lasting->was_unknown ? FLAG_WAS_UNKNOWN : 0));
+    head[1] =
+        (char)((lasting->same_host ? FLAG_SAME_HOST : 0) | (lasting->lapsed ? FLAG_LAPSED : 0) |
+               (has_covers(lasting) ? FLAG_COVERS : 0) | (lasting->was_lapsed ? FLAG_WAS_LAPSED : 0) |
+               (lasting->was_unknown ? FLAG_WAS_UNKNOWN : 0) | (lasting->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0));
     char *at = put_varint(head + 2, lasting->lease_ms);
     put_u64(at, lasting->key);
     int rc = buf_append(out, head, (size_t)(at + KEY_BYTES - head));
@@ -115,6 +117,7 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
     lasting->lapsed = event.data[1] & FLAG_LAPSED;
     lasting->was_lapsed = event.data[1] & FLAG_WAS_LAPSED;
     lasting->was_unknown = event.data[1] & FLAG_WAS_UNKNOWN;
+    lasting->locks_unchecked = event.data[1] & FLAG_LOCKS_UNCHECKED;
     lasting->lease_ms = (uint32_t)lease_ms;
     memcpy(lasting->session.client, decode.at + KEY_BYTES, left - KEY_BYTES);
     lasting->session.client[left - KEY_BYTES] = '\0';

@@ -28,9 +28,10 @@
 #ifndef KV_RPC_OP_LIST_H
 #define KV_RPC_OP_LIST_H
 
-#define KV_OWNER_OPTIONS (KV_OPT_MODE | KV_OPT_UID | KV_OPT_GID)
-#define KV_LOCK_OPTIONS  (KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_OFFSET | KV_OPT_LENGTH)
-#define KV_WRITE_OPTIONS (KV_OPT_DURABILITY | KV_OPT_ROUND) /* of every operation that writes, beside its own */
+#define KV_OWNER_OPTIONS   (KV_OPT_MODE | KV_OPT_UID | KV_OPT_GID)
+#define KV_LOCK_OPTIONS    (KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_OFFSET | KV_OPT_LENGTH)
+#define KV_FENCING_OPTIONS (KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_CHECKED) /* need `fencing` in the reply to hello */
+#define KV_WRITE_OPTIONS   (KV_OPT_DURABILITY | KV_OPT_ROUND) /* of every operation that writes, beside its own */
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -40,7 +41,7 @@
       KV_OP_I | KV_OP_A | KV_OP_L, MAP)                                                                                \
     X(BYE, "bye", "", 0, KV_OP_I | KV_OP_L, NIL)                                                                       \
     X(WHOAMI, "whoami", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                                \
-    X(CLAIM, "claim", "?N", 0, KV_OP_I, NIL)                                                                           \
+    X(CLAIM, "claim", "?N", KV_OPT_CHECKED, KV_OP_I, NIL)                                                              \
     X(PING, "ping", "", 0, KV_OP_I | KV_OP_L, TEXT)                                                                    \
     X(RECALLED, "recalled", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                            \
     X(CANCEL, "cancel", "k", 0, KV_OP_I | KV_OP_L, NIL)                                                                \
@@ -78,8 +79,8 @@
       UINT)                                                                                                            \
     X(DEL, "del", "N", KV_OPT_IF_VERSION, KV_OP_W, UINT)                                                               \
     X(EXISTS, "exists", "N", 0, KV_OP_I | KV_OP_F, UINT)                                                               \
-    X(APPEND, "append", "nv", KV_OWNER_OPTIONS | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_F,  \
-      UINT)                                                                                                            \
+    X(APPEND, "append", "nv", KV_OWNER_OPTIONS | KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,     \
+      KV_OP_W | KV_OP_F, UINT)                                                                                         \
     X(INCR, "incr", "n?d", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_F, INT)                                                   \
     X(GETRANGE, "getrange", "nbe", 0, KV_OP_I | KV_OP_F, BYTES)                                                        \
     X(SETRANGE, "setrange", "nov", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_I | KV_OP_F, UINT)                                \
@@ -90,7 +91,8 @@
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
     /* names */                                                                                                        \
-    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE, KV_OP_I, ATTR)   \
+    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED,  \
+      KV_OP_I, ATTR)                                                                                                   \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
     X(MKNOD, "mknod", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_RDEV | KV_OPT_LEASE, KV_OP_W, ATTR)                \
@@ -107,20 +109,23 @@
     /* nodes */                                                                                                        \
     X(SETATTR, "setattr", "n",                                                                                         \
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
-          KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE,                                          \
+          KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED,                          \
       KV_OP_W | KV_OP_I, ATTR)                                                                                         \
-    X(READ, "read", "nol", 0, KV_OP_I, BYTES)                                                                          \
-    X(WRITE, "write", "nov", KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I, UINT)                \
+    X(READ, "read", "nol", KV_OPT_LOCKED, KV_OP_I, BYTES)                                                              \
+    X(WRITE, "write", "nov", KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I,      \
+      UINT)                                                                                                            \
     X(FALLOCATE, "fallocate", "nol",                                                                                   \
-      KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE,                 \
+      KV_OPT_HOLE | KV_OPT_ZERO | KV_OPT_KEEP_SIZE | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED, \
       KV_OP_W | KV_OP_I, UINT)                                                                                         \
     X(SEEK, "seek", "no", KV_OPT_HOLE, KV_OP_I, UINT)                                                                  \
-    X(COPY, "copy", "notpl", KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I, UINT)                \
-    X(SYNC, "sync", "?n", 0, KV_OP_I, NIL)                                                                             \
+    X(COPY, "copy", "notpl", KV_OPT_LOCKED | KV_OPT_DROP_SETID | KV_OPT_GROUPS | KV_OPT_LEASE, KV_OP_W | KV_OP_I,      \
+      UINT)                                                                                                            \
+    X(SYNC, "sync", "?n", KV_OPT_LOCKED, KV_OP_I, NIL)                                                                 \
     X(KEEP, "keep", "k?N", 0, 0, NIL)                                                                                  \
     X(INUSE, "inuse", "?N", 0, KV_OP_I, NIL)                                                                           \
     X(RELEASE, "release", "N", 0, KV_OP_W, NIL)                                                                        \
-    X(LOCK, "lock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID, KV_OP_I | KV_OP_F | KV_OP_T, NIL) \
+    X(LOCK, "lock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED | KV_OPT_WAIT | KV_OPT_PID | KV_OPT_LOCKED | KV_OPT_RECLAIM,  \
+      KV_OP_I | KV_OP_F | KV_OP_T, NIL)                                                                                \
     X(UNLOCK, "unlock", "n", KV_LOCK_OPTIONS, KV_OP_I | KV_OP_F, NIL)                                                  \
     X(GETLOCK, "getlock", "n", KV_LOCK_OPTIONS | KV_OPT_SHARED, KV_OP_I | KV_OP_F, MAP)                                \
     X(LOCKS, "locks", "?n", KV_OPT_LIMIT, KV_OP_I | KV_OP_F, ROWS)                                                     \
@@ -186,6 +191,9 @@
     X(SHARED, "shared", BOOL, op)                                                                                      \
     X(WAIT, "wait", BOOL, op)                                                                                          \
     X(PID, "pid", UINT32, pid)                                                                                         \
+    X(LOCKED, "locked", BOOL, op)                                                                                      \
+    X(RECLAIM, "reclaim", BOOL, op)                                                                                    \
+    X(CHECKED, "checked", BOOL, op)                                                                                    \
     X(REPLICA, "replica", BOOL, op)                                                                                    \
     X(FORCE, "force", BOOL, op)                                                                                        \
     X(SUB, "sub", BOOL, op)                                                                                            \

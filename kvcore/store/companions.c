@@ -5,7 +5,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/packed.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/fencing.h"
 
 bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)
 {
@@ -118,6 +118,7 @@ int companions_encode(struct buf *out, const struct store *store, const struct l
 
 void companions_forget(struct store *store, uint64_t id)
 {
+    locks_end_node(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
     companions_dismiss_waiting(store, &(struct leaving){.id = id});
@@ -145,7 +146,7 @@ static int receive_lock(struct store *store, struct decode *decode)
     claim.locker = &lasting->session.locker;
     struct exec exec = exec_begin(store, &lasting->session, NULL, &reply);
     int rc = exec_cover_lock(&exec, id, &covered);
-    return rc < 0 ? rc : locks_take(&store->locks, id, &claim, NULL);
+    return rc < 0 ? rc : fencing_take(store, id, &claim, NULL);
 }
 
 int companions_receive(struct store *store, struct bytes list)

@@ -122,6 +122,8 @@ bool store_forget_one(struct store *store);
 /* A session of another shard has come along with its slots. Unless this store has one with that key, begins it as one
  * that is away, by a record of its own. KV_BUSY, -ENOMEM. */
 int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client);
+/* Writes a record with the session's present flags. Not inside a request that has changed something. */
+void store_log_session(struct store *store, const struct lasting *lasting);
 /* Takes over the lasting sessions of an earlier run, and expects their clients back. */
 void store_expect_sessions(struct store *store, struct sessions *sessions);
 /* In a store that follows: leaves of the session what the log describes, and records nothing. */

@@ -1,6 +1,7 @@
 /* Handlers of the operations on locks. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/companions.h"
+#include "kvcore/store/fencing.h"
 #include "kvcore/store/logins.h"
 #include "kvcore/store/reach.h"
 #include "kvcore/store/warden.h"
@@ -85,6 +86,8 @@ static void on_granted(struct lock_wait *wait, int error)
 {
     struct lock_request *request = (struct lock_request *)((char *)wait - offsetof(struct lock_request, wait));
     request->error = error;
+    if (!error)
+        fencing_note_grant(request->store, request->node, &request->claim);
     deferred_ready(&request->deferred);
 }
 
@@ -92,6 +95,8 @@ static void answer(struct deferred *deferred, struct kv_reply *reply)
 {
     const struct lock_request *request = (struct lock_request *)deferred;
     const struct placement *placement = &request->store->state.placement;
+    if (!request->error)
+        fencing_delay_grant(request->store, &deferred->safe);
     if (request->error < 0)
         kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
     if (request->error != KV_MOVED || !placement->map)
@@ -137,7 +142,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
     request->store = exec->store;
     request->node = id;
     request->claim = *claim;
-    int rc = locks_take(locks, id, claim, &request->wait);
+    int rc = fencing_take(exec->store, id, claim, &request->wait);
     if (rc == 1) {
         rc = exec_defer(exec, &request->deferred, &lock_kind);
         if (rc == 0)
@@ -186,8 +191,11 @@ bool store_end_claims_if_due(struct store *store)
     struct sessions *sessions = &store->state.sessions;
     struct lasting *lasting;
     if (sessions->expected && clock_mono_ms(store->options.clock) - sessions->expected_since_ms >= store_term_ms(store))
-        TAILQ_FOREACH(lasting, &sessions->connected, list)
+        TAILQ_FOREACH(lasting, &sessions->connected, list) {
+            if (lasting->expected && lasting->lease_ms)
+                fencing_note_revoked(store, &lasting->session);
             sessions_give_up(sessions, lasting);
+        }
     serve_early(store); /* sessions that are away lapse by themselves */
     return !sessions->expected;
 }
@@ -197,11 +205,13 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_claim *claim)
     struct store *store = exec->store;
     const struct lasting *lasting = exec->session->lasting;
     bool claims = lasting && lasting->expected;
+    if (exec->request->options & KV_OPT_RECLAIM)
+        return refuse(exec, fencing_reclaim(exec, id, claim));
     if (!claims && !store_end_claims_if_due(store) && sessions_may_claim_lock(&store->state.sessions, id))
         return ask_later(exec, id, claim);
     if (exec->request->options & KV_OPT_WAIT)
         return lock_or_wait(exec, id, claim);
-    return refuse(exec, locks_take(&store->locks, id, claim, NULL));
+    return refuse(exec, fencing_take(store, id, claim, NULL));
 }
 
 int exec_LOCK(struct exec *exec)
@@ -216,6 +226,7 @@ int exec_LOCK(struct exec *exec)
         rc = exec_cover_lock(exec, node->id, &covered);
     if (rc < 0)
         return rc;
+    fencing_delay_grant(exec->store, &covered);
     if (exec->seen) /* otherwise the answer waits for all records */
         exec_saw(exec, state_version(&exec->store->state, covered.index));
     rc = lock(exec, node->id, &claim);
@@ -242,7 +253,7 @@ void companions_dismiss_waiting(struct store *store, const struct leaving *leavi
 
 /* --- when a right is gone --- */
 
-static const struct session *holder_of(const struct lock_claim *claim)
+static struct session *holder_of(const struct lock_claim *claim)
 {
     return (struct session *)((char *)claim->locker - offsetof(struct session, locker));
 }
@@ -298,7 +309,12 @@ void locks_end_unentitled(struct store *store, uint64_t only)
         locks_each(&store->locks, only, on_held, &found);
     for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
         memcpy(&lock, found.locks.data + at, sizeof lock);
-        (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
+        struct session *holder = holder_of(&lock.claim);
+        if (holder->lasting && holder->lasting->lease_ms) /* a mount loses all its locks on a file, or none */
+            locks_end_on(&store->locks, lock.node, &holder->locker);
+        else
+            (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
+        fencing_note_revoked(store, holder);
     }
     buf_close(&found.locks);
 }

@@ -4,7 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/host.h"
 #include "kvcore/base/version.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/fencing.h"
 
 #include <sys/random.h>
 
@@ -30,11 +30,23 @@ static void tell(struct exec *exec, enum session_event event, const struct lasti
     exec->changed = true;
 }
 
+void store_log_session(struct store *store, const struct lasting *lasting)
+{
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    tell(&exec, SESSION_BEGINS, lasting);
+    exec_end(&exec);
+}
+
 /* Takes everything that the session holds. */
 static void let_go(struct store *store, struct session *session, enum session_event event)
 {
+    bool had_locks = session->locker.count || (session->lasting && session->lasting->expected);
     deferred_list_drop(&session->deferred);
-    locks_end(&store->locks, &session->locker);
+    if (event == SESSION_LAPSES && session->lasting)
+        fencing_expire_locks(store, session);
+    else
+        fencing_end_locks(store, session);
     hash_set_free(&session->lost);
     open_inodes_end_session(store, session);
     if (store->coherence)
@@ -45,6 +57,8 @@ static void let_go(struct store *store, struct session *session, enum session_ev
         tell(&exec, event, session->lasting);
     exec_release_session(&exec, session);
     exec_end(&exec);
+    if (had_locks && exec.changed)
+        store->revoked_index = exec.index;
 }
 
 void store_session_end(struct store *store, struct session *session)
@@ -76,7 +90,7 @@ void store_drop_sessions(struct store *store)
     struct lasting *lasting;
     while ((lasting = sessions_any(&store->state.sessions))) {
         deferred_list_drop(&lasting->session.deferred);
-        locks_end(&store->locks, &lasting->session.locker);
+        fencing_end_locks(store, &lasting->session);
         if (store->coherence)
             coherence_end_session(store->coherence, &lasting->session.member);
         hash_set_free(&lasting->session.lost);
@@ -139,6 +153,7 @@ struct session *store_next_lost(struct store *store)
 {
     if (store->follows) /* the primary decides that */
         return NULL;
+    fencing_log_revocations(store);
     struct session *silent = next_silent(store);
     if (silent)
         return lapse(store, silent);
@@ -150,7 +165,7 @@ struct session *store_next_lost(struct store *store)
         forget(store, lasting);
     }
     store_end_reservations(store, now_ms);
-    return NULL;
+    return fencing_next_to_disconnect(store);
 }
 
 /* --- hello and bye --- */
@@ -219,6 +234,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
             return rc;
     }
     store_session_login(store, &lasting->session, exec->session->user);
+    lasting->must_reconnect = false;
     exec->outcome->session = lasting;
     return 0;
 }
@@ -236,6 +252,7 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
         return rc;
     sessions_before_change(sessions, lasting);
     lasting->was_lapsed = is_known;
+    lasting->locks_unchecked |= is_known;
     lasting->was_unknown |= !is_known;
     sessions_leave(sessions, lasting, now_ms);
     lasting_reset_covers(lasting, store->shared);
@@ -244,10 +261,7 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     lasting->lease_ms = lease_ms;
     if (lease_ms && store->coherence)
         farewells_join(&store->coherence->farewells, &lasting->session.member.farewell);
-    struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
-    tell(&exec, SESSION_BEGINS, lasting);
-    exec_end(&exec);
+    store_log_session(store, lasting);
     return 0;
 }
 
@@ -317,6 +331,7 @@ int exec_HELLO(struct exec *exec)
     if (leases && session->lasting)
         farewells_join(&coherence->farewells, &session->member.farewell);
     if (lasting && (!resumed || lapsed)) {
+        lasting->locks_unchecked = lapsed;
         lasting_reset_covers(lasting, store->shared);
         lasting->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
     }
@@ -338,7 +353,9 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "resumed", resumed);
     if (lasts)
         fields_number(&fields, "rounds", 1);
-    if (lapsed || (session->lasting && session->lasting->expected))
+    if (lasts)
+        fields_number(&fields, "fencing", 1);
+    if (lapsed || session->expired_locker.count || (session->lasting && session->lasting->expected))
         fields_number(&fields, "restarted", 1);
     if (store->loading)
         fields_number(&fields, "loading", store->loaded_percent);
@@ -363,6 +380,10 @@ int exec_CLAIM(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct session *session = exec->session;
+    if (request->options & KV_OPT_CHECKED)
+        return fencing_note_checked(exec);
+    if (!request->node_count)
+        locks_end(&exec->store->expired_locks, &session->expired_locker);
     if (!session->lasting || !session->lasting->expected)
         return 0; /* a repeated claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->node_count; i++) {

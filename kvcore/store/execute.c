@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/store/fencing.h"
 #include "kvcore/store/gate.h"
 #include "kvcore/store/warden.h"
 
@@ -171,6 +172,8 @@ static bool is_cleared(struct store *store, struct session *session, const struc
     if (expiry_count(&exec.tree->expiry))
         exec_stamp(&exec);
     int rc = warden_judge(&exec);
+    if (rc == -EACCES && request->options & KV_OPT_LOCKED)
+        fencing_explain_denial(&exec);
     *ret_clearance = exec.clearance;
     return rc == 0;
 }
@@ -184,6 +187,8 @@ static int judge_again(struct exec *exec)
 static int call_handler(struct exec *exec)
 {
     int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
+    if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
+        rc = fencing_check(exec);
     return rc < 0 ? rc : handlers[exec->request->op](exec);
 }
 
@@ -280,6 +285,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
     if (store->coherence && store->coherence->grants.any)
         store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
+    if (store->has_unlogged_revocations)
+        fencing_log_revocations(store);
     return outcome;
 }
 

@@ -1,6 +1,7 @@
 #include "kvcore/store/logins.h"
 
 #include "kvcore/base/hash_set.h"
+#include "kvcore/store/fencing.h"
 #include "kvcore/store/reach.h"
 #include "kvcore/store/warden.h"
 #include "kvcore/store/watches.h"
@@ -214,6 +215,7 @@ void store_use_users(struct store *store, const struct users *users)
             take_back(store, session);
     }
     locks_end_unentitled(store, 0);
+    fencing_log_revocations(store);
 }
 
 bool store_may_administer(const struct session *session) { return session->authenticated && !session->restricted; }

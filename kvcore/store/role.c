@@ -7,7 +7,7 @@
  * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/store/exec.h"
+#include "kvcore/store/fencing.h"
 
 #include <stdio.h>
 
@@ -76,7 +76,7 @@ void store_lead(struct store *store)
 
 static void take_everything(struct store *store, struct session *session)
 {
-    locks_end(&store->locks, &session->locker);
+    fencing_end_locks(store, session);
     if (store->coherence)
         coherence_end_session(store->coherence, &session->member);
     radix_close(&session->held, &store->state.tree->mem);
@@ -94,7 +94,7 @@ void store_retire(struct store *store, struct lasting *lasting)
     memcpy(bare.client, session->client, sizeof bare.client);
     *session = bare;
     sessions_give_up(&store->state.sessions, lasting);
-    lasting->leaves = false;
+    lasting->leaves = lasting->must_reconnect = lasting->revocation_unlogged = false;
     if (!lasting->away)
         sessions_leave(&store->state.sessions, lasting, 0);
 }
@@ -107,6 +107,7 @@ void store_follow(struct store *store, const char *primary)
     if (store->follows)
         return;
     store->follows = true;
+    store->revoked_index = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         deferred_list_drop(&session->deferred); /* before any lock ends, which would be granted to those who wait */
     for (session = TAILQ_FIRST(&store->all_sessions); session; session = next) {

@@ -61,6 +61,7 @@ struct session {
     struct radix reserved;         /* ids of nameless nodes in its stored answers after a restart (exec_hold.c) */
     struct member member;          /* the session's leases */
     struct locker locker;          /* the session's locks */
+    struct locker expired_locker;  /* its locks in store->expired_locks */
     struct deferred_list deferred; /* the session's requests with a deferred answer */
     struct lasting *lasting;       /* NULL: the session ends with its connection */
     uint64_t message;              /* number of the request that is running; 0: it has none */
@@ -103,11 +104,14 @@ struct lasting {
     bool leaves;    /* the client has said bye: the session ends with this connection */
     bool lapsed;    /* the session has lost everything but its answers */
     /* It has come along from another shard (companions.h), and its client's next `hello` is to learn that ... */
-    bool was_lapsed;             /* ... it had lapsed here before */
-    bool was_unknown;            /* ... it was not known here before, so its answers are gone if it had any */
-    bool expected;               /* the store has restarted, and the client has not claimed yet */
-    uint32_t lease_ms;           /* term of the session's leases; 0: it asked for none */
-    int64_t since_ms;            /* when the session was connected, or went away */
+    bool was_lapsed;          /* ... it had lapsed here before */
+    bool was_unknown;         /* ... it was not known here before, so its answers are gone if it had any */
+    bool expected;            /* the store has restarted, and the client has not claimed yet */
+    bool locks_unchecked;     /* the client may count on a lock that it has lost, so it may reclaim none (fencing.h) */
+    bool revocation_unlogged; /* the log does not have `locks_unchecked` yet */
+    bool must_reconnect;      /* a lock was revoked since the last `hello` */
+    uint32_t lease_ms;        /* term of the session's leases; 0: it asked for none */
+    int64_t since_ms;         /* when the session was connected, or went away */
     struct cover cached, locked; /* where the session may have leases, and locks (exec_cover.c) */
     uint64_t covered_index;      /* the covers are committed with this record; 0: no record has changed them */
     int64_t review_ms;           /* when to see whether the covers can shrink */

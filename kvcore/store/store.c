@@ -15,6 +15,7 @@ int store_init(struct store *store, const struct store_options *options)
     store->state.last_time_ns = clock_real_ns(options->clock);
     store->timeline = timeline_begin(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
+    locks_init(&store->expired_locks);
     TAILQ_INIT(&store->early_locks);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,
                                  store->state.last_time_ns);
@@ -25,6 +26,7 @@ void store_close(struct store *store)
 {
     store_drop_sessions(store);
     locks_close(&store->locks);
+    locks_close(&store->expired_locks);
     eviction_close(&store->eviction);
     buf_close(&store->cluster.verdicts);
     radix_close(&store->keepers, &store->state.tree->mem);

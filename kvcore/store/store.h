@@ -144,6 +144,9 @@ struct store {
     struct coherence *coherence; /* NULL: no leases are granted; borrowed */
     struct deferred_queue deferred;
     struct locks locks;
+    struct locks expired_locks; /* of expired sessions, until a conflicting lock is granted (fencing.h) */
+    uint64_t revoked_index;     /* the last record by which a session has lost locks; grants wait for it */
+    bool has_unlogged_revocations;
     struct lock_requests early_locks; /* requested while sessions of the last run may still claim their locks */
     struct touched touched;           /* nodes that the running request has changed */
     struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
@@ -254,8 +257,8 @@ void store_session_end(struct store *store, struct session *session);
  * one waits for the client's next connection. */
 void store_session_leave(struct store *store, struct session *session);
 /* The next lost session: silent for too long, or away for a term. It has lost its leases and everything that it held.
- * The caller closes its connection if it has one. NULL: none. Also forgets sessions that have been away for very
- * long. */
+ * Or a session whose client must reconnect because a lock was revoked (fencing.h). The caller closes its connection if
+ * it has one. NULL: none. Also forgets sessions that have been away for very long. */
 struct session *store_next_lost(struct store *store);
 
 /* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_cover.c). The owner calls it

@@ -352,6 +352,82 @@ static void only_locks_that_a_dead_mount_may_claim_wait(void **state)
     assert_int_equal(f.primary->store.locks.held, 2);
 }
 
+static int reclaim(struct session *session, const char *text)
+{
+    return run(session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = key(text)});
+}
+
+static int write_locked(struct session *session, const char *text)
+{
+    return run(session, (struct kv_request){
+                            .op = KV_OP_WRITE, .options = KV_OPT_LOCKED, .node = key(text), .value = bytes_of("w")});
+}
+
+static void claim(struct session *session, uint64_t options)
+{
+    assert_int_equal(run(session, (struct kv_request){.op = KV_OP_CLAIM, .options = options}), 0);
+}
+
+/* A mount has locked a/x and b/sub/x, and expired. Another client has held a/x since. Returns the resumed session. */
+static struct session *mount_that_lost_a(void)
+{
+    struct session *mount = mount_of_a();
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(lock(mount, "b/sub/x"), 0);
+    pass(TERM_MS + 1);
+    assert_int_equal(lock(NULL, "a/x"), 0);
+    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index); /* the grant waits for the expiry's record */
+    assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    return hello(f.key);
+}
+
+static void an_expired_session_reclaims_only_what_no_other_has_held(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    assert_int_equal(write_locked(mount, "b/sub/x"), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+    assert_int_equal(lock(NULL, "b/sub/x"), -EAGAIN);
+}
+
+static void expired_locks_that_are_not_reclaimed_end_with_the_claim(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    claim(mount, 0);
+    assert_int_equal(f.primary->store.expired_locks.held, 0);
+    assert_int_equal(reclaim(mount, "b/sub/x"), KV_LOCKLOST);
+}
+
+static void a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss(void **state)
+{
+    (void)state;
+    claim(mount_that_lost_a(), 0);
+    for (int i = 1; i < NODES; i++) {
+        fail_over(WHOLE);
+        struct session *mount = hello(f.key);
+        claim(mount, KV_OPT_CHECKED); /* too early: the grace period is not over */
+        assert_int_equal(reclaim(mount, "a/x"), KV_LOCKLOST);
+        assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    }
+}
+
+static void a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    claim(mount, 0);
+    claim(mount, KV_OPT_CHECKED);
+    fail_over(WHOLE);
+    mount = hello(f.key);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+}
+
 static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks(void **state)
 {
     struct buf messages;
@@ -505,6 +581,10 @@ int main(void)
         IN_SHARD(after_an_epoch_with_a_loss_or_of_an_older_kvfs_everything_waits),
         IN_SHARD(a_repeated_change_waits_only_if_it_concerns_the_dead_mount),
         IN_SHARD(only_locks_that_a_dead_mount_may_claim_wait),
+        IN_SHARD(an_expired_session_reclaims_only_what_no_other_has_held),
+        IN_SHARD(expired_locks_that_are_not_reclaimed_end_with_the_claim),
+        IN_SHARD(a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss),
+        IN_SHARD(a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary),
         IN_SHARD(a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks),
         IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
         IN_SHARD(a_lock_cover_outlasts_idle_terms),
