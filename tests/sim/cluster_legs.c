@@ -107,8 +107,10 @@ static void claim(struct leg *leg)
 {
     const struct actor *user = leg->user;
     struct kv_ref held = kv_ref_id(user->held);
-    if (user->locked && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
-        line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_LOCK, .node = kv_ref_id(user->locked)});
+    if (user->locked && !user->knows_loss && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
+        line_request(
+            leg->line, 0,
+            &(struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = kv_ref_id(user->locked)});
     if (user->held && router_filter_claim(leg->entry, &held, 1))
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .nodes = &held, .node_count = 1});
     line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM});
@@ -141,6 +143,16 @@ static void on_hello(struct leg *leg)
             flight->id += 1u << 30;
         send_flight(leg, flight);
     }
+    if (leg->user->is_mount)
+        user_check_lock(leg->user);
+}
+
+void user_confirm_lock(struct actor *user)
+{
+    struct leg *leg;
+    LIST_FOREACH(leg, &user->legs, of_user)
+        if (leg->is_up && !leg->is_closed)
+            line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .options = KV_OPT_CHECKED});
 }
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */

@@ -109,6 +109,12 @@ struct actor {
     struct kv_call pending;
     uint64_t held, locked; /* a file without a name; one whose lock it has; 0: none */
     int64_t locked_ms;     /* when the answer came that gave it the lock */
+    bool knows_loss;       /* a check has found the lock lost, so the user no longer reclaims it */
+    int64_t superseded_ms; /* when the lock was first seen to be lost; 0: it was not */
+    struct kv_call probe;  /* checks the lock after a reconnect */
+    uint64_t probed;       /* the file of the probe in flight; 0: none */
+    int64_t probed_ms;     /* when the probe was sent */
+    bool probes_again;     /* the user has reconnected since */
     struct cached {
         struct leg *from; /* NULL: nothing is cached */
         enum call_outcome outcome;
@@ -241,6 +247,9 @@ extern const char *const sim_tops[SIM_TOPS];
 void users_restrict(struct primary *primary);
 /* NULL: it is no client's host, or one that may do everything. */
 const struct user *users_login_of(const struct host *host);
+/* As fsd/lock_check.h: checks the lock of a mount that has reconnected, then calls user_confirm_lock. */
+void user_check_lock(struct actor *user);
+void user_confirm_lock(struct actor *user);
 void user_start(struct actor *user);
 /* `leg` has an answer that may be cached. */
 void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply);

@@ -267,23 +267,100 @@ static void note_listing(struct call call)
     }
 }
 
-/* A rename may end the lock of a restricted user. The product does not tell that user, who could take the lock from its
- * next holder by claiming it after a failover (docs/users.md). Here the user forgets it, so that case is not played. */
+/* --- locks -------------------------------------------------------------------------------------------------------- */
+
+/* Only a restricted user can lose a lock, by a rename out of its reach. It keeps reclaiming the lock until a check
+ * tells it of the loss, and must never get it back. */
+static void supersede(struct actor *loser, const struct actor *winner)
+{
+    if (!users_login_of(&loser->host))
+        universe_fail("users %u and %u have the lock of %" PRIx64, loser->number, winner->number, loser->locked);
+    if (!loser->superseded_ms)
+        loser->superseded_ms = universe.now_ms;
+}
+
 static void note_lock(struct actor *user)
 {
-    for (struct actor *other = universe.users; other < universe.users + SIM_USERS; other++) {
-        if (other->locked != user->call.id)
-            continue;
-        if (users_login_of(&user->host) && other->locked_ms >= user->call.begun_ms && !users_login_of(&other->host))
-            return; /* the answer was late, and a rename may have ended the lock meanwhile */
-        if (!users_login_of(&other->host))
-            universe_fail("users %u and %u have the lock of %" PRIx64, other->number, user->number, user->call.id);
-        other->locked = 0;
-    }
     user->locked = user->call.id;
     user->locked_ms = universe.now_ms;
+    user->superseded_ms = 0;
+    user->knows_loss = false;
     universe.result.counts.locks++;
+    for (struct actor *other = universe.users; other < universe.users + SIM_USERS; other++) {
+        if (other == user || other->locked != user->locked)
+            continue;
+        if (other->locked_ms < user->call.begun_ms || !users_login_of(&user->host))
+            supersede(other, user);
+        else if (!users_login_of(&other->host)) /* the replies have crossed, and the other user cannot lose its lock */
+            supersede(user, other);
+    }
 }
+
+static struct kv_request probe_of(uint64_t id)
+{
+    return (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .node = kv_ref_id(id)};
+}
+
+/* Validates the reply to a probe that was sent at `sent_ms`. */
+static void check_probe(const struct actor *user, int64_t sent_ms, const struct kv_reply *reply)
+{
+    bool is_loss = reply->error == KV_LOCKLOST || reply->error == -EACCES;
+    if (!reply->error && user->superseded_ms && user->superseded_ms < sent_ms)
+        universe_fail("user %u has its lost lock of %" PRIx64 " again", user->number, user->locked);
+    else if (reply->error && reply->error != -ESTALE && !(is_loss && users_login_of(&user->host)))
+        universe_fail("user %u has lost the lock of %" PRIx64 ": %s", user->number, user->locked, reply->text);
+}
+
+static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
+{
+    struct actor *user = OWNER_OF(probe, struct actor, probe);
+    if (reply->error == -ECANCELED)
+        return;
+    if (user->locked == user->probed && user->locked_ms <= user->probed_ms) {
+        check_probe(user, user->probed_ms, reply);
+        if (reply->error && !user->superseded_ms)
+            user->superseded_ms = universe.now_ms;
+        user->knows_loss = reply->error;
+    }
+    user->probed = 0;
+    if (user->probes_again)
+        user_check_lock(user);
+    else
+        user_confirm_lock(user);
+}
+
+void user_check_lock(struct actor *user)
+{
+    const struct kv_request request = probe_of(user->locked);
+    user->probes_again = user->probed;
+    if (user->probed)
+        return;
+    if (!user->locked || user->knows_loss) {
+        user_confirm_lock(user);
+        return;
+    }
+    user->probed = user->locked;
+    user->probed_ms = universe.now_ms;
+    user->probe = (struct kv_call){.on_reply = on_probe};
+    CHECK(!backend_submit(router_backend(user->router), &request, &user->probe));
+}
+
+static void on_reply(struct kv_call *pending, const struct kv_reply *reply);
+
+/* A probe precedes each unlock, and stands for the holder's last write. */
+static void on_last_probe(struct kv_call *pending, const struct kv_reply *reply)
+{
+    struct actor *user = OWNER_OF(pending, struct actor, pending);
+    if (reply->error == -ECANCELED)
+        return;
+    check_probe(user, user->call.begun_ms, reply);
+    const struct kv_request unlock = request_for(user, &user->call);
+    user->locked = 0;
+    user->pending.on_reply = on_reply;
+    submit(user, &unlock);
+}
+
+/* --- expiry, and the end of a call -------------------------------------------------------------------------------- */
 
 /* The clocks of two shards differ, and so may the time at which a file expires. */
 static void note_lapse(struct call call)
@@ -494,10 +571,10 @@ static struct call choose(struct actor *user)
     call.cell = sim_below(2) ? 0 : sim_below(CELLS);
     call.number = ++universe.last_number;
     call.meets_move = is_any_move_known();
-    if (user->locked && (!universe.is_working || (call.kind == CALL_LOCK && sim_below(3) == 0))) {
+    bool keeps_lock = user->superseded_ms && !user->knows_loss; /* so that a failover may come first */
+    if (user->locked && (!universe.is_working || (call.kind == CALL_LOCK && !keeps_lock && sim_below(3) == 0))) {
         call.kind = CALL_UNLOCK;
         call.id = user->locked;
-        user->locked = 0;
     } else if (call.kind == CALL_LOCK || call.kind == CALL_FIND) {
         call.kind = user->is_mount && !user->locked ? call.kind : CALL_FIND;
         call.id = call.kind == CALL_LOCK ? id_to_lock() : known_id();
@@ -530,12 +607,13 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
         read_cache(user, &user->call);
         return;
     }
-    const struct kv_request request = request_for(user, &user->call);
+    bool unlocks = user->call.kind == CALL_UNLOCK;
+    const struct kv_request request = unlocks ? probe_of(user->locked) : request_for(user, &user->call);
     if (kv_op_info(request.op)->flags & KV_OP_W) /* a session's own changes recall nothing */
         memset(user->cache, 0, sizeof user->cache);
     user->is_busy = true;
     user->holds = request.options & KV_OPT_HOLD;
-    user->pending = (struct kv_call){.on_reply = on_reply};
+    user->pending = (struct kv_call){.on_reply = unlocks ? on_last_probe : on_reply};
     submit(user, &request);
 }
 
