@@ -140,15 +140,9 @@ static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const stru
     fs_reply_stat(req, question->asks_birth, attr, timeout_s);
 }
 
-void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
+static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
 {
     struct fs *fs = call->fs;
-    if (attr->id == FUSE_ROOT_ID)
-        fs->root = *attr;
-    if (!is_unchecked(call)) {
-        reply_getattr(call->req, attr, &call->question, is_leased(call, attr), timeout_of(call, attr));
-        return;
-    }
     struct kernel_attr *kernel = inodes_attr(&fs->inodes, attr->id);
     if (kernel) {
         kernel_attr_told(kernel, attr, is_leased(call, attr));
@@ -160,6 +154,16 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
     struct kv_attr wrong = *attr;
     wrong.mtime_ns ^= 1;
     fs_reply_stat(call->req, call->question.asks_birth, &wrong, 0);
+}
+
+void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
+{
+    if (attr->id == FUSE_ROOT_ID)
+        call->fs->root = *attr;
+    if (is_unchecked(call))
+        reply_setattr(call, attr);
+    else
+        reply_getattr(call->req, attr, &call->question, is_leased(call, attr), timeout_of(call, attr));
 }
 
 void fs_reply_known(fuse_req_t req, const struct fs_question *question, const struct kv_attr *attr)
@@ -198,8 +202,36 @@ const struct kv_request *finish_entry(struct fs_call *call, const struct kv_repl
     return NULL;
 }
 
+/* The setattr has succeeded whatever became of the stat, so an error falls back on the setattr's own attributes. */
+static const struct kv_request *finish_refetch(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct kv_attr original;
+    memcpy(&original, call->kept.data, sizeof original);
+    original.leased = false;
+    reply_setattr(call, reply->error ? &original : &reply->attr);
+    return NULL;
+}
+
+/* While the reply to a setattr waited at the server, another host may have written to the file. The kernel would take
+ * the old size unchecked, even from under a read(2) that has just fetched the new one. So the attributes are fetched
+ * again. NULL: there is no need, or no memory. */
+static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const struct kv_attr *attr)
+{
+    if (!is_unchecked(call) || !S_ISREG(attr->mode) || call->recall_count == call->fs->recall_count)
+        return NULL;
+    call->kept.len = 0;
+    if (buf_append(&call->kept, attr, sizeof *attr) < 0)
+        return NULL;
+    call->finish = finish_refetch;
+    call->second = (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(attr->id)};
+    return &call->second;
+}
+
 const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply *reply)
 {
+    const struct kv_request *refetch = reply->error ? NULL : refetch_if_overtaken(call, &reply->attr);
+    if (refetch)
+        return refetch;
     if (reply->error)
         fuse_reply_err(call->req, fs_errno(call, reply->error));
     else

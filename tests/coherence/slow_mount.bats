@@ -127,3 +127,26 @@ check_dead_mount() {
         is $((2 + i)) stat -c %h "$FAST"
     done
 }
+
+@test "a chmod whose reply was delayed does not give the kernel the size from before another host's write" {
+    kv set file old
+    mount_leased "$KV_STORE" "$SLOW"
+    mount_leased "$KV_STORE" "$FAST"
+    holds "$SLOW/file" old
+    exec 5<"$FAST/file" # a lookup by name would refresh the inode
+    stop_mount "$SLOW"
+    chmod 600 "$FAST/file" 3>&- &
+    local changer=$!
+    wait_until replies_waiting 1
+    kv set file longer 3>&- &
+    local writer=$!
+    wait_until replies_waiting 2
+    is 6 stat -c %s "$FAST/file"
+    resume_mounts
+    wait "$changer"
+    wait "$writer"
+    local size
+    size=$(stat --cached=always -L -c %s /dev/fd/5)
+    exec 5<&-
+    is 6 echo "$size"
+}
