@@ -46,6 +46,16 @@ two_nodes() {
     export KV_STORE
 }
 
+# mount_as_user: A is mounted by a user who may write DIR. $T/reads and $T/writes are users files for her.
+mount_as_user() {
+    echo secret >"$T/password"
+    echo "alice $(openssl passwd -6 secret) write=$DIR" | tee "$T/writes" >"$T/users"
+    sed s/write=/read=/ "$T/writes" >"$T/reads"
+    export KV_PASSWORD=secret
+    single_node --password-file "$T/password" --users-file "$T/users"
+    mount_both "$KV_STORE" -o "user=alice,password-file=$T/password"
+}
+
 check() { timeout 120 /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_locks.py" "$1" "$A/$DIR" "$B/$DIR" "${@:2}" 3>&-; }
 
 # Commands for the checks.
@@ -86,14 +96,15 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
 }
 
 @test "locks that end with a permission stay lost when the permission returns" {
-    echo secret >"$T/password"
-    echo "alice $(openssl passwd -6 secret) write=$DIR" | tee "$T/writes" >"$T/users"
-    sed s/write=/read=/ "$T/writes" >"$T/reads"
-    export KV_PASSWORD=secret
-    single_node --password-file "$T/password" --users-file "$T/users"
-    mount_both "$KV_STORE" -o "user=alice,password-file=$T/password"
+    mount_as_user
     check lose "mv $T/reads $T/users" : \
         "mv $T/writes $T/users; until touch $A/$DIR/probe; do sleep 0.05; done"
+}
+
+@test "locks on files that are renamed out of the user's reach stay lost when the files return" {
+    is_long
+    mount_as_user
+    check lose "kv mv $DIR hidden" : "kv mv hidden $DIR"
 }
 
 @test "pages that were changed under a lost lock are not written back" {
