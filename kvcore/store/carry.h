@@ -65,12 +65,13 @@ int carried_decode(struct bytes bytes, struct carried *ret_carried);
 struct exec;
 struct store;
 
-enum { CARRY_LATER = 1 };
+enum { CARRY_LATER = 1, CARRY_EVICTED };
 
 /* Makes the answer CARRIED_LATER. Returns CARRY_LATER. */
 int carry_later(struct carried *carried, const char *why);
-/* Is there memory for the message's effects? -ENOSPC with a text. */
-int carry_admit(struct exec *exec);
+/* Makes room for the message's effects; the request must have changed nothing. 0; CARRY_EVICTED: there is room now, but
+ * pointers into the tree are invalid; -ENOSPC with a text. */
+int carry_admit(struct exec *exec, const struct carry *carry);
 /* The words for an error that the running request has met. */
 struct bytes carry_reason(const struct exec *exec, int error);
 enum { CARRY_SAME_TIME_NS = 100000000 }; /* timelines that differ by less are taken for equal, so expiries stay exact */

@@ -5,9 +5,13 @@
 #include "kvcore/store/gate.h"
 #include "kvcore/store/open_inodes.h"
 #include "kvcore/tree/dir.h"
+#include "kvcore/tree/dir_policy.h"
+
+#include <stdlib.h>
 
 enum {
-    GROWING_FILE_PERCENT = 45,
+    DISPLACED_PERCENT = 45,    /* of the other evictable memory, for one growing file or unit */
+    RECENT_MS = 5000,          /* see evict_owner.recent_ns */
     DRAINING_PERIOD_MS = 1000, /* a victim that is held for two periods is open somewhere, and counts again */
     REMOVED_AT_ONCE = 100,     /* inodes that expire, are reaped or are swept in one record */
     /* After this many steps of the hand a request is admitted up to 1/SMALL_SHARE over the limit, and later requests
@@ -27,13 +31,18 @@ enum {
 struct chooser {
     struct evict_owner owner; /* first */
     struct store *store;
-    const struct room_need *need;
+    const struct room_need *need; /* NULL: the hand only surveys */
+    uint64_t subject_bytes;       /* of the request's own inodes, unless they count as protected */
+    uint64_t growing_id;          /* the file or unit that the request extends; 0: none */
+    uint64_t displaced_bytes;     /* evicted for it so far */
 };
 
 /* --- victims that are about to be freed --- */
 
 void eviction_close(struct eviction *eviction)
 {
+    buf_close(&eviction->subjects);
+    radix_close(&eviction->displaced, &eviction->mem);
     radix_close(&eviction->draining[0].sizes, &eviction->mem);
     radix_close(&eviction->draining[1].sizes, &eviction->mem);
 }
@@ -63,9 +72,14 @@ static void begin_draining(struct store *store, uint64_t id)
 void eviction_note_effect(struct store *store, const struct effect *effect, bool by_store)
 {
     struct eviction *eviction = &store->eviction;
+    uint64_t removed = effect->kind == EFFECT_RELEASE ? effect->id : effect->ret_other;
+    if (removed && eviction->displaced.count && !tree_find(store->state.tree, removed))
+        radix_remove(&eviction->displaced, &eviction->mem, removed);
+    if (effect->kind != EFFECT_WRITE && effect->kind != EFFECT_SET && effect->kind != EFFECT_ATTR)
+        store->evict.exhausted = false;
     if (effect->kind == EFFECT_CREATE)
         evict_born(&store->evict, store->state.tree, effect->ret_node);
-    else if (effect->ret_held && by_store && store->evict.policy != EVICT_NONE)
+    else if (effect->ret_held && by_store && store->keeper && store->evict.policy != EVICT_NONE)
         begin_draining(store, effect->ret_held);
     for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
         eviction->draining[i].bytes -=
@@ -74,18 +88,27 @@ void eviction_note_effect(struct store *store, const struct effect *effect, bool
 
 /* --- what the store knows about a candidate --- */
 
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t one = *(const uint64_t *)a, other = *(const uint64_t *)b;
+    return (one > other) - (one < other);
+}
+
 static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
 {
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
-    for (size_t i = 0; chooser->need && i < ROOM_SUBJECTS; i++)
-        if (chooser->need->subjects[i] == node->id)
-            return EVICT_NEVER;
-    if (locks_has(&store->locks, node->id) || !gate_is_open(store, node))
-        return EVICT_NEVER;
+    const struct buf *subjects = &store->eviction.subjects;
+    if (locks_has(&store->locks, node->id))
+        return EVICT_LOCKED;
+    if (chooser->need && subjects->len &&
+        bsearch(&node->id, subjects->data, subjects->len / sizeof node->id, sizeof node->id, compare_ids))
+        return EVICT_NOT_NOW;
+    if (!gate_is_open(store, node))
+        return EVICT_NOT_NOW;
     if (!open_inodes_has(store, node->id))
         return EVICT_NORMAL;
-    return node_is_dir(node) ? EVICT_NEVER : EVICT_LAST; /* the file may have been closed since the report */
+    return node_is_dir(node) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
@@ -112,7 +135,8 @@ static bool probe(struct evict_owner *owner, struct node *node)
 
 static struct chooser chooser_of(struct store *store, const struct room_need *need)
 {
-    return (struct chooser){{priority_of, probe, store_limit(store)}, store, need};
+    int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
+    return (struct chooser){.owner = {priority_of, probe, store_limit(store), recent_ns}, .store = store, .need = need};
 }
 
 /* --- removing a victim --- */
@@ -172,6 +196,78 @@ static int remove_victim(struct store *store, struct node *victim)
     return rc < 0 ? -ENOSPC : 0;
 }
 
+/* --- requests that cannot fit --- */
+
+/* Sorts the subjects, sums their memory, and finds the file or unit that the request extends. */
+static void study_request(struct chooser *chooser)
+{
+    struct store *store = chooser->store;
+    const struct tree *tree = store->state.tree;
+    uint64_t *ids = (uint64_t *)store->eviction.subjects.data, small = store_limit(store) / SMALL_SHARE;
+    size_t count = store->eviction.subjects.len / sizeof *ids;
+    const struct node *node = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
+    if (node && (dir_policy_scope(tree, node, &unit) == SCOPE_NEVER || !node_is_dir(unit) ||
+                 dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
+        unit = NULL;
+    const struct node *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
+    if (unit || (file && node_stored_bytes(file) > small)) {
+        chooser->growing_id = unit ? unit->id : file->id;
+        chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
+        chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
+    }
+    if (count)
+        qsort(ids, count, sizeof *ids, compare_ids);
+    for (size_t i = 0; i < count; i++)
+        if ((i == 0 || ids[i] != ids[i - 1]) && (node = tree_find(tree, ids[i])) &&
+            !evict_is_protected(&store->evict, tree, &chooser->owner, node))
+            chooser->subject_bytes += node_is_file(node) ? node_stored_bytes(node) : 0;
+}
+
+/* Files and units also shrink, and cannot have displaced more than they take. */
+static void measure_growing(struct chooser *chooser)
+{
+    const struct node *top = tree_find(chooser->store->state.tree, chooser->growing_id);
+    uint64_t bytes = top && !node_is_dir(top) ? node_memory_bytes(top) : 0;
+    for (const struct dentry *name = top && node_is_dir(top) ? node_dir_dentry(top) : NULL; name;
+         name = tree_next_below(top, name))
+        bytes += node_memory_bytes(dentry_node(name));
+    chooser->displaced_bytes = bytes < chooser->displaced_bytes ? bytes : chooser->displaced_bytes;
+}
+
+/* Judges by the hand's last counts, in which unlinked inodes are protected even if they are about to be freed. */
+static bool looks_too_large(const struct chooser *chooser)
+{
+    const struct store *store = chooser->store;
+    const struct mem *mem = &store->state.tree->mem;
+    const struct node *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
+    uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
+    uint64_t total = limit + (mem->used - mem->retained - store_used(store));
+    uint64_t fixed = evict_protected_bytes(&store->evict) + chooser->subject_bytes;
+    uint64_t evictable = total > fixed ? total - fixed : 0;
+    evictable = evictable < limit ? evictable : limit;
+    if (displaced + need <= limit / SMALL_SHARE)
+        return false;
+    if (need > evictable)
+        return true;
+    /* A unit's files are not among the subjects, so `evictable` still includes the memory that they have displaced. */
+    uint64_t others = growing && node_is_dir(growing) ? evictable : evictable + displaced;
+    return displaced && displaced + need > others / 100 * DISPLACED_PERCENT;
+}
+
+static bool is_too_large(struct chooser *chooser)
+{
+    struct store *store = chooser->store;
+    uint64_t two_passes = 2 * (store->state.tree->node_count + 1);
+    if (store->evict.policy == EVICT_NONE || !looks_too_large(chooser))
+        return false;
+    if (chooser->growing_id)
+        measure_growing(chooser);
+    if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
+        evict_survey(&store->evict, store->state.tree, &chooser->owner,
+                     two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
+    return looks_too_large(chooser);
+}
+
 /* --- making room --- */
 
 /* Frees inodes that no request can reach any more. False: there are none. */
@@ -182,31 +278,6 @@ static bool free_unreachable(struct store *store)
     return store->state.placement.map && !store->cluster.is_swept && store_sweep(store, REMOVED_AT_ONCE);
 }
 
-/* Judges by the hand's last counts. */
-static bool looks_too_large(const struct store *store, const struct room_need *need)
-{
-    const struct node *file = need->growing_id ? tree_find(store->state.tree, need->growing_id) : NULL;
-    uint64_t limit = store_limit(store), protected = evict_protected_bytes(&store->evict);
-    uint64_t own = file ? node_stored_bytes(file) : 0, evictable = limit > protected ? limit - protected : 0;
-    if (own + need->bytes <= limit / SMALL_SHARE)
-        return false;
-    if (!own)
-        return need->bytes > evictable;
-    evictable += evict_is_protected(&store->evict, store->state.tree, file) ? own : 0;
-    return own + need->bytes > evictable / 100 * GROWING_FILE_PERCENT;
-}
-
-static bool is_too_large(struct store *store, struct chooser *chooser)
-{
-    uint64_t two_passes = 2 * (store->state.tree->node_count + 1);
-    if (store->evict.policy == EVICT_NONE || !looks_too_large(store, chooser->need))
-        return false;
-    if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
-        evict_survey(&store->evict, store->state.tree, &chooser->owner,
-                     two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
-    return looks_too_large(store, chooser->need);
-}
-
 /* Removes victims until the need fits below `goal`, or the steps are used up. */
 static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
 {
@@ -215,7 +286,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     while (rc == 0 && steps > 0 && store_used(store) + chooser->need->bytes > goal) {
         if (store_reap(store, REMOVED_AT_ONCE))
             continue;
-        if (is_too_large(store, chooser))
+        if (is_too_large(chooser))
             return -EFBIG;
         struct node *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
         if (victim)
@@ -226,10 +297,24 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     return rc;
 }
 
+/* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. */
+static int evict_for(struct chooser *chooser, uint64_t used_before)
+{
+    const struct store *store = chooser->store;
+    uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
+    int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
+    if (store_used(store) + chooser->need->bytes <= limit)
+        return 0;
+    /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
+    uint64_t ceiling = limit + (store->evict.last.candidates ? limit / SMALL_SHARE : 0);
+    return rc < 0 ? rc : evict_until(chooser, used_before > ceiling ? used_before : ceiling, UINT64_MAX);
+}
+
 int eviction_make_room(struct store *store, const struct room_need *need)
 {
+    struct eviction *eviction = &store->eviction;
     struct chooser chooser = chooser_of(store, need);
-    uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
+    uint64_t limit = store_limit(store);
     bool evicts = store->evict.policy != EVICT_NONE;
     if (need->bytes > limit)
         return evicts ? -EFBIG : -ENOSPC;
@@ -237,24 +322,26 @@ int eviction_make_room(struct store *store, const struct room_need *need)
     uint64_t before = store_used(store);
     while (store_used(store) + need->bytes > limit && free_unreachable(store))
         continue;
-    if (store_used(store) + need->bytes <= limit)
+    uint64_t used = store_used(store);
+    if (used + need->bytes <= limit)
         return 0;
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
-    if (!evicts) {
-        int rc = evict_until(&chooser, limit, UINT64_MAX);
-        return rc == -EDQUOT ? -ENOSPC : rc;
-    }
     /* After a restart or a failover, locks and open files are unknown until their holders are back. */
-    if (store_used(store) + need->bytes <= limit + limit / GRACE_SHARE &&
-        sessions_may_claim_any(&store->state.sessions))
+    if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_claim_any(&store->state.sessions))
         return 0;
-    int rc = evict_until(&chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
-    if (store_used(store) + need->bytes <= limit)
-        return 0;
-    /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
-    uint64_t ceiling = limit + (store->evict.last.candidates ? limit / SMALL_SHARE : 0);
-    return rc < 0 ? rc : evict_until(&chooser, before > ceiling ? before : ceiling, UINT64_MAX);
+    store->evict.exhausted &= store->locks.held >= eviction->locks_held;
+    eviction->locks_held = store->locks.held;
+    study_request(&chooser);
+    if (!evicts) {
+        store->evict.exhausted = false; /* this search is short */
+        return evict_until(&chooser, limit, UINT64_MAX) < 0 ? -ENOSPC : 0;
+    }
+    int rc = evict_for(&chooser, before);
+    uintptr_t displaced = chooser.displaced_bytes + (used > store_used(store) ? used - store_used(store) : 0);
+    if (chooser.growing_id && displaced)
+        (void)radix_set(&eviction->displaced, &eviction->mem, chooser.growing_id, (void *)displaced);
+    return rc;
 }
 
 void eviction_prepare(struct store *store)

@@ -9,29 +9,26 @@
  * MEMORY THAT IS ABOUT TO BE FREED does not count (store_used), or eviction would gain nothing and empty the store:
  * what only a snapshot retains (mem.h), and victims that stay until the mounts' kernels have dropped them.
  *
- * A FILE THAT CANNOT FIT. The final size of a file that is written piece by piece is unknown. Such a file evicts others
- * only while it takes less than GROWING_FILE_PERCENT of the evictable memory. A request of known size may evict all
- * that it needs, and is rejected early if that cannot be enough.
+ * A FILE THAT CANNOT FIT. The final size of a file or unit that is written piece by piece is unknown. So the memory
+ * that was evicted for it is recorded, and its writes are rejected before that reaches half of all other evictable
+ * memory. A request of known size may evict all that it needs, and is rejected early if that cannot be enough.
  */
 #ifndef KV_STORE_EVICTION_H
 #define KV_STORE_EVICTION_H
 
+#include "kvcore/base/buf.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/radix.h"
 
 struct store;
 
-enum { ROOM_SUBJECTS = 4 };
-
 /* The memory that a request needs. */
 struct room_need {
-    uint64_t bytes;                   /* 0: the request has not run out of memory */
-    uint64_t growing_id;              /* the file that is extended; 0: none */
-    uint64_t subjects[ROOM_SUBJECTS]; /* the last inodes that the request has found; they are not evicted for it */
-    unsigned subject_count;
+    uint64_t bytes;      /* 0: the request has not run out of memory */
+    uint64_t growing_id; /* the file that is extended; 0: none */
 };
 
-/* Victims that were unlinked in one period, and are still held for mounts. */
+/* Victims that were unlinked in one period, and are still held for an embedded mount. */
 struct draining {
     struct radix sizes; /* id -> bytes */
     uint64_t bytes;
@@ -39,6 +36,9 @@ struct draining {
 
 struct eviction {
     struct mem mem;
+    struct buf subjects;         /* ids of the inodes that the running write has found; they are not evicted for it */
+    struct radix displaced;      /* ids of large files and of units -> bytes that were evicted for their growth */
+    size_t locks_held;           /* at the last search for a victim */
     struct draining draining[2]; /* of the present period, and of the one before */
     int64_t period_ms;           /* start of the present period */
     uint64_t peak_bytes;         /* memory up to which the store's growth has advanced the hand */

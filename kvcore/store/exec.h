@@ -34,7 +34,6 @@ struct exec {
     struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
     struct room_need need;         /* for eviction, if exec_admit fails */
     uint64_t granted_bytes;        /* eviction has made room for so much */
-    int room_error;                /* `carry`: why there is no memory for the message; 0: there is */
     bool is_admitted;              /* exec_admit has succeeded */
     bool changed;
     bool has_effects;   /* it has changed the tree, not only sessions */
@@ -205,7 +204,8 @@ int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_n
 /* Lets the node expire in ttl_ms. A ttl of 0 or less removes the node at once. -EINVAL: out of range. */
 int exec_set_ttl(struct exec *exec, struct node *node, int64_t ttl_ms);
 
-/* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else from the parent. */
+/* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else
+ * from the parent. */
 int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint32_t default_mode, struct bytes value,
                 uint64_t rdev, struct node **ret_node);
 
@@ -259,6 +259,11 @@ void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks);
 /* Call it when expiry or eviction has removed an entry of the directory. */
 void exec_mark_if_emptied(struct exec *exec, struct node *dir);
 
+/* Is this a locked file below user.kv.default-ttl? It must not expire, or a second client could create and lock another
+ * file of its name. */
+bool exec_outlives_ttl(const struct exec *exec, const struct node *file);
+/* Gives such a file a new time to live, although the old one has run out. */
+int exec_prolong_ttl(struct exec *exec, struct node *file);
 /* The expiry time that user.kv.default-ttl gives this file now; INT64_MAX: none. */
 int64_t exec_default_expiry(const struct exec *exec, const struct node *file);
 /* The file was created, or its contents were replaced: gives it the default time to live, if one applies. The file may

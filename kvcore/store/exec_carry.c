@@ -58,19 +58,20 @@ static uint64_t effects_cost(const struct carry *carry)
     return bytes;
 }
 
-/* Evicts for the message before it changes anything, since `carry` cannot run twice. If that fails, carry_admit rejects
- * the message when its memory is needed. */
-static void make_room(struct exec *exec, const struct carry *carry)
+int carry_admit(struct exec *exec, const struct carry *carry)
 {
     uint64_t cost = effects_cost(carry), arriving = carry->kind == CARRY_FILE ? 0 : cost;
     exec->need.growing_id = carry->kind == CARRY_FILE ? carry->id : 0;
     exec->store->cluster.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
-    if (exec_admit(exec, cost) == -ENOSPC)
-        exec->room_error = exec_evict(exec);
+    int rc = exec_admit(exec, cost);
+    if (rc == -ENOSPC) {
+        rc = exec_evict(exec);
+        rc = rc < 0 ? exec_reject_full(exec, rc) : CARRY_EVICTED;
+        exec->need.bytes = 0; /* `carry` must not run twice */
+    }
     exec->store->cluster.import.bytes -= arriving;
+    return rc;
 }
-
-int carry_admit(struct exec *exec) { return exec->room_error ? exec_reject_full(exec, exec->room_error) : 0; }
 
 /* --- the stream --- */
 
@@ -139,7 +140,7 @@ static int import_batch(struct exec *exec, const struct carry *carry, struct car
     if (carry->position > *position)
         return -EPROTO;
     uint64_t *arrived = &exec->store->cluster.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
-    int rc = carry_admit(exec);
+    int rc = 0;
     for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
         struct effect effect;
         rc = parcel_next(carry->effects, &at, &effect);
@@ -195,7 +196,9 @@ static void receive_stream(struct exec *exec, const struct carry *carry, struct 
     int rc = 0;
     if (!move || move->number != carry->number || move->from != carry->from)
         rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
-    else if (cluster->import.move != carry->number || cluster->import.run != carry->run)
+    else if ((rc = carry_admit(exec, carry)) == CARRY_EVICTED)
+        rc = 0;
+    if (rc == 0 && (cluster->import.move != carry->number || cluster->import.run != carry->run))
         rc = begin_import(exec, carry, carried);
     if (rc == 0)
         rc = carry->kind == CARRY_LAST ? import_last(exec, carry, carried) : import_batch(exec, carry, carried);
@@ -232,8 +235,6 @@ int exec_CARRY(struct exec *exec)
         return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
     int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
     exec_renew(exec);
-    if (rc == 0)
-        make_room(exec, &carry);
     if (rc == 0 && carry.kind == CARRY_FILE)
         rc = exec_take(exec, &carry, &carried);
     else if (rc == 0 && carry.kind != CARRY_MAP)

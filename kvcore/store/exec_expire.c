@@ -98,7 +98,7 @@ size_t store_expire(struct store *store, size_t max)
     while (removed < max && (id = expiry_due_among(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
         struct node *node = tree_find(store->state.tree, id);
         CHECK(node);
-        if (exec_expire(&exec, node) < 0)
+        if ((exec_outlives_ttl(&exec, node) ? exec_prolong_ttl(&exec, node) : exec_expire(&exec, node)) < 0)
             break;
         removed++;
     }

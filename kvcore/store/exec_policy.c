@@ -76,6 +76,25 @@ static const struct node *default_ttl_of(const struct exec *exec, const struct n
     return dir;
 }
 
+bool exec_outlives_ttl(const struct exec *exec, const struct node *file)
+{
+    int64_t ttl_ms;
+    return node_is_file(file) && locks_has(&exec->store->locks, file->id) &&
+           dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+}
+
+int exec_prolong_ttl(struct exec *exec, struct node *file)
+{
+    enum { PROLONGED_MS_MIN = 1000 };
+    int64_t ttl_ms = 0;
+    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    (void)dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+    effect.id = file->id;
+    effect.found = file;
+    effect.expires_ns = exec->timeline_ns + (ttl_ms > PROLONGED_MS_MIN ? ttl_ms : PROLONGED_MS_MIN) * 1000000;
+    return exec_apply(exec, &effect);
+}
+
 int64_t exec_default_expiry(const struct exec *exec, const struct node *file)
 {
     int64_t ttl_ms;

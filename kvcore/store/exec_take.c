@@ -24,7 +24,7 @@ static int find_place(struct exec *exec, const struct carry *carry, struct tree_
     return rc < 0 ? rc : exec_place(exec, &carry->target, false, ret_place);
 }
 
-/* May the file have this name? 0, CARRY_LATER, or the error to refuse it with. */
+/* May the file have this name? 0, CARRY_LATER, CARRY_EVICTED (check again), or the error to refuse it with. */
 static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place,
                  struct carried *carried)
 {
@@ -49,7 +49,7 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     rc = exec_need_parent(place);
     if (rc == 0)
         rc = exec_check_key(exec, place);
-    return rc < 0 ? rc : carry_admit(exec);
+    return rc < 0 ? rc : carry_admit(exec, carry);
 }
 
 /* Makes the file without a name, or adds a piece to it. */
@@ -168,7 +168,8 @@ static int take_piece(struct exec *exec, const struct carry *carry, struct carri
     const struct placement *placement = &exec->store->state.placement;
     const struct incoming first = {.from = carry->from, .number = carry->number, .id = carry->id};
     struct buf note = {0};
-    int rc = carry_admit(exec);
+    int rc = carry_admit(exec, carry);
+    rc = rc == CARRY_EVICTED ? 0 : rc;
     if (rc == 0 && !placement_incoming(placement, carry->from, carry->number))
         rc = exec_note(exec, placement_note_incoming(&note, &first), &note);
     if (rc == 0)
@@ -231,6 +232,8 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
     if (carry->position != position)
         return ask_from(carried, position);
     int rc = position == 0 || !carry->next ? check(exec, carry, carry->id, &place, carried) : 0;
+    if (rc == CARRY_EVICTED)
+        rc = check(exec, carry, carry->id, &place, carried);
     if (rc != 0)
         return rc;
     return carry->next ? take_piece(exec, carry, carried) : install(exec, carry, carry->id, &place);

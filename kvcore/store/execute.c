@@ -8,7 +8,7 @@
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,
-    EVICTION_ROUNDS = 4, /* an eviction raises a request's need if it takes a key or a parent that the request names */
+    EVICTION_ROUNDS = 4, /* a request's need rises if a key or a parent that it names expires meanwhile */
 };
 
 static exec_handler *const handlers[KV_OP_COUNT] = {
@@ -186,14 +186,15 @@ static int judge_again(struct exec *exec)
 
 static int call_handler(struct exec *exec)
 {
+    exec->store->eviction.subjects.len = 0;
     int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
     if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
         rc = fencing_check(exec);
     return rc < 0 ? rc : handlers[exec->request->op](exec);
 }
 
-/* The handler has run out of memory before its first effect: evicts, and calls it again. The evictions' records may have
- * used the room in the log, so that is checked again. */
+/* The handler has run out of memory before its first effect: evicts, and calls it again. The evictions' records may
+ * have used the room in the log, so that is checked again. */
 static int call_after_eviction(struct exec *exec)
 {
     bool is_rechecked = exec->clearance.may_lapse || exec->clearance.is_past_gate;

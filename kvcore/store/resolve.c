@@ -29,14 +29,21 @@ static void saw_place(struct exec *exec, const struct tree_place *place)
 static void use(struct exec *exec, struct node *node, bool by_id)
 {
     struct evict *evict = &exec->store->evict;
-    exec->need.subjects[exec->need.subject_count++ % ROOM_SUBJECTS] = node->id;
-    if (!(evict->policy == EVICT_LFU && by_id && kv_op_info(exec->request->op)->flags & KV_OP_W))
+    bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
+    if (writes) /* without memory for this, the inode may be evicted just before the write */
+        (void)buf_append(&exec->store->eviction.subjects, &node->id, sizeof node->id);
+    if (!(evict->policy == EVICT_LFU && by_id && writes))
         evict_use(evict, exec->tree, node);
 }
 
 /* Notes that the inode at a place was read and used, or else the directory that lacks it. */
-static void found(struct exec *exec, const struct tree_place *place)
+static void found(struct exec *exec, struct tree_place *place)
 {
+    if (place->expired && !place->rest.len &&
+        exec_outlives_ttl(exec, place->expired)) { /* the timer is about to prolong it */
+        place->node = place->expired;
+        place->expired = NULL;
+    }
     saw_place(exec, place);
     use(exec, place->node ? place->node : place->dir, false);
 }

@@ -91,13 +91,15 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
 
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* A victim is draining while the mounts are asked about it, so the two amounts overlap. */
+/* Unlinked inodes are queried on a server, and draining in an embedded store. One victim may be half of a cache. */
 uint64_t store_used(const struct store *store)
 {
     const struct mem *mem = &store->state.tree->mem;
-    uint64_t queried = store->coherence ? lower(store->coherence->farewells.bytes, FAREWELL_BYTES_MAX) : 0;
-    uint64_t draining =
-        lower(eviction_draining_bytes(&store->eviction), FAREWELL_BYTES_MAX + store->options.memory_bytes_max / 2);
+    uint64_t max = store->options.memory_bytes_max;
+    bool is_large_cache = store->evict.policy != EVICT_NONE && max / 2 > FAREWELL_BYTES_MAX;
+    uint64_t queried =
+        store->coherence ? lower(store->coherence->farewells.bytes, is_large_cache ? max / 2 : FAREWELL_BYTES_MAX) : 0;
+    uint64_t draining = lower(eviction_draining_bytes(&store->eviction), max);
     uint64_t used = mem->used - mem->retained;
     return used - lower(used, queried > draining ? queried : draining);
 }

@@ -8,6 +8,7 @@ enum {
     PROBE_AGE_MIN = 2,
     LFU_PROBE_PERIOD = 4, /* passes between two probes of a file, on average */
     DECAY_TURNOVERS = 2,  /* LFU: inodes cool by one while the whole cache is replaced this often */
+    SHARERS_MAX = 1024,   /* a directory's share among so many inodes is less than a byte */
     CLUTTER_SHARE = 4,
     /* Passes of one search. It may begin in the middle of one, and need one more each to count, to probe, to count
      * again and to evict. */
@@ -17,12 +18,12 @@ enum {
     EXPIRING_SORTED = 31, /* the top five levels of the heap are compared by time, the rest is taken in heap order */
 };
 
-enum class {
+enum inode_class {
     CLASS_CANDIDATE,
     CLASS_CLUTTER,
     CLASS_UNIT_MEMBER,
     CLASS_PROTECTED,
-    CLASS_OTHER, /* a directory with entries, or an unlinked inode */
+    CLASS_OTHER, /* a directory with entries */
 };
 
 enum check { CHECK_READY, CHECK_PROBED, CHECK_BLOCKED };
@@ -56,7 +57,6 @@ const char *evict_policy_name(unsigned policy)
 
 void evict_born(struct evict *evict, const struct tree *tree, struct node *node)
 {
-    evict->exhausted = false;
     heat_born(&evict->heat, tree, node);
 }
 
@@ -73,29 +73,66 @@ static bool is_empty_dir(const struct node *node) { return node_is_dir(node) && 
 
 static bool is_top_level(const struct node *node) { return node_first_dentry(node)->dir->id == ROOT_ID; }
 
-static enum class classify_empty_dir(const struct evict *evict, const struct node *dir) {
-    unsigned marks = dir_policy_marks(dir); if (dir_policy_has_setting(dir)) return CLASS_PROTECTED;
-    if (marks & DIR_IMPLICIT) return CLASS_CANDIDATE;
-    if (evict->policy == EVICT_NONE || is_top_level(dir)) return CLASS_PROTECTED;
+static enum inode_class classify_empty_dir(const struct evict *evict, const struct node *dir)
+{
+    unsigned marks = dir_policy_marks(dir);
+    if (dir_policy_has_setting(dir))
+        return CLASS_PROTECTED;
+    if (marks & DIR_IMPLICIT)
+        return CLASS_CANDIDATE;
+    if (evict->policy == EVICT_NONE || is_top_level(dir))
+        return CLASS_PROTECTED;
     return marks & DIR_EMPTIED ? CLASS_CANDIDATE : CLASS_CLUTTER;
 }
 
-static enum class classify(const struct evict *evict, const struct tree *tree, const struct node *node) {
-    const struct node *unit; if (node->id == ROOT_ID || node_nlink(node) == 0) return CLASS_OTHER;
+static bool is_excluded_by_policy(const struct evict *evict, const struct node *node)
+{
+    return evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES);
+}
+
+/* Without LRU or LFU, an emptied directory in a unit is an ordinary one: expiry has broken that unit already. */
+static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct node *node)
+{
+    const struct node *unit;
+    if (node->id == ROOT_ID)
+        return CLASS_OTHER;
+    if (node_nlink(node) == 0)
+        return CLASS_PROTECTED;
     enum evict_scope scope = dir_policy_scope(tree, node, &unit);
-    if (scope == SCOPE_NEVER ||
-        (evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES))) return CLASS_PROTECTED;
-    if (scope == SCOPE_UNIT_MEMBER) return CLASS_UNIT_MEMBER;
-    if (is_empty_dir(node) && (scope == SCOPE_DEFAULT || evict->heat.kind == HEAT_NONE ||
-                               dir_policy_has_setting(node))) return classify_empty_dir(evict, node);
-    if (scope == SCOPE_UNIT || node_is_file(node)) return CLASS_CANDIDATE;
-    if (node_is_dir(node)) return CLASS_OTHER;
+    if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, node))
+        return CLASS_PROTECTED;
+    if (is_empty_dir(node) && (scope == SCOPE_DEFAULT || evict->heat.kind == HEAT_NONE))
+        return classify_empty_dir(evict, node);
+    if (scope == SCOPE_UNIT_MEMBER)
+        return CLASS_UNIT_MEMBER;
+    if (scope == SCOPE_UNIT || node_is_file(node))
+        return CLASS_CANDIDATE;
+    if (node_is_dir(node))
+        return CLASS_OTHER;
     return is_top_level(node) ? CLASS_PROTECTED : CLASS_CLUTTER;
 }
 
-bool evict_is_protected(const struct evict *evict, const struct tree *tree, const struct node *node)
+/* The inode's memory and its share of the directories above it, which stay as long as it does. */
+static uint64_t clutter_bytes(const struct node *node)
 {
-    return classify(evict, tree, node) == CLASS_PROTECTED;
+    uint64_t bytes = node_memory_bytes(node), sharers = 1;
+    for (const struct dentry *name = node_first_dentry(node); name && sharers < SHARERS_MAX;
+         name = node_dir_dentry(name->dir)) {
+        sharers *= dir_count(node_dir(name->dir));
+        bytes += node_memory_bytes(name->dir) / sharers;
+    }
+    return bytes;
+}
+
+static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct node *node)
+{
+    return kind == CLASS_PROTECTED || owner->priority(owner, node) == EVICT_LOCKED;
+}
+
+bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
+                        const struct node *node)
+{
+    return is_protected(classify(evict, tree, node), owner, node);
 }
 
 uint64_t evict_protected_bytes(const struct evict *evict)
@@ -110,12 +147,13 @@ static bool is_allowed(const struct search *search, const struct node *node)
     return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->takes_last);
 }
 
+/* Under LRU and LFU a unit that is being written is hot. Under volatile-ttl only its times tell. */
 static bool is_member_allowed(const struct search *search, const struct node *node)
 {
-    const struct node *unit;
-    if (node_is_dir(node) && dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
+    if ((node_is_dir(node) && dir_policy_has_setting(node)) || is_excluded_by_policy(search->evict, node))
         return false;
-    if (search->evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES))
+    if (search->evict->policy == EVICT_TTL && !search->takes_last && node_is_file(node) &&
+        node_ctime_ns(node) > search->owner->recent_ns)
         return false;
     return is_allowed(search, node);
 }
@@ -125,12 +163,12 @@ static bool is_member_allowed(const struct search *search, const struct node *no
 static enum check check_victim(const struct search *search, struct node *victim)
 {
     struct evict_owner *owner = search->owner;
-    bool probes = search->evict->heat.kind != HEAT_NONE || is_empty_dir(victim);
-    if (!is_allowed(search, victim))
-        return CHECK_BLOCKED;
-    bool probed = probes && owner->probe(owner, victim);
-    const struct dentry *name = node_is_dir(victim) ? node_dir_dentry(victim) : NULL;
-    while (name && (name = tree_next_below(victim, name))) {
+    bool probes = search->evict->heat.kind != HEAT_NONE || is_empty_dir(victim), probed = false;
+    if (!node_is_dir(victim))
+        return !is_allowed(search, victim)             ? CHECK_BLOCKED
+               : probes && owner->probe(owner, victim) ? CHECK_PROBED
+                                                       : CHECK_READY;
+    for (const struct dentry *name = node_dir_dentry(victim); name; name = tree_next_below(victim, name)) {
         if (!is_member_allowed(search, dentry_node(name)))
             return CHECK_BLOCKED;
         probed |= probes && owner->probe(owner, dentry_node(name));
@@ -162,6 +200,7 @@ static void end_pass(struct evict *evict)
     evict->last = evict->present;
     evict->present = (struct evict_pass){0};
     memset(evict->counts, 0, sizeof evict->counts);
+    memset(evict->blocked, 0, sizeof evict->blocked);
 }
 
 static bool is_cluttered(const struct search *search)
@@ -190,6 +229,7 @@ static void count_candidate(struct evict *evict, unsigned coldness)
 {
     evict->counts[coldness]++;
     evict->present.candidates++;
+    evict->exhausted = false;
 }
 
 /* True: the candidate is the victim. A victim is counted as the new file that takes its place, or a pass that evicts
@@ -222,18 +262,20 @@ static bool visit_candidate(const struct search *search, struct node *node)
 static bool visit(const struct search *search, struct node *node)
 {
     struct evict *evict = search->evict;
-    enum class class = classify(evict, search->tree, node);
-    if (class == CLASS_PROTECTED)
+    enum inode_class kind = classify(evict, search->tree, node);
+    if (is_protected(kind, search->owner, node)) {
         evict->present.protected_bytes += node_memory_bytes(node);
+        return false;
+    }
     if (evict->heat.kind == HEAT_NONE)
         return false;
     if (evict->last.victims)
         heat_decay(&evict->heat, node, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
-    if (class == CLASS_CLUTTER)
-        evict->present.clutter_bytes += node_memory_bytes(node);
-    if (class == CLASS_UNIT_MEMBER && is_probe_due(evict, node))
+    if (kind == CLASS_CLUTTER)
+        evict->present.clutter_bytes += clutter_bytes(node);
+    if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, node))
         search->owner->probe(search->owner, node);
-    return (class == CLASS_CANDIDATE || (class == CLASS_CLUTTER && is_cluttered(search))) &&
+    return (kind == CLASS_CANDIDATE || (kind == CLASS_CLUTTER && is_cluttered(search))) &&
            visit_candidate(search, node);
 }
 
@@ -297,6 +339,24 @@ static struct node *next_by_heat(struct search *search, uint64_t *steps)
 
 /* --- volatile-ttl and noeviction --- */
 
+/* The inode's unit, or the inode if it has none. NULL: it may not go. A blocked unit is remembered for one pass of the
+ * hand, or it would be walked once for each of its files. */
+static struct node *victim_for(const struct search *search, struct node *node)
+{
+    const struct node *unit;
+    if (dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
+        return NULL;
+    if (unit == node)
+        return check_victim(search, node) == CHECK_READY ? node : NULL;
+    uint64_t *blocked =
+        &search->evict->blocked[search->takes_last][(id_slot(unit->id) + id_sequence(unit->id)) % EVICT_BLOCKED_MAX];
+    node = tree_find(search->tree, unit->id);
+    if (*blocked != unit->id && check_victim(search, node) == CHECK_READY)
+        return node;
+    *blocked = unit->id;
+    return NULL;
+}
+
 /* Takes the directories of tree->emptied in turn. A cached one is probed at its first turn, and goes at its second. */
 static struct node *next_emptied(const struct search *search, struct tree *tree, uint64_t *steps)
 {
@@ -307,24 +367,22 @@ static struct node *next_emptied(const struct search *search, struct tree *tree,
             continue;
         }
         evict->next_emptied = id + 1;
-        struct node *dir = tree_find(tree, id);
+        struct node *dir = tree_find(tree, id), *unit;
+        const struct node *above;
         if (!is_empty_dir(dir) || classify(evict, tree, dir) != CLASS_CANDIDATE)
             radix_remove(&tree->emptied, &tree->mem, id);
+        else if (evict->policy == EVICT_TTL && dir_policy_scope(tree, dir, &above) == SCOPE_UNIT_MEMBER &&
+                 (unit = victim_for(search, dir)))
+            return unit;
         else if (check_victim(search, dir) == CHECK_READY)
             return dir;
     }
     return NULL;
 }
 
-/* The file at this position of the heap, or its unit. NULL: it may not go. */
 static struct node *expiring_victim(const struct search *search, size_t at)
 {
-    struct node *node = tree_find(search->tree, search->tree->expiry.files.entries[at].id);
-    const struct node *unit;
-    if (dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
-        return NULL;
-    node = unit == node ? node : tree_find(search->tree, unit->id);
-    return check_victim(search, node) == CHECK_READY ? node : NULL;
+    return victim_for(search, tree_find(search->tree, search->tree->expiry.files.entries[at].id));
 }
 
 static struct node *next_expiring(const struct search *search, uint64_t *steps)
@@ -351,8 +409,10 @@ static struct node *next_by_expiry(struct search *search, struct tree *tree, uin
     if (!victim)
         victim = next_emptied(search, tree, steps);
     search->takes_last = !victim && *steps > 0;
-    if (search->takes_last)
+    if (search->takes_last) {
+        memset(search->evict->blocked[true], 0, sizeof search->evict->blocked[true]);
         victim = next_expiring(search, steps);
+    }
     if (victim) { /* keeps protected_bytes current */
         evict_survey(search->evict, tree, search->owner, EVICT_STEPS_PER_VICTIM);
         *steps -= *steps < EVICT_STEPS_PER_VICTIM ? *steps : EVICT_STEPS_PER_VICTIM;

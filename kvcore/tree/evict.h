@@ -31,12 +31,13 @@ enum evict_policy {
     EVICT_TTL,
 };
 
-enum { EVICT_STEPS_PER_VICTIM = 16 };
+enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61 };
 
 enum evict_priority {
     EVICT_NORMAL,
-    EVICT_LAST, /* only if there is no other victim */
-    EVICT_NEVER,
+    EVICT_LAST,    /* only if there is no other victim */
+    EVICT_NOT_NOW, /* needed for the moment */
+    EVICT_LOCKED,  /* needed until further notice, so it counts as protected */
 };
 
 /* What only the tree's owner knows about an inode. The callbacks must not change the tree. */
@@ -45,12 +46,13 @@ struct evict_owner {
     /* If a client has cached the inode: recalls its lease, so that the next use is visible, and returns true. */
     bool (*probe)(struct evict_owner *owner, struct node *node);
     uint64_t memory_bytes_max;
+    int64_t recent_ns; /* a file that has changed since then may belong to a unit that is still being written */
 };
 
 /* The counts of one pass of the hand. */
 struct evict_pass {
     uint64_t candidates, victims;
-    uint64_t protected_bytes; /* of inodes that a setting or the policy excludes */
+    uint64_t protected_bytes; /* see evict_protected_bytes */
     uint64_t clutter_bytes;
 };
 
@@ -62,10 +64,12 @@ struct evict {
     uint64_t counts[HEAT_MAX + 1];   /* the running pass's candidates by coldness */
     unsigned cutoff;                 /* the least coldness of a victim; above HEAT_MAX: not known */
     uint64_t ticks;                  /* the tick by which `counts` and `cutoff` give ages */
-    bool exhausted;                  /* the last search found no victim, and no inode has been created since */
+    bool exhausted;                  /* the last search found no victim, and no candidate has appeared since */
     uint64_t next_id;                /* an inode to consider before the hand moves on; 0: none */
     uint64_t next_emptied;           /* position in tree->emptied */
     size_t next_expiring;            /* position in the heap of expiring files */
+    uint64_t blocked[2]
+                    [EVICT_BLOCKED_MAX]; /* volatile-ttl: ids of units that may not go; [true]: not even as the last */
 };
 
 void evict_init(struct evict *evict, enum evict_policy policy);
@@ -82,15 +86,17 @@ void evict_use(struct evict *evict, const struct tree *tree, struct node *node);
 void evict_emptied(struct evict *evict, struct node *dir, bool was_cached);
 
 /* The next victim; a directory goes with its contents. Takes up to *steps steps, and subtracts them. NULL: there is no
- * victim (evict->exhausted), or *steps has reached 0. */
+ * victim (evict->exhausted), or *steps has reached 0. The owner clears `exhausted` when an inode may have become a
+ * candidate. */
 struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
 
 /* Advances the hand without evicting: probes cached files, and updates the cutoff and the counts. */
 void evict_survey(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);
 
-/* Memory of the inodes that a setting or the policy excludes from eviction, as far as the hand has seen. */
+/* Memory of the inodes that are locked, unlinked, or excluded by a setting or the policy, as the hand has seen them. */
 uint64_t evict_protected_bytes(const struct evict *evict);
 /* Does the inode count towards that? */
-bool evict_is_protected(const struct evict *evict, const struct tree *tree, const struct node *node);
+bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
+                        const struct node *node);
 
 #endif

@@ -467,7 +467,7 @@ uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared)
     uint64_t bytes = 0;
     for (uint64_t number = 0; (chunk = chunk_next(rope, number, &number)); number++)
         if (with_shared || chunk->references == 1)
-            bytes += chunk_cost(chunk->capacity);
+            bytes += chunk_cost(chunk->capacity) / chunk->references;
     return bytes;
 }
 

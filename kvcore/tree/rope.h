@@ -63,7 +63,8 @@ static inline uint64_t rope_stored_bytes(const struct rope *rope) { return rope-
 /* Memory that a new value of this length takes. */
 uint64_t rope_cost(uint64_t length);
 
-/* Memory of the chunks as the allocator rounds it. Chunks that other files share count only with `with_shared`. */
+/* Memory of the chunks as the allocator rounds it. Chunks that other files share count only with `with_shared`, and
+ * then with this file's share. */
 uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared);
 
 /* Memory that a write of this range would add. 0: the range is stored already, and no other file shares it. A chunk

@@ -67,8 +67,11 @@ static void a_store_that_is_full_of_protected_files_rejects_writes_and_recovers(
     assert_non_null(strstr(cache.reply.text, "user.kv.evict=never"));
     assert_int_equal(count_filled(), 0);
     assert_in_range(store_used(&cache.store), LIMIT - 1000, LIMIT + LIMIT / 50);
+    DO(REMOVEXATTR, key("dir"), .name = bytes_of(XATTR_EVICT));
+    DO(SET, key("first"), .value = ZEROS(VALUE));
+    assert_int_equal(SETTING(key("dir"), XATTR_EVICT, "never"), 0);
     while (count > 0)
-        DO(UNLINK, key("dir/%d", --count));
+        RUN(UNLINK, key("dir/%d", --count));
     fill(CAPACITY * 2);
     DO(SET, key("large"), .value = ZEROS(LIMIT * 3 / 4));
 }
@@ -155,6 +158,32 @@ static void a_large_unit_disappears_at_once_and_is_freed_as_needed(void **state)
     assert_int_equal(count_filled(), cache.filled);
 }
 
+static void units_whose_files_have_expired_do_not_pile_up(void **state)
+{
+    for (enum evict_policy policy = EVICT_NONE; policy <= EVICT_TTL; policy++) {
+        cache_close(state);
+        cache_open(policy);
+        DO(MKDIR, key("dir"));
+        assert_int_equal(SETTING(key("dir"), XATTR_EVICT, "unit"), 0);
+        assert_int_equal(SETTING(key("dir"), XATTR_DEFAULT_TTL, "1ms"), 0);
+        for (int unit = 0; unit < 10000; unit++) {
+            DO(SET, key("dir/%d/src/file", unit));
+            pass_ms(1);
+        }
+    }
+}
+
+static void volatile_ttl_spares_a_unit_that_is_being_written(void **state)
+{
+    cache_close(state);
+    cache_open(EVICT_TTL);
+    DO(MKDIR, key("dir"));
+    assert_int_equal(SETTING(key("dir"), XATTR_EVICT, "unit"), 0);
+    write_unit(0, KV_OPT_TTL);
+    fill(CAPACITY * 2);
+    assert_true(has_unit(0));
+}
+
 /* --- default-ttl --- */
 
 static int64_t ttl_of(struct kv_ref ref)
@@ -226,6 +255,20 @@ static void a_file_that_is_moved_in_gets_the_default_ttl_unless_it_has_an_expiry
     assert_int_equal(ttl_of(key("dir/published")), 60000);
 }
 
+static void a_locked_file_outlives_its_default_ttl(void **state)
+{
+    (void)state;
+    assert_int_equal(SETTING(key("dir"), XATTR_DEFAULT_TTL, "2"), 0);
+    DO(CREATE, key("dir/lock"));
+    DO(LOCK, key("dir/lock"));
+    cache.now_ms += 2000;
+    assert_int_equal(RUN(CREATE, key("dir/lock"), .options = KV_OPT_NX), -EEXIST);
+    pass_ms(5000);
+    DO(UNLOCK, key("dir/lock"));
+    pass_ms(2000);
+    assert_false(exists(key("dir/lock")));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, cache_close)
 
 int main(void)
@@ -238,6 +281,9 @@ int main(void)
         TEST(one_used_locked_or_protected_file_keeps_its_unit),
         TEST(a_file_goes_alone_only_when_no_unit_has_it),
         TEST(a_large_unit_disappears_at_once_and_is_freed_as_needed),
+        TEST(units_whose_files_have_expired_do_not_pile_up),
+        TEST(volatile_ttl_spares_a_unit_that_is_being_written),
+        TEST(a_locked_file_outlives_its_default_ttl),
         TEST(created_and_replaced_files_get_the_nearest_default_ttl),
         TEST(a_file_that_is_moved_in_gets_the_default_ttl_unless_it_has_an_expiry),
     };

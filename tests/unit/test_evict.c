@@ -56,7 +56,7 @@ struct owner {
 
 static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
 {
-    return key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
+    return !node_is_file(node) || key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
 }
 
 static bool probe(struct evict_owner *owner, struct node *node)
@@ -68,7 +68,7 @@ static bool probe(struct evict_owner *owner, struct node *node)
 
 static int give_up(struct cache *cache, enum evict_priority even)
 {
-    struct owner owner = {{priority_of, probe, UINT64_MAX}, even};
+    struct owner owner = {{priority_of, probe, UINT64_MAX, INT64_MAX}, even};
     uint64_t steps = UINT64_MAX;
     struct node *node = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
     cache->steps += UINT64_MAX - steps;
@@ -273,8 +273,8 @@ static void only_files_go_and_none_that_is_to_be_kept(void **state)
     for (int key = 0; key < 100; key++)
         use(&cache, key);
     for (int i = 0; i < 50; i++)
-        assert_int_equal(give_up(&cache, EVICT_NEVER) % 2, 1);
-    assert_int_equal(give_up(&cache, EVICT_NEVER), -1);
+        assert_int_equal(give_up(&cache, EVICT_LOCKED) % 2, 1);
+    assert_int_equal(give_up(&cache, EVICT_LOCKED), -1);
     assert_int_equal(cache.tree->node_count, 1 + 3 + 50);
     cache_free(&cache);
 }

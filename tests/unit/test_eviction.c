@@ -96,6 +96,7 @@ static void a_write_that_fails_or_needs_nothing_evicts_nothing(void **state)
     DO(WRITE, key("big"), .value = ZEROS(LIMIT / 4));
     assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT / 2), .options = KV_OPT_NX), -EEXIST);
     assert_int_equal(RUN(SET, key("big/below"), .value = ZEROS(LIMIT / 2)), -ENOTDIR);
+    assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
     assert_int_equal(RUN(SET, key("huge"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
     assert_int_equal(cache.store.evicted, evicted);
     cache_close(state);
@@ -122,27 +123,80 @@ static void a_snapshot_causes_no_eviction(void **state)
     cache_close(state);
 }
 
+enum obstacle { NO_OBSTACLE, PROTECTED, LOCKED, UNLINKED, HALF_EMPTY, OBSTACLES };
+
+/* Takes two thirds of the store away from eviction, or leaves them empty, and fills the rest. */
+static void fill_beside(enum obstacle obstacle)
+{
+    if (obstacle != NO_OBSTACLE)
+        DO(SET, key("config/large"), .value = ZEROS(LIMIT * 2 / 3), .options = KV_OPT_TTL, .ttl_ms = 1 << 30);
+    if (obstacle == PROTECTED || obstacle == HALF_EMPTY)
+        assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
+    if (obstacle == LOCKED)
+        DO(LOCK, key("config/large"));
+    if (obstacle == UNLINKED)
+        DO(UNLINK, key("config/large"), .options = KV_OPT_HOLD);
+    fill(CAPACITY * 3 / 2);
+    if (obstacle == HALF_EMPTY)
+        DO(UNLINK, key("config/large"));
+}
+
 static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(void **state)
 {
-    for (size_t i = 0; i < 2 * sizeof policies / sizeof policies[0]; i++) {
-        cache_open(policies[i / 2]);
-        if (i % 2) {
-            DO(SET, key("config/large"), .value = ZEROS(LIMIT * 2 / 3));
-            assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
-        }
-        fill(CAPACITY * 3 / 2);
+    for (size_t i = 0; i < OBSTACLES * sizeof policies / sizeof policies[0]; i++) {
+        enum obstacle obstacle = i % OBSTACLES;
+        cache_open(policies[i / OBSTACLES]);
+        fill_beside(obstacle);
         unsigned before = count_filled();
-        if (i % 2)
+        if (obstacle != NO_OBSTACLE && obstacle != HALF_EMPTY)
             assert_int_equal(RUN(SET, key("value"), .value = ZEROS(LIMIT / 2)), -ENOSPC);
         assert_int_equal(count_filled(), before);
         while (RUN(APPEND, key("stream"), .value = ZEROS(4096)) == 0)
             continue;
         assert_int_equal(cache.reply.error, -ENOSPC);
         assert_non_null(strstr(cache.reply.text, "displace"));
-        assert_in_range(count_filled(), before / 2 + 1, before * 7 / 10);
+        assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
         fill(10);
         cache_close(state);
     }
+}
+
+static void a_unit_that_cannot_fit_is_rejected_likewise(void **state)
+{
+    open_full(EVICT_LRU);
+    unsigned before = count_filled();
+    DO(MKDIR, key("units"));
+    assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
+    for (int i = 0; RUN(SET, key("units/one/%d", i), .value = ZEROS(VALUE)) == 0; i++)
+        assert_true(i < CAPACITY);
+    assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
+    cache_close(state);
+}
+
+static void a_file_that_became_large_while_there_was_room_can_grow(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(SET, key("log"), .value = ZEROS(LIMIT * 6 / 10));
+    for (int i = 0; i < 100; i++) {
+        fill(10);
+        DO(APPEND, key("log"), .value = ZEROS(VALUE));
+    }
+    assert_int_equal(cache.reply.uint, LIMIT * 6 / 10 + 100 * VALUE);
+    cache_close(state);
+}
+
+static void protected_copies_count_their_shared_memory_once(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(SET, key("config/0"), .value = ZEROS(LIMIT / 4));
+    assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
+    for (int i = 1; i < 6; i++) {
+        DO(CREATE, key("config/%d", i));
+        DO(COPY, key("config/0"), .target = key("config/%d", i), .length = LIMIT / 4);
+    }
+    fill(CAPACITY);
+    DO(SET, key("large"), .value = ZEROS(LIMIT / 2));
+    cache_close(state);
 }
 
 static void a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write(void **state)
@@ -185,6 +239,27 @@ static void a_write_never_evicts_its_own_file(void **state)
         fill(1);
     DO(APPEND, key("first"), .value = ZEROS(20 * VALUE));
     assert_int_equal(cache.reply.uint, 10 + 20 * VALUE);
+    cache_close(state);
+}
+
+static void an_mset_never_evicts_its_own_keys(void **state)
+{
+    enum { KEYS = 400 };
+    static char names[KEYS][16];
+    struct kv_ref refs[KEYS];
+    struct bytes values[KEYS];
+    cache_open(EVICT_TTL);
+    for (int i = 0; i < KEYS; i++) {
+        snprintf(names[i], sizeof names[i], "own/%d", i);
+        refs[i] = kv_ref_key(bytes_of(names[i]));
+        values[i] = ZEROS(VALUE);
+        DO(SET, refs[i], .value = ZEROS(VALUE / 2), .options = KV_OPT_TTL, .ttl_ms = 1000);
+    }
+    while (store_used(&cache.store) < LIMIT - 4 * VALUE)
+        fill(1);
+    assert_int_equal(
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = KEYS}), 0);
+    assert_int_equal(cache.store.evicted, cache.filled - count_filled());
     cache_close(state);
 }
 
@@ -258,9 +333,10 @@ static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
 {
     cache_open(EVICT_LRU);
     DO(MKDIR, key("top"));
-    for (int n = 0; n < 20 * CAPACITY; n++) {
+    for (int n = 0; n < 5 * CAPACITY; n++) {
         DO(MKDIR, key("top/%d", n));
-        DO(SYMLINK, key("top/link%d", n), .value = bytes_of("target"));
+        DO(MKDIR, key("top/deep%d/a/b/c/d", n), .options = KV_OPT_PARENTS);
+        DO(SYMLINK, key("top/deep%d/a/b/c/d/link", n), .value = bytes_of("target"));
     }
     fill(CAPACITY * 2);
     assert_true(count_filled() > CAPACITY * 2 / 3);
@@ -275,6 +351,10 @@ int main(void)
         cmocka_unit_test(a_write_that_fails_or_needs_nothing_evicts_nothing),
         cmocka_unit_test(a_snapshot_causes_no_eviction),
         cmocka_unit_test(a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone),
+        cmocka_unit_test(a_unit_that_cannot_fit_is_rejected_likewise),
+        cmocka_unit_test(a_file_that_became_large_while_there_was_room_can_grow),
+        cmocka_unit_test(protected_copies_count_their_shared_memory_once),
+        cmocka_unit_test(an_mset_never_evicts_its_own_keys),
         cmocka_unit_test(a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write),
         cmocka_unit_test(a_locked_file_stays_under_every_policy),
         cmocka_unit_test(a_write_never_evicts_its_own_file),

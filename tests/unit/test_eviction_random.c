@@ -1,5 +1,5 @@
-/* Random requests of every kind on a full store, under each policy. A second tree applies the effects as a replica does,
- * and each eviction is checked against the rules before it is applied there. */
+/* Random requests of every kind on a full store, under each policy. A second tree applies the effects as a replica
+ * does, and each eviction is checked against the rules before it is applied there. */
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/unit/seed.h"

@@ -125,24 +125,22 @@ static void a_directory_on_the_way_is_made_like_its_parent(void **state)
     assert_int_equal(site.reply.attr.uid, 0);
 }
 
+/* The symlink gives the right for its target, and is evicted with its unit to make room for the write. */
 static void a_name_that_is_evicted_meanwhile_gives_no_right(void **state)
 {
     (void)state;
-    EXPECT(0, site.root, SYMLINK, KEY("ro/link"), .value = bytes_of("../rw/f"));
-    EXPECT(0, al, SET, KEY("ro/link"));
-    EXPECT(0, site.root, LINK, KEY("rw/f"), TO("ro/same"));
-    EXPECT(0, al, SET, KEY("ro/same"), .value = bytes_make(site.watches.spots, 4096));
+    const struct bytes value = bytes_make(site.watches.spots, 4096);
+    EXPECT(0, site.root, MKDIR, KEY("ro/units"));
+    EXPECT(0, site.root, SETXATTR, KEY("ro/units"), .name = bytes_of(XATTR_EVICT), .value = bytes_of("unit"));
+    EXPECT(0, site.root, SET, KEY("ro/units/one/large"), .value = value);
+    EXPECT(0, site.root, SYMLINK, KEY("ro/units/one/link"), .value = bytes_of("../../../rw/f"));
+    EXPECT(0, al, SET, KEY("ro/units/one/link"));
     evict_init(&site.store.evict, EVICT_LRU);
     site.store.options.memory_bytes_max = store_used(&site.store);
     EXPECT(-EACCES, al, SET, KEY("hid/g"));
     assert_int_equal(site.store.evicted, 0);
-    const struct bytes value = bytes_make(site.watches.spots, 300);
-    const struct kv_ref refs[] = {kv_ref_key(bytes_of("ro/same")), kv_ref_key(bytes_of("rw/1")),
-                                  kv_ref_key(bytes_of("rw/2")), kv_ref_key(bytes_of("rw/3")),
-                                  kv_ref_key(bytes_of("rw/4"))};
-    const struct bytes values[] = {value, value, value, value, value};
-    EXPECT(-EACCES, al, MSET, .nodes = refs, .values = values, .node_count = 5);
-    assert_int_equal(site_id(&site, "ro/same"), 0);
+    EXPECT(-EACCES, al, SET, KEY("ro/units/one/link"), .value = bytes_make(value.data, 2000));
+    assert_int_equal(site_id(&site, "ro/units/one"), 0);
 }
 
 static void a_file_expires_only_if_all_its_names_may_be_removed(void **state)
