@@ -241,10 +241,10 @@ static bool looks_too_large(const struct chooser *chooser)
     const struct mem *mem = &store->state.tree->mem;
     const struct node *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
     uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
-    uint64_t total = limit + (mem->used - mem->retained - store_used(store));
-    uint64_t fixed = evict_protected_bytes(&store->evict) + chooser->subject_bytes;
-    uint64_t evictable = total > fixed ? total - fixed : 0;
-    evictable = evictable < limit ? evictable : limit;
+    uint64_t protected = evict_protected_bytes(&store->evict),
+             freed_soon = mem->used - mem->retained - store_used(store);
+    uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->subject_bytes;
+    uint64_t evictable = limit > fixed ? limit - fixed : 0;
     if (displaced + need <= limit / SMALL_SHARE)
         return false;
     if (need > evictable)
