@@ -49,6 +49,21 @@ void fields_text(struct kv_fields *fields, const char *name, const char *format,
     fields_bytes(fields, name, bytes_make(line, (size_t)len));
 }
 
+/* Moves a field up behind the earlier ones of its section. Several sources add to one section, and a map that has a key
+ * twice loses one of the values in most decoders. */
+static void join_section(struct kv_field *rows, size_t at)
+{
+    const struct kv_field row = rows[at];
+    const char *dot = strchr(row.name, '.');
+    size_t to = dot ? at : 0;
+    while (to > 0 && strncmp(rows[to - 1].name, row.name, (size_t)(dot + 1 - row.name)) != 0)
+        to--;
+    if (to == 0)
+        return;
+    memmove(rows + to + 1, rows + to, (at - to) * sizeof row);
+    rows[to] = row;
+}
+
 int fields_finish(struct kv_fields *fields, struct kv_reply *reply)
 {
     if (fields->error < 0)
@@ -58,6 +73,8 @@ int fields_finish(struct kv_fields *fields, struct kv_reply *reply)
     for (size_t i = 0; i < count; i++)
         if (rows[i].text.data)
             rows[i].text.data = fields->text->data ? fields->text->data + rows[i].number : "";
+    for (size_t i = 1; i < count; i++)
+        join_section(rows, i);
     reply->kind = KV_REPLY_MAP;
     reply->fields = rows;
     reply->count = count;

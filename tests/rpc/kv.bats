@@ -342,6 +342,7 @@ example_of_manual() {
 @test "info shows the server's figures, all or one section" {
     says 0 "^pid:$SERVER_PID\$" kv info
     says 0 '^# Memory' kv info
+    is 1 grep -c '^# Memory' "$T/said"
     says 0 '^used_bytes:[0-9]+$' kv info memory
     fails grep -q Server "$T/said"
     json_is "v['server']['pid'] == $SERVER_PID" info
