@@ -393,7 +393,7 @@ static int take_store(struct parse *parse)
         return rc;
     rc = address_parse(parse->name_count == 2 ? parse->names[0] : text, store, parse->why, parse->why_bytes);
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->keeping.len)
-        return refuse(parse, "option %s: how a server keeps its data is the server's to say",
+        return refuse(parse, "option %s: applies only to an embedded store; set it on kvcored",
                       parse->options->keeping.data);
     if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->from_replica)
         return refuse(parse, "option replica: a store in a directory has no replicas; name a server's address");

@@ -30,17 +30,19 @@ static void look_again(struct memory *memory)
         memory->store->options.memory_bytes_max = memory->room.data_bytes;
 }
 
-/* Tells the log that a full store refuses changes, once a minute while it goes on. */
+/* Logs that a full store rejects writes: once a minute, or at once if the cause has changed. */
 static void tell_refused(struct memory *memory, int64_t now_ms)
 {
     const struct store *store = memory->store;
-    if (store->refused == memory->told_refused || (memory->told_ms && now_ms - memory->told_ms < MEMORY_TELL_AGAIN_MS))
+    if (store->refused == memory->told_refused ||
+        (store->refused_advice == memory->told_advice && now_ms - memory->told_ms < MEMORY_TELL_AGAIN_MS))
         return;
     log_warning("the store is full and refuses changes (%llu): it takes %llu of %llu bytes; %s",
                 (unsigned long long)(store->refused - memory->told_refused), (unsigned long long)store_used(store),
                 (unsigned long long)store->options.memory_bytes_max, store->refused_advice);
     memory->told_refused = store->refused;
     memory->told_ms = now_ms;
+    memory->told_advice = store->refused_advice;
 }
 
 static void on_timer(uv_timer_t *timer)

@@ -15,11 +15,12 @@ enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_LOOK_MS = 1000, MEMORY_TELL_AGAIN_MS 
 
 struct memory {
     struct store *store;
-    bool given;            /* the user has set maxmemory */
-    bool tight;            /* the data take so much that freed memory must not be kept for long */
-    uint64_t seen_used;    /* memory of the data at the last look */
-    uint64_t told_refused; /* refused changes that the log has told of */
-    int64_t told_ms;       /* when it did; 0: never */
+    bool given;              /* the user has set maxmemory */
+    bool tight;              /* the data take so much that freed memory must not be kept for long */
+    uint64_t seen_used;      /* memory of the data at the last look */
+    uint64_t told_refused;   /* refused changes that the log has told of */
+    int64_t told_ms;         /* when it did; 0: never */
+    const char *told_advice; /* the cause that it gave */
     struct memory_limit limit;
     struct memory_room room; /* the limit at the last look */
     uv_timer_t timer;

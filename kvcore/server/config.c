@@ -200,7 +200,7 @@ const struct config_setting config_settings[] = {
     {"users-file", 0, "FILE", "users with passwords and rights of their own; see kv passwd", set_users},
     {"maxmemory", 0, "SIZE", "past it writes fail with ENOSPC (512mb, 4gb; default: 2/3 of what there is)", set_memory},
     {"maxmemory-policy", 0, "POLICY",
-     "or files are given up instead: noeviction (default), allkeys-lru, allkeys-lfu, volatile-ttl", set_eviction},
+     "or files are evicted instead: noeviction (default), allkeys-lru, allkeys-lfu, volatile-ttl", set_eviction},
     {"durability", 0, "LEVEL", "an answer waits until its change is in memory, written (default), replicated or synced",
      set_durability},
     {"persistence", 0, "MODE", "what the data directory holds: log+snapshots (default), log, snapshots or none",

@@ -41,7 +41,7 @@ static const char *advice(const struct store *store, int cause)
 {
     if (cause == -EDQUOT)
         return "the log has no room to record evictions; free space on the disk";
-    if (cause == -EFBIG)
+    if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store->options.memory_bytes_max / 4 * 3)
         return "the file or request would displace too much of the cache; raise maxmemory, or store less";
     if (store->evict.policy == EVICT_NONE)
         return "delete keys, give it more memory (maxmemory, or the limit of its container), or choose a "

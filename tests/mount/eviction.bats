@@ -76,6 +76,9 @@ write_file() { cat >"$A/$1"; }
     rm "$B/huge"
     fallocate -l 1M "$A/allocated"
     wait_until grep -q "would displace too much" "$T/server.log"
+    kv policy --evict never /
+    says 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
+    wait_until grep -q "below user.kv.evict=never" "$T/server.log"
 }
 
 @test "the settings of a directory work on a mount, and survive a restart and a dump" {

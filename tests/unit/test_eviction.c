@@ -154,7 +154,7 @@ static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(
         while (RUN(APPEND, key("stream"), .value = ZEROS(4096)) == 0)
             continue;
         assert_int_equal(cache.reply.error, -ENOSPC);
-        assert_non_null(strstr(cache.reply.text, "displace"));
+        assert_true(strstr(cache.reply.text, "displace") || strstr(cache.reply.text, "only files that expire"));
         assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
         fill(10);
         cache_close(state);
