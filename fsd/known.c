@@ -166,12 +166,14 @@ void known_recall_listing(struct known *known, uint64_t id)
     struct known_missed *missed = &known->missed[mix(id) & (KNOWN_MISSED - 1)];
     if (id != ROOT_ID)
         return;
-    known->is_root_listed = false;
+    known->is_root_listed = known->root_readdirs > 0;
     if (missed->dir == id)
         missed->count = 0;
 }
 
 /* --- requests and answers --- */
+
+static bool lists_root(const struct known_ask *ask) { return ask->op == KV_OP_READDIR && ask->dir == ROOT_ID; }
 
 struct known_ask known_ask(struct known *known, const struct kv_request *request)
 {
@@ -185,7 +187,10 @@ struct known_ask known_ask(struct known *known, const struct kv_request *request
     if (request->op == KV_OP_READDIR) {
         ask.dir = request->node.id;
         ask.cookie = request->cookie;
-        known->is_root_listed |= ask.dir == ROOT_ID;
+    }
+    if (lists_root(&ask)) {
+        known->is_root_listed = true;
+        known->root_readdirs++;
     }
     if (request->op == KV_OP_STAT && request->node.kind == KV_REF_NAME)
         ask.dir = request->node.id;
@@ -275,6 +280,8 @@ void known_answer(struct known *known, const struct known_ask *ask, const struct
 {
     bool now = ask->breaks == known->breaks && ask->number > known->latest;
     known->latest = ask->number > known->latest ? ask->number : known->latest;
+    if (lists_root(ask))
+        known->root_readdirs--;
     if (!known->trusted)
         return;
     if (reply->error) {

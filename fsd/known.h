@@ -65,8 +65,11 @@ struct known {
     size_t name_count;
     uint64_t denied[KNOWN_DENIED]; /* hashes of names that we denied; the kernel does not remember such an answer */
     struct known_missed missed[KNOWN_MISSED];
-    uint64_t wanted;     /* a directory to list further; 0: none */
-    bool is_root_listed; /* a readdir of the mount point was sent since another session last changed its names */
+    uint64_t wanted; /* a directory to list further; 0: none */
+    /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
+     * cache a reply that arrives after the recall. */
+    bool is_root_listed;
+    size_t root_readdirs; /* in flight */
 };
 
 /* What must be remembered of a request until its answer comes. */

@@ -106,7 +106,10 @@ static void list_on(struct fs *fs)
     if (lister->asking || !known_wants_page(&fs->known, &request))
         return;
     lister->ask = known_ask(&fs->known, &request);
-    lister->asking = !backend_submit(fs->backend, &request, &lister->call);
+    const struct kv_reply *reply = backend_submit(fs->backend, &request, &lister->call);
+    lister->asking = !reply;
+    if (reply)
+        known_answer(&fs->known, &lister->ask, reply);
 }
 
 static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)

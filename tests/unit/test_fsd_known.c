@@ -3,6 +3,7 @@
  * the last change that had returned. */
 #include "fsd/known.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/id.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec.h"
 #include "tests/unit/seed.h"
@@ -443,10 +444,33 @@ static void claims_are_never_older_than_what_has_returned(void **state)
     assert_true(world.pages > STEPS / 1000);
 }
 
+static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
+{
+    (void)state;
+    const struct kv_request readdir = {.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)};
+    const struct kv_reply listing = {.kind = KV_REPLY_ENTRIES};
+    struct known known;
+    known_init(&known, 5);
+    known_trust(&known, true);
+    struct known_ask first = known_ask(&known, &readdir), second = known_ask(&known, &readdir);
+
+    known_recall_listing(&known, ROOT_ID);
+    assert_true(known_is_root_listed(&known));
+    known_answer(&known, &second, &listing);
+    known_recall_listing(&known, ROOT_ID);
+    known_answer(&known, &first, &listing);
+    assert_true(known_is_root_listed(&known));
+
+    known_recall_listing(&known, ROOT_ID);
+    assert_false(known_is_root_listed(&known));
+    known_close(&known);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(claims_are_never_older_than_what_has_returned, begin, end),
+        cmocka_unit_test(root_stays_listed_if_a_recall_overtakes_its_readdir),
     };
     return cmocka_run_group_tests_name("fsd_known", tests, NULL, NULL);
 }
