@@ -37,6 +37,7 @@ void closes_unlock(struct closes *closes, const struct kv_request *unlock)
         log_error("no memory to unlock a file: it stays locked until the mount ends");
         return;
     }
+    lock_calls_note_unlock(&closes->lock_calls, unlock);
     *call = (struct kv_call){.on_reply = on_unlocked, .patient = true};
     if (backend_submit(closes->fs->backend, unlock, call))
         free(call);
@@ -302,7 +303,6 @@ void closes_admit(struct closes *closes, fuse_req_t req, const struct kv_request
     bool record = lock->options & KV_OPT_OFFSET, room = closes->holders.count < HOLDERS_MAX;
     struct newcomer *newcomer = room ? calloc(1, sizeof *newcomer) : NULL;
     struct holder *holder = newcomer ? calloc(1, sizeof *holder) : NULL;
-    granted_note(&closes->granted, lock);
     if (!holder) {
         free(newcomer);
         refuse(closes, req, lock);
@@ -348,6 +348,7 @@ bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
         return false;
     }
     closes->last = &closes->first;
+    TAILQ_INIT(&closes->lock_calls);
     granted_init(&closes->granted);
     lock_check_init(&closes->check, loop, fs);
     closes->work.data = closes->poll.data = closes->soon.data = closes->regular.data = closes;

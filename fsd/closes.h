@@ -28,6 +28,7 @@ struct closes {
     struct fs *fs;
     struct holders holders;
     struct granted granted;
+    struct lock_calls lock_calls;
     struct lock_check check;
     int group;         /* the fanotify(7) group that reports closes */
     bool told_nothing; /* fanotify has refused to watch some file */
@@ -55,7 +56,7 @@ void closes_close(struct closes *closes);
 void closes_look(struct closes *closes, const struct kv_request *lock);
 /* Ends the locks on this file whose owners are gone or have closed it. */
 void closes_poll(struct closes *closes, uint64_t id);
-/* The store has given a lock to a newcomer. Answers the request: with 0, or with ENOLCK after giving the lock back, if
+/* A newcomer's grant has been recorded. Answers the request: with 0, or with ENOLCK after giving the lock back, if
  * this mount cannot see when the owner goes. */
 void closes_admit(struct closes *closes, fuse_req_t req, const struct kv_request *lock);
 

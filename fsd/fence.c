@@ -81,7 +81,7 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
 {
     static const struct kv_reply lost = {.error = KV_LOCKLOST}, no_memory = {.error = -ENOMEM};
     struct fence_call *fence = &call->fence;
-    const struct closes *closes = call->fs->closes;
+    struct closes *closes = call->fs->closes;
     bool is_retry = fence->id;
     uint64_t id = closes ? file_of(call, request) : 0;
     fence->id = 0;
@@ -89,6 +89,10 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
         return NULL;
     if (is_fenced(call, request, id))
         return &lost;
+    if (request->op == KV_OP_LOCK) {
+        granted_note_conversion(&closes->granted, request);
+        lock_calls_add(&closes->lock_calls, &call->lock, &call->second);
+    }
     if (!locks_has(&closes->granted.locks, id))
         return NULL;
     if (!is_retry) {

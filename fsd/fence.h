@@ -34,7 +34,7 @@ struct fence_call {
 void fence_call_close(struct fence_call *fence);
 
 /* Call it before each request to a server. Returns the reply if the request must fail. Otherwise it may add
- * KV_OPT_LOCKED to *options. */
+ * KV_OPT_LOCKED to *options, and records a lock request as in flight (lock_calls.h). */
 const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options);
 /* Call it for each reply. Returns the request to send again; NULL: the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);

@@ -31,6 +31,7 @@
 #include "fsd/inodes.h"
 #include "fsd/kernel.h"
 #include "fsd/known.h"
+#include "fsd/lock_calls.h"
 #include "fsd/notifier.h"
 #include "fsd/own.h"
 #include "fsd/refresh.h"
@@ -96,6 +97,7 @@ struct fs_call {
     bool asks_when_told;        /* after awaits_kernel: send `second`; false: only answer the kernel */
     struct buf kept;            /* bytes that `second` borrows; the kernel's message is gone by then */
     struct fence_call fence;    /* the request that was sent under a lock */
+    struct lock_call lock;      /* of a lock request */
     fs_finish *finish_entitled; /* see asker_entitle */
     int end_code;               /* the error that ends the call at its deadline */
     int64_t deadline_ms;

@@ -16,11 +16,11 @@ void granted_close(struct granted *granted)
     locks_end(&granted->lost, &granted->lost_locker);
 }
 
-static struct lock_claim claim_of(struct granted *granted, const struct kv_request *request)
+/* The claim has no locker. */
+static struct lock_claim range_of(const struct kv_request *request)
 {
     bool record = bytes_equal(request->name, bytes_of("posix"));
     struct lock_claim claim = {
-        .locker = &granted->locker,
         .owner = request->owner,
         .start = record && request->options & KV_OPT_OFFSET ? request->offset : 0,
         .last = UINT64_MAX,
@@ -33,10 +33,69 @@ static struct lock_claim claim_of(struct granted *granted, const struct kv_reque
     return claim;
 }
 
-bool granted_has(struct granted *granted, const struct kv_request *lock)
+static struct lock_claim claim_of(struct granted *granted, const struct kv_request *request)
+{
+    struct lock_claim claim = range_of(request);
+    claim.locker = &granted->locker;
+    return claim;
+}
+
+/* --- ranges --- */
+
+static bool claims_overlap(const struct lock_claim *one, const struct lock_claim *other)
+{
+    return one->owner == other->owner && one->kind == other->kind && one->start <= other->last &&
+           other->start <= one->last;
+}
+
+bool granted_conflicts(struct granted *granted, const struct kv_request *lock)
 {
     struct lock_claim claim = claim_of(granted, lock);
-    return locks_has_own(&granted->locks, lock->node.id, &claim);
+    return locks_test(&granted->locks, lock->node.id, &claim);
+}
+
+bool granted_overlap(const struct kv_request *one, const struct kv_request *other)
+{
+    if (one->node.id != other->node.id || one->owner != other->owner)
+        return false;
+    struct lock_claim first = range_of(one), second = range_of(other);
+    return claims_overlap(&first, &second);
+}
+
+struct first_part {
+    struct lock_claim range;
+    bool is_held;
+};
+
+/* Shortens the range until the owner holds all of it or none of it. */
+static bool trim_part(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct first_part *part = user;
+    (void)id;
+    (void)waits;
+    if (!claims_overlap(claim, &part->range))
+        return true;
+    part->is_held = claim->start <= part->range.start;
+    uint64_t last = part->is_held ? claim->last : claim->start - 1;
+    if (last < part->range.last)
+        part->range.last = last;
+    return !part->is_held;
+}
+
+void granted_split(struct granted *granted, const struct kv_request *lock,
+                   void (*visit)(void *user, const struct kv_request *part, bool is_held), void *user)
+{
+    struct lock_claim rest = range_of(lock);
+    struct kv_request request = *lock;
+    struct first_part part;
+    do {
+        part = (struct first_part){.range = rest};
+        locks_each(&granted->locks, lock->node.id, trim_part, &part);
+        request.offset = rest.start;
+        request.length = part.range.last == UINT64_MAX ? 0 : part.range.last - rest.start + 1;
+        visit(user, &request, part.is_held);
+        rest.start = part.range.last + 1;
+    } while (part.range.last != rest.last);
 }
 
 /* --- lost locks --- */

@@ -26,8 +26,14 @@ void granted_note_conversion(struct granted *granted, const struct kv_request *l
 void granted_note_loss(struct granted *granted, uint64_t id);
 /* Has this owner lost a lock on the file? */
 bool granted_has_lost(struct granted *granted, uint64_t id, uint64_t owner);
-/* Has the owner of `lock` locked any part of its range? */
-bool granted_has(struct granted *granted, const struct kv_request *lock);
+/* Does `lock` conflict with a recorded lock of another owner? */
+bool granted_conflicts(struct granted *granted, const struct kv_request *lock);
+/* Do the two requests have the same file, owner and kind, and a byte in common? */
+bool granted_overlap(const struct kv_request *one, const struct kv_request *other);
+/* Splits the range of `lock` into the parts that its owner holds and the gaps between them, and visits each as a copy
+ * of `lock`. The visitor may record locks and unlocks. */
+void granted_split(struct granted *granted, const struct kv_request *lock,
+                   void (*visit)(void *user, const struct kv_request *part, bool is_held), void *user);
 /* Calls `tell` with a request that reclaims each lock. */
 void granted_tell(const struct granted *granted, void (*tell)(void *user, const struct kv_request *lock), void *user);
 

@@ -22,39 +22,88 @@ static void add_range(struct kv_request *request, const struct flock *lock)
     request->length = (uint64_t)lock->l_len;
 }
 
-/* lock: err. If flock(2) fails, the lock that the process had before is gone, too. Only -EAGAIN, "somebody else has
- * it", is a certain no: after any other error the store may have given the lock, or have left the old one. */
-static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
+static void unlock_gap(void *closes, const struct kv_request *part, bool is_held)
+{
+    struct kv_request unlock = unlock_of(part);
+    if (!is_held)
+        closes_unlock(closes, &unlock);
+}
+
+static void note_downgrade(void *granted, const struct kv_request *part, bool is_held)
+{
+    if (is_held)
+        granted_note(granted, part);
+}
+
+/* If flock(2) fails, the lock that the process had before is gone, too. Only -EAGAIN at the first attempt is a certain
+ * no: otherwise the store may have granted the lock, or have left the old one. */
+static void fail_lock(struct fs_call *call, int rc)
+{
+    struct closes *closes = call->fs->closes;
+    const struct kv_request *request = &call->second;
+    bool is_flock = !(request->options & KV_OPT_OFFSET);
+    if (is_flock) {
+        struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
+        struct kv_request unlock = unlock_of(request);
+        granted_note(&closes->granted, &unlock);
+        lock_calls_note_unlock(&closes->lock_calls, &unlock);
+        if (holder)
+            holder->has[false] = false;
+    }
+    if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
+        granted_split(&closes->granted, request, unlock_gap, closes);
+    rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many requests wait; EAGAIN would say that somebody else has the lock */
+    fuse_reply_err(call->req, fs_errno(call, rc));
+}
+
+static void accept_grant(struct fs_call *call)
 {
     struct closes *closes = call->fs->closes;
     const struct kv_request *request = &call->second;
     struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
-    bool record = request->options & KV_OPT_OFFSET;
-    int rc = reply->error;
-    struct kv_request unlock = unlock_of(request);
-    if (granted_has_lost(&closes->granted, call->id, request->owner)) { /* only an unlock or a close ends that */
-        if (rc != KV_LOCKLOST)
-            closes_unlock(closes, &unlock);
-        fuse_reply_err(call->req, EIO);
-        return NULL;
-    }
-    if (rc == -EAGAIN && holders_look(&closes->holders, call->id, true))
-        return request; /* an owner of locks was gone: ask again */
-    if (!rc && !holder) {
+    lock_calls_note_grant(&closes->lock_calls, &call->lock, &closes->granted);
+    if (holder) {
+        holder->has[(request->options & KV_OPT_OFFSET) != 0] = true;
+        fuse_reply_err(call->req, 0);
+    } else {
         fuse_req_interrupt_func(call->req, NULL, NULL);
         closes_admit(closes, call->req, request);
-        return NULL;
     }
-    if (!rc)
-        granted_note(&closes->granted, request);
-    else if (!record)
-        granted_note(&closes->granted, &unlock);
-    if (holder && (!rc || !record))
-        holder->has[record] = !rc;
-    if (rc && rc != -EAGAIN && !granted_has(&closes->granted, request))
-        closes_unlock(closes, &unlock);
-    rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many requests wait; EAGAIN would say that somebody else has the lock */
-    fuse_reply_err(call->req, rc ? fs_errno(call, rc) : 0);
+}
+
+/* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
+static void discard_grant(struct fs_call *call)
+{
+    struct granted *granted = &call->fs->closes->granted;
+    call->lock.has_unrecorded_grant = true;
+    if (call->second.options & KV_OPT_SHARED && call->second.options & KV_OPT_OFFSET)
+        granted_split(granted, &call->second, note_downgrade, granted);
+}
+
+/* lock: err. */
+static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct closes *closes = call->fs->closes;
+    const struct kv_request *request = &call->second;
+    int rc = reply->error;
+    if (granted_has_lost(&closes->granted, call->id, request->owner)) { /* only an unlock or a close ends that */
+        struct kv_request unlock = unlock_of(request);
+        if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
+            closes_unlock(closes, &unlock);
+        fuse_reply_err(call->req, EIO);
+    } else if (rc == -EAGAIN && holders_look(&closes->holders, call->id, true)) {
+        return request; /* an owner of locks was gone: ask again */
+    } else if (rc) {
+        fail_lock(call, rc);
+    } else if (lock_calls_check_grant(&call->lock, &closes->granted)) {
+        accept_grant(call);
+    } else {
+        discard_grant(call);
+        if (!call->waits || !fuse_req_interrupted(call->req))
+            return request;
+        fail_lock(call, -EINTR);
+    }
+    lock_calls_remove(&closes->lock_calls, &call->lock);
     return NULL;
 }
 
@@ -80,9 +129,9 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     call->id = request->node.id;
     call->second = *request;
     call->waits = waits;
+    call->lock = (struct lock_call){0};
     call->second.options |= waits ? KV_OPT_WAIT : 0;
     closes_look(call->fs->closes, request);
-    granted_note_conversion(&call->fs->closes->granted, request);
     fs_submit(call, &call->second);
 }
 
@@ -96,6 +145,7 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     if (holder && !request->offset && !request->length)
         holder->has[(request->options & KV_OPT_OFFSET) != 0] = false;
     granted_note(&closes->granted, request);
+    lock_calls_note_unlock(&closes->lock_calls, request);
     call->finish = finish_unlock;
     return request;
 }

@@ -70,6 +70,15 @@ restart_command() {
 
 adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
 
+@test "owners that lock and unlock concurrently lose no lock" {
+    single_node --lease 10s
+    mount_both "$KV_STORE"
+    local seconds=0.2
+    [ "${LONG:-}" != yes ] || seconds=2
+    timeout 120 /usr/bin/python3 "$BATS_TEST_DIRNAME/lock_races.py" "$seconds" "$A/$DIR" "$A/$DIR" "$B/$DIR" 3>&-
+    fails grep 'is lost' "$T/one.log"
+}
+
 @test "a holder whose lease has expired gets EIO until it unlocks, and its mount logs that" {
     single_node
     mount_both "$KV_STORE"

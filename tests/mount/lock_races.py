@@ -1,0 +1,98 @@
+"""Threads and processes lock, write, unlock and close one file at random. No fault is injected, so no call may fail.
+
+    lock_races.py SECONDS DIRECTORY...
+
+The directories are the same one on several mounts. Each scenario runs for SECONDS.
+"""
+import errno
+import fcntl
+import itertools
+import multiprocessing
+import os
+import random
+import struct
+import subprocess
+import sys
+import threading
+import time
+
+SECONDS, DIRECTORIES = float(sys.argv[1]), sys.argv[2:]
+F_OFD_SETLK, F_OFD_SETLKW = 37, 38
+TYPES = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}
+processes = multiprocessing.get_context("fork")
+failures = processes.Value("i", 0)
+
+
+def lock(kind, fd, mode, start=0, length=0, waits=True):
+    if kind == "flock":
+        fcntl.flock(fd, mode | (0 if waits else fcntl.LOCK_NB))
+        return
+    commands = (fcntl.F_SETLK, fcntl.F_SETLKW) if kind == "posix" else (F_OFD_SETLK, F_OFD_SETLKW)
+    fcntl.fcntl(fd, commands[waits], struct.pack("hhqqi4x", TYPES[mode], 0, start, length, 0))
+
+
+def whole_file(kind, fd, path):
+    lock(kind, fd, fcntl.LOCK_EX)
+    os.pwrite(fd, b"x", 0)
+    lock(kind, fd, fcntl.LOCK_UN)
+
+
+def conversions(kind, fd, path):
+    """Waits only for flock, since owners that wait for ranges while they hold others can deadlock."""
+    try:
+        for _ in range(3):
+            waits = kind == "flock" and random.random() < 0.5
+            try:
+                lock(kind, fd, random.choice(list(TYPES)), random.randrange(6), random.randrange(5), waits)
+            except BlockingIOError:
+                pass
+            if random.random() < 0.5:
+                os.pwrite(fd, b"x", 0)
+    finally:
+        lock(kind, fd, fcntl.LOCK_UN)
+
+
+def closes(kind, fd, path):
+    with open(path, "r+b", buffering=0) as file:
+        lock(kind, file.fileno(), fcntl.LOCK_EX)
+        file.write(b"x")
+        file.read(1)
+
+
+def repeat(step, kind, fd, path):
+    deadline = time.monotonic() + SECONDS
+    while time.monotonic() < deadline:
+        try:
+            step(kind, fd, path)
+        except OSError as error:
+            if error.errno != errno.EDEADLK:  # the threads of a process are one owner, so Linux reports these too
+                print(f"{path}: {error}", file=sys.stderr)
+                failures.value = 1
+                lock(kind, fd, fcntl.LOCK_UN)
+                return
+
+
+def run_all(workers):
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+        assert not getattr(worker, "exitcode", 0)
+
+
+def share_descriptor(step, kind, path):
+    """Three workers use one lock owner. The last write fails if the mount has kept a lock that the store has not."""
+    fd = os.open(path, os.O_RDWR | os.O_CREAT)
+    worker = threading.Thread if kind == "posix" else processes.Process
+    run_all([worker(target=repeat, args=(step, kind, fd, path)) for _ in range(3)])
+    os.pwrite(fd, b"x", 0)
+
+
+for step, kind in itertools.product([whole_file, conversions, closes], ["flock", "posix", "ofd"]):
+    paths = [f"{directory}/{step.__name__}-{kind}" for directory in DIRECTORIES]
+    run_all([processes.Process(target=share_descriptor, args=(step, kind, path)) for path in paths])
+    deadline = time.monotonic() + 10
+    while locks := subprocess.check_output(["kv", "locks"]):
+        assert time.monotonic() < deadline, f"locks remain: {locks}"
+        time.sleep(0.02)
+sys.exit(failures.value)
