@@ -62,16 +62,27 @@ void fencing_delay_grant(const struct store *store, struct store_wait *wait)
 
 /* --- reclaims --- */
 
+/* A session loses all its locks on a file or none, so one failure also rejects its later reclaims on that file. */
+static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct store *store = exec->store;
+    struct lasting *lasting = exec->session->lasting;
+    bool is_rejected = lasting->rejects_reclaims || radix_find(&lasting->failed_reclaims, id);
+    int rc = is_rejected ? -EAGAIN : fencing_take(store, id, claim, NULL);
+    if (rc == 0)
+        return 0;
+    locks_end_on(&store->locks, id, &exec->session->locker);
+    if (radix_set(&lasting->failed_reclaims, &store->state.sessions.mem, id, lasting) < 0)
+        lasting->rejects_reclaims = true;
+    return rc == -EAGAIN ? fail_as_lost(exec) : rc;
+}
+
 int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *claim)
 {
     struct store *store = exec->store;
     struct session *session = exec->session;
-    if (session->lasting && session->lasting->expected && !session->lasting->locks_unchecked) {
-        int rc = fencing_take(store, id, claim, NULL);
-        if (rc < 0)
-            locks_end_on(&store->locks, id, &session->locker);
-        return rc == -EAGAIN ? fail_as_lost(exec) : rc;
-    }
+    if (session->lasting && session->lasting->expected && !session->lasting->locks_unchecked)
+        return reclaim_in_grace_period(exec, id, claim);
     if (locks_held_by(&store->expired_locks, id, &session->expired_locker)) {
         locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker);
         if (session->restricted)

@@ -95,7 +95,9 @@ void sessions_expect(struct sessions *sessions, int64_t now_ms)
 void sessions_give_up(struct sessions *sessions, struct lasting *lasting)
 {
     sessions->expected -= lasting->expected;
-    lasting->expected = false;
+    lasting->expected = lasting->rejects_reclaims = false;
+    radix_close(&lasting->failed_reclaims, &sessions->mem);
+    lasting->failed_reclaims = (struct radix){0};
 }
 
 static void move(struct sessions *sessions, struct lasting *lasting, bool away, int64_t now_ms)

@@ -110,11 +110,13 @@ struct lasting {
     bool locks_unchecked;     /* the client may count on a lock that it has lost, so it may reclaim none (fencing.h) */
     bool revocation_unlogged; /* the log does not have `locks_unchecked` yet */
     bool must_reconnect;      /* a lock was revoked since the last `hello` */
+    bool rejects_reclaims;    /* while `expected`: there was no memory for an entry of `failed_reclaims` */
     uint32_t lease_ms;        /* term of the session's leases; 0: it asked for none */
     int64_t since_ms;         /* when the session was connected, or went away */
-    struct cover cached, locked; /* where the session may have leases, and locks (exec_cover.c) */
-    uint64_t covered_index;      /* the covers are committed with this record; 0: no record has changed them */
-    int64_t review_ms;           /* when to see whether the covers can shrink */
+    struct cover cached, locked;  /* where the session may have leases, and locks (exec_cover.c) */
+    uint64_t covered_index;       /* the covers are committed with this record; 0: no record has changed them */
+    int64_t review_ms;            /* when to see whether the covers can shrink */
+    struct radix failed_reclaims; /* while `expected`: the inodes on which a reclaim has failed */
     struct answered **slots;
     uint32_t slot_count;
     TAILQ_ENTRY(lasting) list;

@@ -428,6 +428,37 @@ static void a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary(v
     assert_int_equal(write_locked(mount, "b/sub/x"), 0);
 }
 
+static int lock_byte(struct session *session, uint64_t options, uint64_t offset)
+{
+    return run(session, (struct kv_request){.op = KV_OP_LOCK,
+                                            .options = options | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
+                                            .node = key("a/x"),
+                                            .name = bytes_of("posix"),
+                                            .offset = offset,
+                                            .length = 1});
+}
+
+static void after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_a();
+    uint64_t first_key = f.key;
+    assert_int_equal(lock_byte(mount, 0, 0), 0);
+    assert_int_equal(lock_byte(mount, 0, 2), 0);
+    assert_int_equal(lock(mount, "b/sub/x"), 0);
+    assert_int_equal(lock_byte(hello(0), 0, 4), 0);
+    uint64_t second_key = f.key;
+    fail_over(WHOLE);
+    assert_int_equal(lock_byte(hello(second_key), KV_OPT_RECLAIM, 0), 0);
+    mount = hello(first_key);
+    assert_int_equal(lock_byte(mount, KV_OPT_RECLAIM, 0), KV_LOCKLOST);
+    assert_int_equal(lock_byte(mount, KV_OPT_RECLAIM, 2), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    claim(mount, 0);
+    assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+}
+
 static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks(void **state)
 {
     struct buf messages;
@@ -585,6 +616,7 @@ int main(void)
         IN_SHARD(expired_locks_that_are_not_reclaimed_end_with_the_claim),
         IN_SHARD(a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss),
         IN_SHARD(a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary),
+        IN_SHARD(after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file),
         IN_SHARD(a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks),
         IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
         IN_SHARD(a_lock_cover_outlasts_idle_terms),
