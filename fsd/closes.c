@@ -349,7 +349,7 @@ bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
     }
     closes->last = &closes->first;
     TAILQ_INIT(&closes->lock_calls);
-    granted_init(&closes->granted);
+    granted_init(&closes->granted, &fs->dentries);
     lock_check_init(&closes->check, loop, fs);
     closes->work.data = closes->poll.data = closes->soon.data = closes->regular.data = closes;
     CHECK(uv_timer_init(loop, &closes->soon) == 0 && uv_timer_init(loop, &closes->regular) == 0);

@@ -1,11 +1,15 @@
 #include "fsd/granted.h"
 
+#include "fsd/inodes.h"
 #include "kvcore/base/log.h"
 
 #include <inttypes.h>
 
-void granted_init(struct granted *granted)
+enum { LOGGED_PATH_BYTES = 400 };
+
+void granted_init(struct granted *granted, const struct dentries *dentries)
 {
+    granted->dentries = dentries;
     locks_init(&granted->locks);
     locks_init(&granted->lost);
 }
@@ -100,16 +104,57 @@ void granted_split(struct granted *granted, const struct kv_request *lock,
 
 /* --- lost locks --- */
 
+/* A path that is built from its end. */
+struct logged_path {
+    char text[LOGGED_PATH_BYTES];
+    size_t start;
+    uint64_t dir; /* the directory of the first name; 0: no name was added in this step */
+};
+
+/* Uses only the first of an inode's names that fits. Other hosts choose names, so control characters are replaced. */
+static void prepend_name(void *user, uint64_t dir, struct bytes name)
+{
+    struct logged_path *path = user;
+    if (path->dir || name.len + strlen(".../") > path->start)
+        return;
+    for (size_t i = name.len; i-- > 0;) {
+        unsigned char byte = (unsigned char)name.data[i];
+        path->text[--path->start] = (char)(byte < ' ' || byte == 0x7f ? '?' : byte);
+    }
+    path->text[--path->start] = '/';
+    path->dir = dir;
+}
+
+/* The last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
+static const char *find_path(const struct dentries *dentries, uint64_t id, struct logged_path *path)
+{
+    *path = (struct logged_path){.start = sizeof path->text - 1};
+    for (; id && id != ROOT_ID; id = path->dir) {
+        path->dir = 0;
+        dentries_visit_aliases(dentries, id, prepend_name, path);
+    }
+    if (id)
+        return path->text + path->start + (path->text[path->start] == '/');
+    if (!path->text[path->start])
+        return "path unknown";
+    return memcpy(path->text + path->start - strlen("..."), "...", strlen("..."));
+}
+
+static void log_loss(const struct granted *granted, uint64_t id, const struct lock_claim *claim)
+{
+    struct logged_path path;
+    log_error("the %s lock of process %" PRIu32 " on inode %" PRIu64 " (%s) is lost; its holder's reads and writes of "
+              "the file fail with EIO until it unlocks or closes the file (see kvfs(8), LOCKS)",
+              claim->kind == LOCK_FLOCK ? "flock" : "fcntl", claim->pid, id, find_path(granted->dentries, id, &path));
+}
+
 static void add_lost(struct granted *granted, uint64_t id, const struct lock_claim *claim)
 {
     struct lock_claim lost = *claim;
     lost.locker = &granted->lost_locker;
     lost.shared = true;
     if (!granted_has_lost(granted, id, claim->owner))
-        log_error(
-            "the %s lock of process %" PRIu32 " on inode %" PRIu64 " is lost, and another client may have held "
-            "it since; its holder's reads and writes of the file fail with EIO until it unlocks or closes the file",
-            claim->kind == LOCK_FLOCK ? "flock" : "fcntl", claim->pid, id);
+        log_loss(granted, id, claim);
     if (locks_take(&granted->lost, id, &lost, NULL) < 0)
         log_error("no memory to record a lost lock on inode %" PRIu64 ": its holder can still write", id);
 }

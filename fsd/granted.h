@@ -4,6 +4,7 @@
 #ifndef KV_FSD_GRANTED_H
 #define KV_FSD_GRANTED_H
 
+#include "fsd/dentries.h"
 #include "kvcore/base/locks.h"
 #include "kvcore/rpc/request.h"
 
@@ -12,9 +13,10 @@ struct granted {
     struct locker locker;
     struct locks lost; /* all as shared locks, since lost locks of different times may overlap */
     struct locker lost_locker;
+    const struct dentries *dentries; /* borrowed, for the path in the log */
 };
 
-void granted_init(struct granted *granted);
+void granted_init(struct granted *granted, const struct dentries *dentries);
 void granted_close(struct granted *granted);
 
 /* Notes a lock that the store has given (KV_OP_LOCK), or one that is given back (KV_OP_UNLOCK). */

@@ -84,6 +84,15 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     mount_both "$KV_STORE"
     check lose "$STOP" "$CONT"
     is 3 grep -c 'lock of process .* is lost' "$T/one.log"
+    grep -q 'the flock lock of process .* (d/flock) is lost' "$T/one.log"
+}
+
+@test "a lock is lost with a file that is removed while the mount is stopped" {
+    is_long
+    single_node
+    mount_both "$KV_STORE"
+    check removed "$STOP" "$CONT"
+    grep -qF '(d/two?lines) is lost' "$T/one.log"
 }
 
 @test "a lock is lost if another client has held it meanwhile, and is kept otherwise" {

@@ -130,6 +130,17 @@ def released(interrupt, resume):
         assert is_locked(kind, other)
 
 
+def removed(interrupt, resume):
+    """The store frees an unlinked file once the session that had it open has expired."""
+    fd, other = hold("flock", "two\nlines")
+    shell(interrupt)
+    os.close(other)
+    os.unlink(f"{B}/two\nlines")
+    until(lambda: not subprocess.check_output(["kv", "locks"]))
+    shell(resume)
+    assert errno_of(os.pwrite, fd, OLD, 0) == errno.EIO
+
+
 def mapped(interrupt, resume):
     """What the former holder has changed through a mapping never reaches the store, not even after its unlock."""
     fd, other = hold("flock", "mapped")
