@@ -1,5 +1,6 @@
 /* Each record is in three chained hash tables that share one array of buckets: by directory and name, by directory,
- * and by inode. A negative record has no inode, and is in the queue `negatives` instead of the third table. */
+ * and by inode. A negative record has no inode, and is in the queue `negatives` instead of the third table,
+ * unless it is retained. */
 #include "fsd/dentries.h"
 
 #include "kvcore/base/limits.h"
@@ -16,6 +17,7 @@ struct dentry_record {
         TAILQ_ENTRY(dentry_record) by_age;
     };
     uint64_t dir, id;
+    bool is_retained;
     uint8_t name_len;
     char name[];
 };
@@ -71,6 +73,9 @@ static void unlink_inode(struct dentries *dentries, struct dentry_record *record
 {
     if (record->id) {
         LIST_REMOVE(record, by_inode);
+    } else if (record->is_retained) {
+        record->is_retained = false;
+        dentries->retained_count--;
     } else {
         TAILQ_REMOVE(&dentries->negatives, record, by_age);
         dentries->negative_count--;
@@ -117,6 +122,7 @@ static struct dentry_record *add_record(struct dentries *dentries, uint64_t dir,
     if (!record)
         return NULL;
     record->dir = dir;
+    record->is_retained = false;
     record->name_len = (uint8_t)name.len;
     memcpy(record->name, name.data, name.len);
     link_name(dentries, record);
@@ -145,6 +151,8 @@ void dentries_close(struct dentries *dentries)
 void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, uint64_t id)
 {
     struct dentry_record *record = find(dentries, dir, name);
+    if (record && record->is_retained && !id)
+        return;
     if (record) {
         unlink_inode(dentries, record);
     } else if (!(record = add_record(dentries, dir, name))) {
@@ -153,10 +161,21 @@ void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, ui
     }
     record->id = id;
     link_inode(dentries, record);
-    if (dentries->negative_count > DENTRIES_NEGATIVE_MAX) {
+    if (dentries->negative_count > DENTRIES_NEGATIVE_MAX)
         remove_record(dentries, TAILQ_FIRST(&dentries->negatives));
-        dentries->incomplete = true;
+}
+
+bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name)
+{
+    struct dentry_record *record = find(dentries, dir, name);
+    if (!record || record->id)
+        return false;
+    if (!record->is_retained && dentries->retained_count < DENTRIES_RETAINED_MAX) {
+        unlink_inode(dentries, record);
+        record->is_retained = true;
+        dentries->retained_count++;
     }
+    return record->is_retained;
 }
 
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name)
@@ -180,7 +199,8 @@ void dentries_forget(struct dentries *dentries, uint64_t id)
         if (record->dir == id)
             remove_record(dentries, record);
     }
-    if (dentries->capacity > CAPACITY_MIN && dentries->count < dentries->capacity / 4)
+    /* Shrinking would move records into buckets that a scan has passed; growing never does. */
+    if (!dentries->scan_next && dentries->capacity > CAPACITY_MIN && dentries->count < dentries->capacity / 4)
         resize(dentries, dentries->capacity / 2);
 }
 
@@ -214,10 +234,21 @@ size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, de
     return count;
 }
 
-void dentries_visit_all(const struct dentries *dentries, dentries_visitor *visit, void *user)
+void dentries_start_scan(struct dentries *dentries) { dentries->scan_next = 0; }
+
+bool dentries_scan(struct dentries *dentries, size_t count, dentries_visitor *visit, void *user)
 {
     const struct dentry_record *record;
-    for (size_t i = 0; i < dentries->capacity; i++)
-        LIST_FOREACH(record, &dentries->buckets[i].by_name, by_name)
+    size_t visited = 0;
+    while (dentries->scan_next < dentries->capacity) {
+        LIST_FOREACH(record, &dentries->buckets[dentries->scan_next].by_name, by_name) {
             visit(user, record->dir, name_of(record));
+            visited++;
+        }
+        dentries->scan_next++;
+        if (visited >= count)
+            return true;
+    }
+    dentries->scan_next = 0;
+    return false;
 }

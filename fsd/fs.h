@@ -48,8 +48,9 @@
 
 enum {
     FS_GRACE_MS = 1000,
-    FS_REPLICA_KEEP_MS = 1000, /* how long the kernel keeps what a replica has said */
-    FS_CALLS_MAX = 65536,      /* requests of the kernel that wait for the store; past that they fail with EAGAIN */
+    FS_REPLICA_KEEP_MS = 1000,  /* how long the kernel keeps what a replica has said */
+    FS_NEGATIVE_KEEP_MS = 1000, /* the timeout of a negative dentry whose record is not retained (dentries.h) */
+    FS_CALLS_MAX = 65536,       /* requests of the kernel that wait for the store; past that they fail with EAGAIN */
 };
 
 struct closes;
@@ -146,7 +147,8 @@ struct fs {
     bool asks_unnamed;   /* the request being run creates a file without a name (O_TMPFILE) */
     struct inodes inodes;
     struct dentries dentries;
-    struct refresh refresh; /* of a server */
+    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_KEEP_MS ends, a time of clock_mono_ms */
+    struct refresh refresh;      /* of a server */
     struct releases releases;
     struct gone gone;
     struct kv_attr root; /* the root's attributes, as last known */
@@ -224,6 +226,8 @@ static inline bool fs_records_dentries(const struct fs *fs) { return fs->recalls
 /* Records that the kernel has this name for inode `id`, or as a negative dentry (0). */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
 void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);
+/* The kernel is about to cache a recorded negative dentry. Returns its timeout in seconds. */
+double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry);
 /* Invalidates the dentries that pin an unlinked inode, so that the kernel forgets it as soon as no program uses it.
  * False: there are none. */
 bool fs_unpin(struct fs *fs, uint64_t id);

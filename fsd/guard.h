@@ -43,7 +43,7 @@ int guard_start(struct guard *guard, int fuse_fd, const char *mountpoint, const 
 /* The kernel's caches are good until then, a time of clock_mono_ms; 0: for ever, nothing in them would have to go. */
 void guard_trust(struct guard *guard, int64_t until_ms);
 
-/* The kernel keeps no names any more, so the guard must begin no epoch while kvfs lives (recalls.h, OVERLAYS). */
+/* The kernel keeps no names any more, so the guard must begin no epoch while kvfs lives (overlay.h). */
 void guard_end_epochs(struct guard *guard);
 
 /* Ends the guard. When this returns, the guard has the device open no more. */

@@ -49,8 +49,7 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     if (reply->error != -ENOENT || call->id || !fs_may_keep(call, reply->leased) ||
         (call->fs->backend->shared && !call->fs->keeps_entries) || call->fs->asks_for_missing)
         return finish_entry(call, reply);
-    static const struct kv_attr never;
-    struct fuse_entry_param none = {.entry_timeout = attr_timeout(&never, true, 0)};
+    struct fuse_entry_param none = {.entry_timeout = fs_cache_negative(call->fs, &call->dentry)};
     fuse_reply_entry(call->req, &none);
     return NULL;
 }
@@ -263,7 +262,7 @@ static const struct kv_request *finish_removal(struct fs_call *call, const struc
 static const struct kv_request *finish_rename(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error && call->fs->recalls)
-        recalls_before_renamed(call->fs->recalls);
+        recalls_before_renamed(call->fs->recalls, call);
     if (!reply->error)
         fs_record_dentry(call->fs, &call->target, call->dentry.id);
     return finish_removal(call, reply);

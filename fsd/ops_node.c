@@ -5,7 +5,6 @@
 #include "fsd/closes.h"
 #include "fsd/recalls.h"
 #include "fsd/setattr.h"
-#include "fsd/system_call.h"
 #include "kvcore/base/error.h"
 
 #include <linux/capability.h>
@@ -195,21 +194,11 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         .f_favail = free_nodes,
         .f_namemax = NAME_BYTES_MAX,
     };
-    fuse_reply_statfs(call->req, &stat);
-    return NULL;
-}
-
-/* An overlay asks each of its layers for the longest name before it looks anything up there. Nothing else sends a
- * statfs from within mount(2). The check is made at the reply, since the caller is usually asleep by then. */
-static const struct kv_request *finish_statfs_or_overlay(struct fs_call *call, const struct kv_reply *reply)
-{
     struct recalls *recalls = call->fs->recalls;
-    if (reply->error || !recalls || !recalls->uses_epochs || !system_call_mounts(fuse_req_ctx(call->req)->pid) ||
-        !recalls_prepare_overlay(recalls))
-        return finish_statfs(call, reply);
-    call->finish = finish_statfs;
-    call->second = (struct kv_request){.op = KV_OP_STATFS};
-    fs_await_kernel(call, true);
+    if (recalls && recalls->started && recalls->uses_epochs)
+        overlay_reply_statfs(&recalls->overlay, call->req, &stat);
+    else
+        fuse_reply_statfs(call->req, &stat);
     return NULL;
 }
 
@@ -223,7 +212,7 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
         fuse_reply_statfs(req, &none);
         return;
     }
-    struct fs_call *call = fs_call(req, finish_statfs_or_overlay);
+    struct fs_call *call = fs_call(req, finish_statfs);
     if (!call)
         return;
     struct kv_request request = {.op = KV_OP_STATFS};

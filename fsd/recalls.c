@@ -5,6 +5,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 
+#include <stdio.h>
+
 static void begin_epoch(const struct recalls *recalls)
 {
     if (recalls->uses_epochs)
@@ -34,6 +36,16 @@ static void acknowledge(struct recalls *recalls)
         recalls->acknowledge(recalls->user, ticket);
 }
 
+static void end_epochs(void *user)
+{
+    struct recalls *recalls = user;
+    recalls->uses_epochs = false;
+    recalls->notifier->no_epochs = true;
+    if (recalls->guard)
+        guard_end_epochs(recalls->guard);
+    log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
+}
+
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
                   void (*on_done)(void *user, uint64_t ticket), void *user)
 {
@@ -41,6 +53,7 @@ void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struc
     uv_timer_init(loop, &recalls->timer);
     uv_timer_init(loop, &recalls->soon);
     recalls->timer.data = recalls->soon.data = recalls;
+    overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
 void recalls_start(struct recalls *recalls, bool notifies)
@@ -59,6 +72,7 @@ void recalls_close(struct recalls *recalls)
     recalls->started = false;
     acknowledge(recalls);
     buf_close(&recalls->nodes);
+    overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
     uv_close((uv_handle_t *)&recalls->soon, NULL);
 }
@@ -122,7 +136,9 @@ void recalls_held(struct recalls *recalls, bool held)
 static void on_stuck(uv_timer_t *timer)
 {
     struct recalls *recalls = timer->data;
-    if (recalls->waits < RECALLS_UNKNOWN_MAX && !attributes_of_waiting_expire(recalls)) {
+    /* A recall that only waits for a batch of an overlay's notices must not cause an epoch. */
+    bool is_delayed = recalls->overlay.state == OVERLAY_EXPIRING;
+    if (recalls->waits < RECALLS_UNKNOWN_MAX && (is_delayed || !attributes_of_waiting_expire(recalls))) {
         recalls->waits++;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
         return;
@@ -183,54 +199,18 @@ void recalls_take(struct recalls *recalls, const struct kv_recall *recall)
     }
 }
 
-static void end_epochs(struct recalls *recalls)
-{
-    recalls->uses_epochs = false;
-    recalls->notifier->no_epochs = true;
-    if (recalls->guard)
-        guard_end_epochs(recalls->guard);
-    log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
-}
-
-/* Are the notices of recalls_prepare_overlay still in the queue? */
-static bool expires_entries(const struct recalls *recalls)
-{
-    return recalls->uses_epochs && !recalls->fs->keeps_entries;
-}
-
-static void expire_entry(void *user, uint64_t dir, struct bytes name)
-{
-    struct recalls *recalls = user;
-    if (!notifier_expire_entry(recalls->notifier, dir, name))
-        begin_epoch(recalls);
-}
-
-bool recalls_prepare_overlay(struct recalls *recalls)
-{
-    const struct dentries *dentries = &recalls->fs->dentries;
-    if (!recalls->fs->keeps_entries)
-        return recalls->uses_epochs;
-    recalls->fs->keeps_entries = false;
-    if (dentries->incomplete || dentries->count > RECALLS_EXPIRE_MAX) {
-        begin_epoch(recalls);
-    } else if (dentries->count) {
-        dentries_visit_all(dentries, expire_entry, recalls);
-        return true;
-    }
-    end_epochs(recalls);
-    return false;
-}
-
 void recalls_told(struct recalls *recalls)
 {
-    if (expires_entries(recalls))
-        end_epochs(recalls);
     recalls->fs->pages_late = false;
     acknowledge(recalls);
+    overlay_on_notified(&recalls->overlay);
 }
 
-void recalls_before_renamed(const struct recalls *recalls)
+void recalls_before_renamed(struct recalls *recalls, const struct fs_call *call)
 {
-    if (recalls->entries || expires_entries(recalls))
+    if (recalls->entries)
         begin_epoch(recalls);
+    overlay_on_rename(&recalls->overlay, &call->target);
+    if (call->flags & RENAME_EXCHANGE)
+        overlay_on_rename(&recalls->overlay, &call->dentry);
 }

@@ -24,11 +24,7 @@
  * epoch. So with the option submounts there are no epochs, and no entries are kept. The option soft is refused then: a
  * directory that cannot be looked up in time loses its mount, too.
  *
- * OVERLAYS. An overlay keeps the dentries of its layers. One of an older epoch never becomes valid again, and the
- * overlay fails with ESTALE there until it is unmounted; a dentry that has only timed out is revalidated. So from the
- * first mount of an overlay on there are no epochs, and no entries are kept. The entries that the kernel has by then
- * are expired one by one, since a last epoch would unmount an overlay whose mount point is in this mount. That epoch is
- * needed only if there are very many entries, or some are not recorded (dentries.h).
+ * OVERLAYS. An overlay does not tolerate epochs, so they end when one is mounted (overlay.h).
  *
  * RENAMED. Another mount may change a name while a rename of ours is under way. The notice of that recall waits for the
  * directory's lock, which the rename holds. The server moves the node that the name leads to now, but the kernel gives
@@ -41,12 +37,12 @@
 #define KV_FSD_RECALLS_H
 
 #include "fsd/fs.h"
+#include "fsd/overlay.h"
 #include "kvcore/rpc/recall.h"
 
 enum {
     RECALLS_STUCK_MS = 5,
-    RECALLS_UNKNOWN_MAX = 20,     /* times RECALLS_STUCK_MS, for a program to make an inode */
-    RECALLS_EXPIRE_MAX = 1 << 16, /* entries that can be expired one by one well within FS_GRACE_MS */
+    RECALLS_UNKNOWN_MAX = 20, /* times RECALLS_STUCK_MS, for a program to make an inode */
 };
 
 struct guard;
@@ -69,6 +65,7 @@ struct recalls {
     /* Recalls of entries are passed to the kernel. That continues under an overlay, since a reply that was in flight
      * may have made an entry valid again after it was expired. */
     bool recalls_entries;
+    struct overlay overlay;
     uint64_t received, stuck, lost;
 };
 
@@ -84,11 +81,9 @@ void recalls_held(struct recalls *recalls, bool held);
 void recalls_take(struct recalls *recalls, const struct kv_recall *recall);
 /* Everything that the kernel has cached may be out of date: makes it invalid in the loop's next turn. */
 void recalls_expire_soon(struct recalls *recalls);
-/* An overlay is being mounted with a layer in this mount. True: it must wait until all notices have been sent. */
-bool recalls_prepare_overlay(struct recalls *recalls);
 /* All notices have been told. */
 void recalls_told(struct recalls *recalls);
 /* A rename has been done, and the kernel is about to be told so. */
-void recalls_before_renamed(const struct recalls *recalls);
+void recalls_before_renamed(struct recalls *recalls, const struct fs_call *call);
 
 #endif

@@ -112,6 +112,16 @@ void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id
     fs_record_name(fs, dentry->dir, bytes_make(dentry->name, dentry->name_len), id);
 }
 
+double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
+{
+    static const struct kv_attr no_expiry;
+    enum { MARGIN_MS = 100 }; /* the timeout starts when the caller has read the reply */
+    if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
+        return attr_timeout(&no_expiry, true, 0);
+    fs->negatives_expire_ms = clock_mono_ms(clock_system()) + FS_NEGATIVE_KEEP_MS + MARGIN_MS;
+    return FS_NEGATIVE_KEEP_MS / 1000.0;
+}
+
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 {
     struct fuse_entry_param entry;

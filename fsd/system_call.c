@@ -5,7 +5,6 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <sys/syscall.h>
-#include <unistd.h>
 
 /* Those in which the kernel asks for attributes without the lock: reading, opening, and looking. Not getdents64(2),
  * which shares the lock of the directory with other readers. */
@@ -17,8 +16,6 @@ static const long without_lock[] = {
     SYS_open,      SYS_stat,       SYS_lstat,  SYS_access,
 #endif
 };
-
-enum { SLEEP_FIRST_US = 25, SLEEP_LAST_US = 100000 };
 
 struct call {
     bool running; /* the thread is not asleep, so /proc shows no system call */
@@ -64,13 +61,11 @@ bool system_call_may_lock(int thread)
     return true;
 }
 
-bool system_call_mounts(int thread)
+enum system_call_kind system_call_classify(int thread)
 {
     struct call call = {0};
-    for (unsigned sleep_us = SLEEP_FIRST_US; !read_call(thread, &call); sleep_us *= 2) {
-        if (!call.running || sleep_us > SLEEP_LAST_US)
-            return false;
-        usleep(sleep_us);
-    }
-    return !is_foreign(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
+    if (!read_call(thread, &call))
+        return call.running ? SYSTEM_CALL_RUNNING : SYSTEM_CALL_OTHER;
+    bool mounts = !is_foreign(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
+    return mounts ? SYSTEM_CALL_MOUNT : SYSTEM_CALL_OTHER;
 }

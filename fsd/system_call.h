@@ -8,8 +8,13 @@
  * lock, and so do changes of attributes. True also if the system call cannot be found out. */
 bool system_call_may_lock(int thread);
 
-/* Is this thread, which waits for a reply of ours, mounting a file system? If the thread has not gone to sleep yet,
- * blocks until it has, for 100 ms at most. False also if /proc does not show the thread to this process. */
-bool system_call_mounts(int thread);
+enum system_call_kind {
+    SYSTEM_CALL_RUNNING, /* the thread is not asleep, so /proc shows no system call yet */
+    SYSTEM_CALL_MOUNT,
+    SYSTEM_CALL_OTHER, /* also if /proc does not show the thread to this process */
+};
+
+/* Is this thread mounting a file system? Does not wait for the thread to go to sleep. */
+enum system_call_kind system_call_classify(int thread);
 
 #endif
