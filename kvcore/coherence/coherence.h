@@ -181,7 +181,7 @@ void coherence_recall_root(struct coherence *coherence);
 /* Recalls the leases of an inode's attributes although nothing has changed, so that its next use causes a request. No
  * reply waits. False: there was no such lease. */
 bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);
-/* As coherence_await_visible, for a deferred answer. NULL: there is nothing to wait for. */
+/* As coherence_await_visible, for a deferred reply. NULL: there is nothing to wait for. */
 struct wait *coherence_outstanding(struct coherence *coherence);
 
 /* The next member with messages to send, which are moved to *ret_messages. NULL: none. -ENOMEM is noted as `broken`. */

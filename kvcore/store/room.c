@@ -81,7 +81,7 @@ int exec_evict(struct exec *exec)
     return 0;
 }
 
-/* --- on the disk, and for the answer --- */
+/* --- on the disk, and for the reply --- */
 
 /* Bytes of values that a request's record may hold. */
 static uint64_t growth_of(const struct kv_request *request)

@@ -198,7 +198,7 @@ static void an_unused_file_stays_cold_through_any_number_of_reads(void **state)
             use(&cache, key);
         for (int i = 0; i < rounds * CAPACITY / 2; i++)
             use(&cache, i * 2 % CAPACITY);
-        for (int i = 0; i < CAPACITY / 4; i++)
+        for (int i = 0; i < CAPACITY * 4 / 10; i++)
             assert_int_equal(give_up(&cache, EVICT_NORMAL) % 2, 1);
         cache_free(&cache);
     }
