@@ -59,6 +59,8 @@ remove_leftovers() {
     done
 }
 
-# sanitizer_reports FILE...: prints those that exist. The leak checker also warns if it cannot suspend a thread that is
-# just ending; that is no report.
-sanitizer_reports() { cat "$@" 2>/dev/null </dev/null | grep -v 'was not suspended. False leaks'; }
+# sanitizer_reports FILE...: prints those that exist. The leak checker also warns if it cannot suspend or inspect a thread
+# that is just ending or being killed; that is no report.
+sanitizer_reports() {
+    cat "$@" 2>/dev/null </dev/null | grep -v -e 'was not suspended. False leaks' -e 'Unable to get registers from thread'
+}
