@@ -223,15 +223,33 @@ static void study_request(struct chooser *chooser)
             chooser->subject_bytes += node_is_file(node) ? node_stored_bytes(node) : 0;
 }
 
-/* Files and units also shrink, and cannot have displaced more than they take. */
-static void measure_growing(struct chooser *chooser)
+/* The memory of the growing file or unit. Walks a unit. */
+static uint64_t growing_bytes(const struct chooser *chooser)
 {
     const struct node *top = tree_find(chooser->store->state.tree, chooser->growing_id);
-    uint64_t bytes = top && !node_is_dir(top) ? node_memory_bytes(top) : 0;
-    for (const struct dentry *name = top && node_is_dir(top) ? node_dir_dentry(top) : NULL; name;
-         name = tree_next_below(top, name))
+    uint64_t bytes = 0;
+    if (!top || !node_is_dir(top))
+        return top ? node_memory_bytes(top) : 0;
+    for (const struct dentry *name = node_dir_dentry(top); name; name = tree_next_below(top, name))
         bytes += node_memory_bytes(dentry_node(name));
-    chooser->displaced_bytes = bytes < chooser->displaced_bytes ? bytes : chooser->displaced_bytes;
+    return bytes;
+}
+
+/* Records that `freed` bytes were evicted for the growing file or unit. A unit is measured once, when it begins to
+ * matter: memory that it took while there was room is not evictable for it, and lowers its allowance. */
+static void record_displaced(const struct chooser *chooser, uint64_t freed)
+{
+    struct eviction *eviction = &chooser->store->eviction;
+    const struct node *growing = tree_find(chooser->store->state.tree, chooser->growing_id);
+    uint64_t small = store_limit(chooser->store) / SMALL_SHARE;
+    uintptr_t displaced = chooser->displaced_bytes + freed;
+    if (!growing || !displaced)
+        return;
+    if (node_is_dir(growing) && chooser->displaced_bytes <= small && displaced > small) {
+        uint64_t bytes = growing_bytes(chooser);
+        displaced += bytes > displaced ? (bytes - displaced) / 100 * DISPLACED_PERCENT : 0;
+    }
+    (void)radix_set(&eviction->displaced, &eviction->mem, growing->id, (void *)displaced);
 }
 
 /* Judges by the hand's last counts, in which unlinked inodes are protected even if they are about to be freed. */
@@ -260,8 +278,9 @@ static bool is_too_large(struct chooser *chooser)
     uint64_t two_passes = 2 * (store->state.tree->node_count + 1);
     if (store->evict.policy == EVICT_NONE || !looks_too_large(chooser))
         return false;
-    if (chooser->growing_id)
-        measure_growing(chooser);
+    uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
+    if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
+        chooser->displaced_bytes = bytes;
     if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
         evict_survey(&store->evict, store->state.tree, &chooser->owner,
                      two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
@@ -338,9 +357,8 @@ int eviction_make_room(struct store *store, const struct room_need *need)
         return evict_until(&chooser, limit, UINT64_MAX) < 0 ? -ENOSPC : 0;
     }
     int rc = evict_for(&chooser, before);
-    uintptr_t displaced = chooser.displaced_bytes + (used > store_used(store) ? used - store_used(store) : 0);
-    if (chooser.growing_id && displaced)
-        (void)radix_set(&eviction->displaced, &eviction->mem, chooser.growing_id, (void *)displaced);
+    if (chooser.growing_id)
+        record_displaced(&chooser, used > store_used(store) ? used - store_used(store) : 0);
     return rc;
 }
 

@@ -163,14 +163,17 @@ static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(
 
 static void a_unit_that_cannot_fit_is_rejected_likewise(void **state)
 {
-    open_full(EVICT_LRU);
-    unsigned before = count_filled();
-    DO(MKDIR, key("units"));
-    assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
-    for (int i = 0; RUN(SET, key("units/one/%d", i), .value = ZEROS(VALUE)) == 0; i++)
-        assert_true(i < CAPACITY);
-    assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
-    cache_close(state);
+    for (enum obstacle obstacle = NO_OBSTACLE; obstacle < OBSTACLES; obstacle++) {
+        cache_open(EVICT_LRU);
+        fill_beside(obstacle);
+        unsigned before = count_filled();
+        DO(MKDIR, key("units"));
+        assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
+        for (int i = 0; RUN(SET, key("units/one/%d", i), .value = ZEROS(VALUE)) == 0; i++)
+            assert_true(i < CAPACITY);
+        assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
+        cache_close(state);
+    }
 }
 
 static void a_file_that_became_large_while_there_was_room_can_grow(void **state)
