@@ -43,17 +43,29 @@ reads_are_free() {
 # The first passes fill the caches; on a cluster the mount may also have to read a new slot map.
 reads_become_free() { WAIT_S=10 wait_until reads_are_free; }
 
+# free_around COMMAND...: reads are free before and after the command. If the kernel reclaims a page of a listing that it
+# is still caching, it may not cache that listing again; so a failed try is repeated once, on a new mount.
+free_around() {
+    reads_become_free && "$@" && reads_become_free && return
+    fusermount3 -u "$M" && mount_kvfs "$MOUNTED" "$M" && reads_become_free && "$@" && reads_become_free
+}
+
+# add_top_level_key STORE PREFIX: recalls the root, which must then show the key.
+add_top_level_key() {
+    local name=new$RANDOM
+    kv -s "$1" set "$2$name" value && [[ $(ls "$M") == *"$name"* ]]
+}
+
+move_d1() { move_key d1 $(($(shard_of d1) % 3 + 1)); }
+
 # check_store STORE [DIRECTORY]: mounts the store, or that directory of it.
 check_store() {
     local store=$1 prefix=${2:+$2/} i
     for i in {1..8}; do kv -s "$store" set "${prefix}d$i/sub/file" value; done
-    mount_kvfs "$store${2:+/$2}" "$M"
+    MOUNTED=$store${2:+/$2}
+    mount_kvfs "$MOUNTED" "$M"
     grep -q '^cache.timeout: leased$' "$M/.kvfs/stats" || skip "this kernel does not cache names (Linux 6.16)"
-    reads_become_free
-    # A new top-level key recalls the root; it must be shown, and the root must be leased again.
-    kv -s "$store" set "${prefix}new" value
-    [[ $(ls "$M") == *new ]]
-    reads_become_free
+    free_around add_top_level_key "$store" "$prefix"
 }
 
 @test "warm reads cost no request: a single node" {
@@ -77,8 +89,7 @@ check_store() {
 @test "warm reads cost no request: a cluster, also after a slot migration" {
     start_cluster 3
     check_store "$KV_STORE"
-    move_key d1 $(($(shard_of d1) % 3 + 1))
-    reads_become_free
+    free_around move_d1
 }
 
 @test "warm reads cost no request: kv+hash" {
