@@ -278,6 +278,8 @@ $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
 $(BUILD)/tests/unit/test_tree_memory: EXTRA_LIBS += $(MALLOC_LIBS)
 # Makes it fail.
 $(BUILD)/tests/unit/test_server: EXTRA_LIBS += -Wl,--wrap=calloc
+# Replaces the name service.
+$(BUILD)/tests/unit/test_resolver: EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
 $(BIN)/kvsentinel $(BUILD)/tests/unit/test_etcd: EXTRA_LIBS += $(CURL_LIBS)
 # tests/sim/paxos_flaws.c breaks the rules of the built-in registers in these.

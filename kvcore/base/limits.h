@@ -140,7 +140,9 @@
 #define REGISTERS_MAX            (4 * SHARDS_MAX) /* names; that of a removed shard stays */
 
 /* Connections */
-#define ADDRESS_NODES_MAX          16 /* nodes that one address of a store names */
+#define ADDRESS_NODES_MAX          16   /* nodes that one address of a store names */
+#define RESOLVER_ADDRESSES_MAX     16   /* addresses of one host name that are used */
+#define RESOLVER_LOOKUPS_MAX       1024 /* host names that one process looks up at a time, each in a thread */
 #define CONNECTIONS_DEFAULT        16384
 #define CONN_READ_BYTES            65536        /* the loop's shared read buffer */
 #define CONN_OUTPUT_PAUSE_BYTES    (1u << 20)   /* a peer with more unsent output than this is not read from */
