@@ -17,9 +17,16 @@ static const uint64_t epochs_ahead_max = 1ull << 32;
 
 static uint64_t higher(uint64_t a, uint64_t b) { return a > b ? a : b; }
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
+static int64_t longer(int64_t a, int64_t b) { return a > b ? a : b; }
+static int64_t shorter(int64_t a, int64_t b) { return a < b ? a : b; }
 
 /* By the clock of whoever has given the lease it is over for certain. */
-static int64_t guard_of(const struct shard_times *times) { return times->lease_ms + times->lease_ms / SHARD_DRIFT; }
+static int64_t guard_of(int64_t lease_ms) { return lease_ms + lease_ms / SHARD_DRIFT; }
+
+int64_t shard_scale_ms(const struct shard_times *times, int64_t default_ms)
+{
+    return longer(default_ms, default_ms * times->silent_ms / SHARD_SILENT_MS);
+}
 
 static bool is_credible(const struct shard *shard, uint64_t epoch)
 {
@@ -95,10 +102,56 @@ static void note_progress(const struct shard *shard, struct shard_peer *peer, ui
     peer->heard_ms = now_ms;
 }
 
+/* The lease that one acknowledged heartbeat of this member gives. */
+static int64_t lease_of(const struct shard *shard, const struct shard_peer *peer)
+{
+    return peer->lease_ms ? shorter(peer->lease_ms, shard->times.lease_ms) : shard->times.lease_ms;
+}
+
+/* A member that promises less than the primary's lease also times out sooner: reads stop when its promise ends. */
+static int64_t timeout_of(const struct shard *shard, const struct shard_peer *peer)
+{
+    int64_t lease_ms = lease_of(shard, peer);
+    return lease_ms < shard->times.lease_ms ? shorter(lease_ms, shard->times.silent_ms) : shard->times.silent_ms;
+}
+
+/* The next heartbeat must return before the lease of the last one ends, and a write before the member times out. A
+ * member of the set may miss that by half a heartbeat interval, which delays some reads by as much. */
+static int64_t round_trip_max_ms(const struct shard *shard, const struct shard_peer *peer)
+{
+    int64_t margin_ms = needed(shard, peer) ? SHARD_HEARTBEAT_MS / 2 : SHARD_HEARTBEAT_MS;
+    return shorter(lease_of(shard, peer), shard->times.silent_ms) - margin_ms;
+}
+
+/* One late heartbeat proves nothing: a member that was paused acknowledges a backlog of them. */
+static void measure_round_trip(const struct shard *shard, struct shard_peer *peer, int64_t now_ms)
+{
+    int64_t round_trip_ms = now_ms - peer->beat_ms;
+    if (round_trip_ms <= round_trip_max_ms(shard, peer)) {
+        peer->late_ms = 0;
+        return;
+    }
+    peer->round_trip_ms = round_trip_ms;
+    peer->late_ms = peer->late_ms ? peer->late_ms : now_ms;
+    if (!peer->is_slow && now_ms - peer->late_ms >= timeout_of(shard, peer)) {
+        bool is_relapse = peer->slow_ms && now_ms - peer->slow_ms < 2 * SHARD_HOLD_MS_MAX;
+        peer->hold_ms = is_relapse ? shorter(2 * peer->hold_ms, SHARD_HOLD_MS_MAX) : SHARD_HOLD_MS;
+        peer->is_slow = true;
+    }
+    if (peer->is_slow)
+        peer->slow_ms = now_ms;
+}
+
+static bool is_held_out(const struct shard_peer *peer, int64_t now_ms)
+{
+    return peer->is_slow && now_ms - peer->slow_ms < peer->hold_ms;
+}
+
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
-    return shard->begun && peer->incarnation && now_ms - peer->heard_ms < shard->times.silent_ms &&
-           peer->matched >= shard->begun && peer->matched + close_records(peer, now_ms) >= shard->tail.index;
+    return shard->begun && peer->incarnation && now_ms - peer->heard_ms < timeout_of(shard, peer) && !peer->late_ms &&
+           !is_held_out(peer, now_ms) && peer->matched >= shard->begun &&
+           peer->matched + close_records(peer, now_ms) >= shard->tail.index;
 }
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
@@ -162,6 +215,7 @@ static void begin(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
     shard->role = SHARD_LEADS;
     shard->epoch = shard->config.epoch;
     shard->begun = shard->committed = 0;
+    shard->last_beat_ms = 0;
     shard->peer_count = 0;
     for (uint32_t i = 0; i < shard->config.count; i++)
         if (shard->config.members[i].node != shard->node)
@@ -223,7 +277,7 @@ void shard_written(struct shard *shard, uint64_t index, uint64_t synced, int64_t
 static bool is_possible(const struct shard *shard, const struct shard_peer *heard, int64_t now_ms)
 {
     return heard->node && heard->node != shard->node && heard->incarnation && heard->matched <= shard->tail.index &&
-           heard->beat_ms >= 0 && heard->beat_ms <= now_ms;
+           heard->beat_ms >= 0 && heard->beat_ms <= now_ms && heard->lease_ms >= 0;
 }
 
 /* A new place, or that of a silent node which is no member. NULL: there is none. */
@@ -250,12 +304,21 @@ void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_
         return;
     if (heard->incarnation > peer->incarnation)
         *peer = (struct shard_peer){.node = heard->node, .incarnation = heard->incarnation, .beat_ms = NEVER_MS};
-    if (heard->matched > peer->matched || heard->matched == shard->tail.index)
-        note_progress(shard, peer, heard->matched,
-                      now_ms); /* else it answers, and cannot write: its disk may be full */
-    peer->matched = higher(peer->matched, heard->matched);
-    if (heard->beat_ms && heard->beat_ms > peer->beat_ms)
+    /* A member whose disk is full replies, and may receive the same bytes again and again. That is no progress. */
+    bool has_more = heard->matched > peer->matched ||
+                    (heard->matched == peer->matched && heard->partial_bytes > peer->partial_bytes);
+    if (has_more || heard->matched == shard->tail.index)
+        note_progress(shard, peer, heard->matched, now_ms);
+    if (has_more) {
+        peer->matched = heard->matched;
+        peer->partial_bytes = heard->partial_bytes;
+    }
+    if (heard->beat_ms && heard->beat_ms > peer->beat_ms) {
         peer->beat_ms = heard->beat_ms;
+        peer->lease_ms = heard->lease_ms;
+    }
+    if (heard->beat_ms)
+        measure_round_trip(shard, peer, now_ms);
     commit(shard, now_ms, todo);
 }
 
@@ -283,16 +346,32 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 
 int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms)
 {
+    int64_t stuck_ms = shard_scale_ms(&shard->times, SHARD_STUCK_MS);
     bool needs_any = false, hears_any = false;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = needed(shard, peer);
-        if (incarnation && (peer->incarnation > incarnation || now_ms - peer->heard_ms >= SHARD_STUCK_MS))
+        int64_t failed_ms = peer->is_slow && peer->late_ms ? shorter(peer->late_ms, peer->heard_ms) : peer->heard_ms;
+        if (incarnation && (peer->incarnation > incarnation || now_ms - failed_ms >= stuck_ms))
             return 0;
         needs_any |= incarnation != 0;
         hears_any |= now_ms - peer->heard_ms < shard->times.silent_ms;
     }
     return needs_any && !hears_any ? 0 : now_ms;
+}
+
+void shard_busy(struct shard *shard, int64_t now_ms) { shard->busy_until_ms = now_ms + shard->times.silent_ms; }
+
+int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret_round_trip_ms)
+{
+    for (uint32_t i = 0; shard->role == SHARD_LEADS && i < shard->peer_count; i++) {
+        const struct shard_peer *peer = &shard->peers[i];
+        if (peer->node != node || !peer->is_slow)
+            continue;
+        *ret_round_trip_ms = peer->round_trip_ms;
+        return peer->round_trip_ms + SHARD_HEARTBEAT_MS;
+    }
+    return 0;
 }
 
 bool shard_may_read(const struct shard *shard, int64_t now_ms)
@@ -303,7 +382,7 @@ bool shard_may_read(const struct shard *shard, int64_t now_ms)
         const struct shard_peer *peer = &shard->peers[i];
         uint64_t incarnation = needed(shard, peer);
         if (incarnation && (peer->incarnation != incarnation || peer->beat_ms == NEVER_MS ||
-                            now_ms - peer->beat_ms >= shard->times.lease_ms))
+                            now_ms - peer->beat_ms >= lease_of(shard, peer)))
             return false;
     }
     return true;
@@ -328,6 +407,17 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
 
 /* --- as a replica ------------------------------------------------------------------------------------------------ */
 
+/* A longer promise of an earlier run stays on disk until this one outlasts it. */
+static void promise_lease(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
+{
+    int64_t guard_ms = now_ms + guard_of(shard->times.lease_ms);
+    if (guard_ms < shard->guard_ms && shard->promised_lease_ms >= shard->times.lease_ms)
+        return;
+    shard->guard_ms = longer(shard->guard_ms, guard_ms);
+    todo->save |= shard->promised_lease_ms != shard->times.lease_ms;
+    shard->promised_lease_ms = shard->times.lease_ms;
+}
+
 bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo)
 {
     bool is_own = shard->role == SHARD_LEADS && epoch == shard->epoch; /* an epoch has one primary */
@@ -337,9 +427,22 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t n
         step_down(shard, todo);
     promise(shard, epoch, todo);
     shard->epoch = epoch;
+    shard->last_beat_ms = beat_ms;
+    shard->last_beat_recv_ms = now_ms;
     if (beat_ms)
-        shard->guard_ms = now_ms + guard_of(&shard->times);
+        promise_lease(shard, now_ms, todo);
     return true;
+}
+
+/* The heartbeat was sent before it arrived, and since then this clock has gained at most the drift on the primary's.
+ * One millisecond is subtracted because both readings of this clock are rounded down. */
+int64_t shard_extend_promise(struct shard *shard, int64_t now_ms)
+{
+    if (shard->role == SHARD_LEADS || !shard->last_beat_ms || shard->promised != shard->epoch)
+        return 0;
+    int64_t elapsed_ms = longer(now_ms - shard->last_beat_recv_ms - 1, 0);
+    shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(shard->times.lease_ms));
+    return shard->last_beat_ms + elapsed_ms * SHARD_DRIFT / (SHARD_DRIFT + 1);
 }
 
 void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced)
@@ -361,14 +464,22 @@ void shard_init(struct shard *shard, const struct shard_times *times, uint64_t n
                             .promised = promised,
                             .tail = tail,
                             .synced = synced,
-                            .guard_ms = now_ms + guard_of(times)};
+                            .guard_ms = now_ms + guard_of(times->lease_ms),
+                            .promised_lease_ms = times->lease_ms};
+}
+
+void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64_t now_ms)
+{
+    shard->promised_lease_ms = promised_lease_ms;
+    shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(promised_lease_ms));
 }
 
 bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_todo *todo)
 {
     if (epoch < shard->promised || epoch <= shard->epoch || !is_credible(shard, epoch) || shard->role == SHARD_WAITS)
         return false;
-    if (shard->role == SHARD_LEADS ? shard_may_read(shard, now_ms) : now_ms < shard->guard_ms)
+    if (shard->role == SHARD_LEADS ? shard_may_read(shard, now_ms) || now_ms < shard->busy_until_ms
+                                   : now_ms < shard->guard_ms)
         return false;
     promise(shard, epoch, todo);
     if (shard->role == SHARD_LEADS)
@@ -390,12 +501,14 @@ static bool with_member(struct shard_config *config, uint64_t node, uint64_t inc
 }
 
 /* Is it to go out of the set, or to come back? Then the configuration is asked for. */
-static bool reconsider(struct shard *shard, const struct shard_peer *peer, int64_t now_ms, struct shard_todo *todo)
+static bool reconsider(struct shard *shard, struct shard_peer *peer, int64_t now_ms, struct shard_todo *todo)
 {
     const struct shard_member *member = in_sync(&shard->config, peer->node);
     struct shard_config config = shard->config;
-    bool is_silent = now_ms - peer->heard_ms >= shard->times.silent_ms;
-    if (member && !is_silent && (!peer->incarnation || peer->incarnation == member->incarnation))
+    bool is_silent = now_ms - peer->heard_ms >= timeout_of(shard, peer);
+    if (member && !peer->late_ms)
+        peer->is_slow = false; /* it has recovered before it could be removed */
+    if (member && !is_silent && !peer->is_slow && (!peer->incarnation || peer->incarnation == member->incarnation))
         return false;
     if (member) {
         with_member(&config, peer->node, member->incarnation, false);
@@ -407,12 +520,29 @@ static bool reconsider(struct shard *shard, const struct shard_peer *peer, int64
                !with_member(&config, peer->node, peer->incarnation, true)) {
         return false;
     }
+    if (!member)
+        peer->is_slow = false;
     propose(shard, &config, now_ms, todo);
     return true;
 }
 
+/* While this process did not run, it neither sent heartbeats nor read acknowledgements. Leases are not extended. One
+ * tick of the gap counts, so that a primary whose every tick is late still removes a dead member. */
+static void discount_stall(struct shard *shard, int64_t now_ms)
+{
+    int64_t stall_ms = shard->tick_ms ? now_ms - shard->tick_ms - SHARD_TICK_MS : 0;
+    shard->tick_ms = now_ms;
+    for (uint32_t i = 0; stall_ms > SHARD_STALL_MS && i < shard->peer_count; i++) {
+        struct shard_peer *peer = &shard->peers[i];
+        peer->heard_ms = shorter(peer->heard_ms + stall_ms, now_ms);
+        if (peer->late_ms)
+            peer->late_ms = shorter(peer->late_ms + stall_ms, now_ms);
+    }
+}
+
 void shard_tick(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 {
+    discount_stall(shard, now_ms);
     if (shard->wanted.version) {
         if (now_ms - shard->wanted_ms >= SHARD_REPEAT_MS) {
             shard->wanted_ms = now_ms;

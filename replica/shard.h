@@ -25,6 +25,18 @@
  * anything is acknowledged without it. It is taken back when it has all that is committed, and the first record of this
  * epoch.
  *
+ * SLOW IS NOT DEAD. A member that receives or processes more bytes of a large record makes progress, although its log
+ * does not grow. While it cannot read heartbeats, it renews its promise by its own clock (shard_extend_promise). Time
+ * in which the primary itself did not run is not counted against any member.
+ *
+ * TOO FAR. A member whose heartbeats return too late to keep a lease alive is removed from the set, or not admitted,
+ * and follows without delaying any client. To prevent flapping, the limit for admission is stricter than that for
+ * removal, and a member that was late must meet it for a hold time, which doubles with each relapse.
+ *
+ * DIFFERENT SETTINGS. Each member promises its own lease_ms and reports it with every acknowledgement. The primary
+ * relies on the shorter of that and its own. The length is saved with the promised epoch, so a restart with a lower
+ * setting does not shorten a promise.
+ *
  * WHAT A CRASH DOES. A promise is on disk before it is answered. A process that was killed has lost nothing that it had
  * written. A machine that has restarted may have lost the end of its log, which cannot be told from a whole one: it
  * begins a new incarnation, and the set, which names incarnations, does not hold it any more.
@@ -45,18 +57,25 @@
 #include "kvcore/rpc/standing.h"
 
 enum {
-    SHARD_LEASE_MS = 300,
+    SHARD_LEASE_MS = 300, /* the default and the minimum: versions without the setting promise and rely on this */
     SHARD_SILENT_MS = 300,
+    SHARD_HEARTBEAT_MS = 60, /* the owner sends a heartbeat at least this often */
+    SHARD_STALL_MS = 100,    /* a longer gap between two ticks means that this process did not run */
+    SHARD_HOLD_MS = 1000,    /* the first hold time of a late member */
+    SHARD_HOLD_MS_MAX = 32000,
     SHARD_PARTED_MS = 50,
-    SHARD_STUCK_MS = 1000,
-    SHARD_DRIFT = 8,      /* one clock may gain an eighth on another */
-    SHARD_REPEAT_MS = 50, /* a change of the configuration that has no answer */
+    SHARD_STUCK_MS = 1000, /* with the default times; see shard_scale_ms */
+    SHARD_DRIFT = 8,       /* one clock may gain an eighth on another */
+    SHARD_REPEAT_MS = 50,  /* a change of the configuration that has no answer */
 };
 
-/* The same for all members of a shard. */
+/* The settings `primary-lease` and `replica-timeout`. Members may have different values. */
 struct shard_times {
     int64_t lease_ms, silent_ms;
 };
+
+/* Scales a timeout that suits the default times to these. The result is never less than `default_ms`. */
+int64_t shard_scale_ms(const struct shard_times *times, int64_t default_ms);
 
 /* What a primary knows of another member. */
 struct shard_peer {
@@ -65,6 +84,14 @@ struct shard_peer {
     int64_t beat_ms;            /* when the primary sent the last heartbeat that it has acknowledged */
     int64_t heard_ms;           /* when it last had more than before, or everything */
     int64_t near_ms;            /* out of the set: when it first came near the end of the log; 0: it has not */
+    int64_t lease_ms;           /* the lease that its promise covers; 0: the same as the primary's */
+    uint64_t partial_bytes;     /* bytes that it has received or processed since `matched` last rose */
+    /* The fields below are not part of an acknowledgement. */
+    int64_t round_trip_ms; /* the last one that was too long */
+    int64_t late_ms;       /* since when every round trip has been too long; 0: the last one was not */
+    int64_t slow_ms;       /* when it was last found too slow; 0: never */
+    int64_t hold_ms;       /* it is admitted only this long after slow_ms */
+    bool is_slow;          /* it was found too slow, and has not been admitted since */
 };
 
 struct shard {
@@ -81,6 +108,11 @@ struct shard {
     struct shard_config wanted; /* asked of the register, and without an answer; version 0: nothing */
     int64_t wanted_ms;          /* when it was asked for last */
     int64_t guard_ms;           /* no other epoch is promised before this time */
+    int64_t promised_lease_ms;  /* the longest lease that a promise may still cover; on disk, like `promised` */
+    int64_t last_beat_ms;       /* as a replica: the last heartbeat, by the primary's clock; 0: it asked for no lease */
+    int64_t last_beat_recv_ms;  /* when that heartbeat arrived */
+    int64_t tick_ms;            /* the last call of shard_tick; 0: none */
+    int64_t busy_until_ms;      /* as a primary: it promises no other epoch before this time (shard_busy) */
     struct shard_peer peers[SHARD_MEMBERS_MAX];
     uint32_t peer_count;
 };
@@ -98,6 +130,9 @@ struct shard_todo {
 /* A process has started: `promised`, the end of its log and what of it is synced are as the disk has them. */
 void shard_init(struct shard *shard, const struct shard_times *times, uint64_t node, uint64_t incarnation,
                 uint64_t promised, struct shard_place tail, uint64_t synced, int64_t now_ms);
+
+/* Call after shard_init with the promised_lease_ms that is on disk, if the setting may have changed. */
+void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64_t now_ms);
 
 /* The register has this value: it was read, or is the answer to a change. Older values change nothing. */
 void shard_configured(struct shard *shard, const struct shard_config *config, int64_t now_ms, struct shard_todo *todo);
@@ -126,6 +161,14 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo);
 /* What to send as the time of a heartbeat; 0: it asks for no lease. */
 int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms);
 
+/* The primary is in the middle of one long request, and sends heartbeats without reading the acknowledgements. Its
+ * lease may lapse, but it is alive, so it does not give up its epoch before it has had time to read them. */
+void shard_busy(struct shard *shard, int64_t now_ms);
+
+/* If this member is kept out of the set because its round trip is too long, returns the value of lease_ms and silent_ms
+ * that would admit it, and sets *ret_round_trip_ms. Otherwise returns 0. */
+int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret_round_trip_ms);
+
 /* Does the lease hold for a read that began before `now_ms`? The time is to be read from the clock after the request
  * has come. The answer also waits until shard->committed is not 0 and has reached the last change that the read saw. To
  * find nothing is to see a deletion. */
@@ -141,6 +184,9 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
  * shard->promised. Else the message is acknowledged once its records are written and `save` is done: up to its last
  * record, not to the end of this log, which may go on with records that the primary does not have. */
 bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo);
+/* The replica is in the middle of one large record and cannot read heartbeats. Renews its promise, and returns the
+ * heartbeat to acknowledge: a time that the primary's clock has certainly reached. 0: there is no promise to renew. */
+int64_t shard_extend_promise(struct shard *shard, int64_t now_ms);
 /* The log ends here now: the primary's records are written, or own ones were given up for them. */
 void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced);
 

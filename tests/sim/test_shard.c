@@ -44,6 +44,8 @@ static void each_rule_that_is_left_out_is_missed(void **state)
 
 enum { SELF = 1, OTHER = 2, THIRD = 3, START_MS = 1000, FIRST_INDEX = 11 };
 
+#define ACK(id, index, beat) (&(struct shard_peer){.node = id, .incarnation = 1, .matched = index, .beat_ms = beat})
+
 /* Member 1 is named the primary of epoch 1, whose first record it has yet to write. Member 2 is in sync. */
 static void start_primary(struct shard *shard)
 {
@@ -110,11 +112,11 @@ static void a_member_that_cannot_write_leaves_the_set(void **state)
     int64_t now_ms = START_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0, 0}, now_ms, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX);
     shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, now_ms, &todo);
     for (; !todo.propose && now_ms < START_MS + 2 * SHARD_SILENT_MS; now_ms += SHARD_TICK_MS) {
-        shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, now_ms, 0, 0}, now_ms, &todo);
+        shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
         shard_tick(&shard, now_ms, &todo);
     }
     assert_true(todo.propose);
@@ -136,7 +138,7 @@ static void a_member_that_has_parted_leaves_the_set_soon(void **state)
     shard_parted(&shard, OTHER, START_MS);
     shard_tick(&shard, late_ms - 1, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, late_ms - 1, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), late_ms - 1, &todo);
     shard_tick(&shard, late_ms, &todo); /* it was back in time */
     assert_false(todo.propose);
     shard_parted(&shard, OTHER, late_ms);
@@ -152,7 +154,7 @@ static void a_primary_without_a_record_of_its_epoch_asks_for_nothing(void **stat
     int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
     (void)state;
     start_primary(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo));
     shard_refused(&shard, 1, 5, START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
@@ -185,7 +187,7 @@ static void a_primary_syncs_before_it_is_alone(void **state)
     int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.sync);
     assert_false(todo.propose);
@@ -220,14 +222,14 @@ static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **st
     (void)state;
     begin_epoch(&shard);
     shard.config.members[shard.config.count++] = (struct shard_member){THIRD, 1, true};
-    shard_acknowledged(&shard, 1, &(struct shard_peer){THIRD, 1, FIRST_INDEX, late_ms - 1, 0, 0}, late_ms - 1, &todo);
+    shard_acknowledged(&shard, 1, ACK(THIRD, FIRST_INDEX, late_ms - 1), late_ms - 1, &todo);
     assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
     assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
     shard_init(&other, &times, OTHER, 1, 0, shard.tail, 0, START_MS);
     shard_configured(&other, &shard.config, START_MS, &todo);
     assert_true(shard_heeds(&other, 1, 0, late_ms, &todo));
     assert_true(shard_promise(&other, 2, late_ms, &todo));
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0, 0}, late_ms, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
     assert_false(shard_may_read(&shard, late_ms));
     assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms); /* the member is back */
 }
@@ -245,7 +247,7 @@ static void a_primary_that_hears_no_member_asks_for_no_lease(void **state)
     shard.config.members[1].in_sync = false; /* alone, it asks: a member that comes back needs a heartbeat */
     assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
     shard.config.members[1].in_sync = true;
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, 0, 0, 0}, late_ms, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
     assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
 }
 
@@ -293,13 +295,13 @@ static void who_hands_over_does_not_serve(void **state)
     struct shard_todo todo = {0};
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 0, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 0, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* that was another epoch's */
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     assert_true(shard_may_read(&shard, START_MS));
     shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX, START_MS, &todo);
     assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* it lacks a record */
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX + 1, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX + 1, START_MS), START_MS, &todo);
     assert_true(shard_hand_over(&shard, OTHER, START_MS, &todo));
     assert_true(todo.step_down);
     assert_false(shard_may_read(&shard, START_MS));
@@ -330,10 +332,10 @@ static void who_lacks_the_epochs_first_record_stays_out(void **state)
     (void)state;
     begin_epoch(&shard);
     shard.config.members[1].in_sync = false;
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX - 1, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){OTHER, 1, FIRST_INDEX, START_MS, 0, 0}, START_MS, &todo);
+    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_true(todo.propose);
 }
@@ -368,6 +370,250 @@ static void writers_wait_for_a_long_way_only_if_a_member_comes_no_nearer(void **
     assert_false(is_waited_for(&shard, 4000, now_ms + SHARD_SILENT_MS)); /* it was away, and begins anew */
 }
 
+/* A primary and its link to member 2. The register accepts every change at once. */
+struct link {
+    struct shard shard;
+    int64_t now_ms;
+    int64_t lease_ms;  /* that the member reports */
+    unsigned changes;  /* of the configuration */
+    int64_t lapsed_ms; /* time without a lease */
+};
+
+static void link_tick(struct link *link)
+{
+    struct shard_todo todo = {0};
+    shard_tick(&link->shard, link->now_ms, &todo);
+    if (todo.propose) {
+        struct shard_config config = link->shard.wanted;
+        shard_configured(&link->shard, &config, link->now_ms, &todo);
+        link->changes++;
+    }
+    link->lapsed_ms += shard_may_read(&link->shard, link->now_ms) ? 0 : SHARD_TICK_MS;
+    link->now_ms += SHARD_TICK_MS;
+}
+
+static void link_ack(struct link *link, struct shard_peer *ack)
+{
+    struct shard_todo todo = {0};
+    ack->lease_ms = link->lease_ms;
+    shard_acknowledged(&link->shard, 1, ack, link->now_ms, &todo);
+}
+
+/* The member has every record, and acknowledges each heartbeat after `round_trip_ms`. */
+static void link_run(struct link *link, int64_t round_trip_ms, int64_t duration_ms)
+{
+    for (int64_t ms = 0; ms < duration_ms; ms += SHARD_TICK_MS) {
+        if (ms % SHARD_HEARTBEAT_MS == 0)
+            link_ack(link, ACK(OTHER, link->shard.tail.index, link->now_ms - round_trip_ms));
+        link_tick(link);
+    }
+}
+
+static void link_write(struct link *link)
+{
+    struct shard_todo todo = {0};
+    uint64_t index = link->shard.tail.index + 1;
+    shard_written(&link->shard, index, index, link->now_ms, &todo);
+}
+
+static void link_init(struct link *link)
+{
+    *link = (struct link){.now_ms = START_MS};
+    begin_epoch(&link->shard);
+    link_write(link);
+}
+
+static bool link_is_in_sync(const struct link *link) { return link->shard.config.members[1].in_sync; }
+
+static void a_far_member_leaves_the_set_and_delays_no_write(void **state)
+{
+    struct link link;
+    int64_t round_trip_ms;
+    (void)state;
+    link_init(&link);
+    link_run(&link, 340, 10000);
+    assert_false(link_is_in_sync(&link));
+    assert_int_equal(link.changes, 1);
+    assert_in_range(link.lapsed_ms, 1, SHARD_SILENT_MS + SHARD_HEARTBEAT_MS);
+    link_write(&link);
+    assert_int_equal(link.shard.committed, link.shard.tail.index);
+    assert_int_equal(shard_required_ms(&link.shard, OTHER, &round_trip_ms), 400);
+    assert_int_equal(round_trip_ms, 340);
+}
+
+static void a_far_member_is_admitted_only_if_all_times_allow_it(void **state)
+{
+    const struct {
+        struct shard_times primary;
+        int64_t member_lease_ms;
+        bool is_admitted;
+    } cases[] = {{{400, 400}, 400, true}, {{300, 400}, 400, false}, {{400, 300}, 400, false}, {{400, 400}, 300, false}};
+    struct link link;
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        link_init(&link);
+        link.shard.config.members[1].in_sync = false;
+        link.shard.times = cases[i].primary;
+        link.lease_ms = cases[i].member_lease_ms;
+        link_run(&link, 340, 5000);
+        assert_int_equal(link.changes, cases[i].is_admitted);
+        assert_int_equal(link.lapsed_ms, 0);
+    }
+}
+
+static void a_round_trip_near_the_limit_does_not_flap(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    for (int i = 0; i < 10; i++)
+        link_run(&link, i % 2 ? 230 : 260, 3000);
+    assert_int_equal(link.changes, 0);
+    for (int i = 0; i < 10; i++)
+        link_run(&link, i % 2 ? 250 : 290, 3000);
+    assert_int_equal(link.changes, 1);
+}
+
+static void a_member_that_relapses_is_held_out_for_longer(void **state)
+{
+    struct link link;
+    int64_t round_trip_ms;
+    (void)state;
+    link_init(&link);
+    for (int i = 0; i < 50; i++) {
+        link_run(&link, 400, 900);
+        link_run(&link, 10, 3000);
+    }
+    assert_int_equal(link.changes, 5); /* it was back after the hold times of 1 s and 2 s */
+    link_run(&link, 10, 1200);
+    assert_true(link_is_in_sync(&link));
+    assert_int_equal(shard_required_ms(&link.shard, OTHER, &round_trip_ms), 0);
+}
+
+/* The register is unreachable. Its heartbeats would prevent a failover, although it cannot serve. */
+static void a_primary_that_cannot_remove_a_far_member_asks_for_no_lease(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    for (; link.now_ms < START_MS + SHARD_STUCK_MS; link.now_ms += SHARD_TICK_MS) {
+        assert_int_equal(shard_beat_ms(&link.shard, link.now_ms), link.now_ms);
+        link_ack(&link, ACK(OTHER, link.shard.tail.index, link.now_ms - 400));
+    }
+    assert_int_equal(shard_beat_ms(&link.shard, link.now_ms), 0);
+}
+
+static void a_member_that_was_paused_is_admitted_at_once(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    while (link.now_ms < START_MS + 2000)
+        link_tick(&link);
+    assert_false(link_is_in_sync(&link));
+    for (int64_t beat_ms = START_MS; beat_ms < link.now_ms; beat_ms += SHARD_HEARTBEAT_MS)
+        link_ack(&link, ACK(OTHER, link.shard.tail.index, beat_ms));
+    link_tick(&link);
+    assert_true(link_is_in_sync(&link));
+}
+
+static void the_lease_is_no_longer_than_the_members_promise(void **state)
+{
+    struct link link;
+    (void)state;
+    link_init(&link);
+    link.shard.times = (struct shard_times){2000, 2000};
+    link.lease_ms = SHARD_LEASE_MS;
+    link_ack(&link, ACK(OTHER, link.shard.tail.index, START_MS));
+    assert_true(shard_may_read(&link.shard, START_MS + SHARD_LEASE_MS - 1));
+    assert_false(shard_may_read(&link.shard, START_MS + SHARD_LEASE_MS));
+    while (link.now_ms <= START_MS + SHARD_LEASE_MS)
+        link_tick(&link);
+    assert_false(link_is_in_sync(&link));
+}
+
+static void start_replica(struct shard *shard, int64_t lease_ms, int64_t saved_lease_ms)
+{
+    const struct shard_config config = {
+        .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
+    struct shard_todo todo = {0};
+    shard_init(shard, &(struct shard_times){lease_ms, lease_ms}, OTHER, 1, 1, (struct shard_place){1, 1}, 1, START_MS);
+    shard_restore_promise(shard, saved_lease_ms, START_MS);
+    shard_configured(shard, &config, START_MS, &todo);
+}
+
+static void a_promise_outlasts_a_restart_with_a_shorter_lease(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    (void)state;
+    start_replica(&shard, 2000, SHARD_LEASE_MS);
+    assert_true(shard_heeds(&shard, 1, 1, START_MS, &todo));
+    assert_true(todo.save);
+    start_replica(&shard, SHARD_LEASE_MS, shard.promised_lease_ms);
+    todo = (struct shard_todo){0};
+    assert_true(shard_heeds(&shard, 1, 1, START_MS, &todo));
+    assert_false(todo.save);
+    assert_false(shard_promise(&shard, 2, START_MS + 2000, &todo));
+    assert_true(shard_heeds(&shard, 1, 1, START_MS + 2000, &todo));
+    assert_true(todo.save);
+    assert_int_equal(shard.promised_lease_ms, SHARD_LEASE_MS);
+}
+
+static void new_bytes_of_a_large_record_are_progress(void **state)
+{
+    struct link link;
+    struct shard_peer ack = *ACK(OTHER, FIRST_INDEX, 0);
+    (void)state;
+    link_init(&link);
+    for (; link.now_ms < START_MS + 5000; link_tick(&link)) {
+        ack.beat_ms = link.now_ms;
+        ack.partial_bytes += 1000;
+        link_ack(&link, &ack);
+    }
+    assert_int_equal(link.changes, 0);
+    assert_int_equal(link.lapsed_ms, 0);
+    /* It could not write the record, and receives the same bytes again. */
+    for (ack.partial_bytes = 0; link.now_ms < START_MS + 5000 + SHARD_SILENT_MS; link_tick(&link)) {
+        ack.beat_ms = link.now_ms;
+        ack.partial_bytes += 1000;
+        link_ack(&link, &ack);
+    }
+    assert_false(link_is_in_sync(&link));
+}
+
+static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state)
+{
+    struct shard shard;
+    struct shard_todo todo = {0};
+    (void)state;
+    start_replica(&shard, SHARD_LEASE_MS, SHARD_LEASE_MS);
+    assert_int_equal(shard_extend_promise(&shard, START_MS), 0);
+    assert_true(shard_heeds(&shard, 1, 50000, START_MS, &todo));
+    assert_in_range(shard_extend_promise(&shard, START_MS + 900), 50790, 50800);
+    assert_false(shard_promise(&shard, 2, START_MS + 900 + SHARD_LEASE_MS, &todo));
+    assert_true(shard_promise(&shard, 2, START_MS + 2000, &todo));
+    assert_int_equal(shard_extend_promise(&shard, START_MS + 2000), 0);
+}
+
+static void a_primary_does_not_count_its_own_stall_against_members(void **state)
+{
+    struct link link;
+    struct shard_todo todo = {0};
+    (void)state;
+    link_init(&link);
+    link_run(&link, 0, 600);
+    link.now_ms += 1000;
+    shard_busy(&link.shard, link.now_ms);
+    assert_false(shard_may_read(&link.shard, link.now_ms));
+    assert_false(shard_promise(&link.shard, 2, link.now_ms, &todo));
+    link_tick(&link);
+    assert_true(link_is_in_sync(&link));
+    for (int i = 0; i < SHARD_SILENT_MS / SHARD_TICK_MS; i++, link.now_ms += 1000)
+        link_tick(&link);
+    assert_false(link_is_in_sync(&link));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -389,6 +635,17 @@ int main(void)
         cmocka_unit_test(a_primary_without_any_replica_so_far_syncs_when_it_likes),
         cmocka_unit_test(who_lacks_the_epochs_first_record_stays_out),
         cmocka_unit_test(writers_wait_for_a_long_way_only_if_a_member_comes_no_nearer),
+        cmocka_unit_test(a_far_member_leaves_the_set_and_delays_no_write),
+        cmocka_unit_test(a_far_member_is_admitted_only_if_all_times_allow_it),
+        cmocka_unit_test(a_round_trip_near_the_limit_does_not_flap),
+        cmocka_unit_test(a_member_that_relapses_is_held_out_for_longer),
+        cmocka_unit_test(a_primary_that_cannot_remove_a_far_member_asks_for_no_lease),
+        cmocka_unit_test(a_member_that_was_paused_is_admitted_at_once),
+        cmocka_unit_test(the_lease_is_no_longer_than_the_members_promise),
+        cmocka_unit_test(a_promise_outlasts_a_restart_with_a_shorter_lease),
+        cmocka_unit_test(new_bytes_of_a_large_record_are_progress),
+        cmocka_unit_test(a_busy_replica_extends_its_promise_by_the_slowest_clock),
+        cmocka_unit_test(a_primary_does_not_count_its_own_stall_against_members),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
