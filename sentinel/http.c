@@ -1,14 +1,19 @@
 /* libcurl says which sockets and which timeout it waits for, and the loop tells it when they are due. What arrives is
- * only collected inside libcurl's callbacks. Owners hear of it afterwards, when they may start and cancel requests. */
+ * only collected inside libcurl's callbacks. Owners hear of it afterwards, when they may start and cancel requests.
+ *
+ * libcurl would start a thread for each request that needs a name lookup, and could wait for it on cancellation. So a
+ * request that finds no connection to reuse is aborted, and restarted with the addresses from resolver.h. */
 #include "sentinel/http.h"
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/credential.h"
+#include "kvcore/rpc/resolver.h"
 
 #include <curl/curl.h>
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 
 struct http_request {
     struct http *http;
@@ -16,6 +21,10 @@ struct http_request {
     struct http_post post;
     CURL *easy;
     struct curl_slist *headers;
+    char *host, *port;               /* of the URL; libcurl's memory */
+    struct curl_slist *cache_update; /* for CURLOPT_RESOLVE */
+    struct resolver_request *lookup; /* NULL: none is in flight */
+    bool needs_lookup;
     struct buf answer;
     size_t searched; /* so many bytes of the answer hold no line end */
 };
@@ -47,6 +56,10 @@ static void detach(struct http_request *request)
     curl_multi_remove_handle(request->http->multi, request->easy);
     curl_easy_cleanup(request->easy);
     curl_slist_free_all(request->headers);
+    curl_slist_free_all(request->cache_update);
+    curl_free(request->host);
+    curl_free(request->port);
+    resolver_cancel(request->lookup);
 }
 
 void http_cancel(struct http_request *request)
@@ -82,6 +95,58 @@ static bool tell_line(struct http *http)
     return false;
 }
 
+static void finish(struct http_request *request, int status, const char *errmsg)
+{
+    detach(request);
+    request->post.on_done(request->post.user, status, buf_bytes(&request->answer), errmsg);
+    buf_close(&request->answer);
+    free(request);
+}
+
+/* When the request starts, libcurl's DNS cache gets these addresses for its host. NULL: the cache entry is removed, so
+ * that a new connection needs a new lookup. */
+static bool set_addresses(struct http_request *request, const struct resolver_result *found)
+{
+    struct buf entry = {0};
+    char host[INET6_ADDRSTRLEN];
+    int rc = buf_printf(&entry, "%s%s:%s", found ? "" : "-", request->host, request->port);
+    for (unsigned i = 0; rc == 0 && found && i < found->count; i++) {
+        socket_address_host(&found->addresses[i], host);
+        rc = buf_printf(&entry, strchr(host, ':') ? "%c[%s]" : "%c%s", i ? ',' : ':', host);
+    }
+    curl_slist_free_all(request->cache_update);
+    request->cache_update = rc == 0 && buf_append(&entry, "", 1) == 0 ? curl_slist_append(NULL, entry.data) : NULL;
+    buf_close(&entry);
+    return curl_easy_setopt(request->easy, CURLOPT_RESOLVE, request->cache_update) == CURLE_OK && request->cache_update;
+}
+
+static void on_resolved(void *user, const struct resolver_result *found)
+{
+    struct http_request *request = user;
+    request->lookup = NULL;
+    if (found->error)
+        finish(request, 0, curl_easy_strerror(CURLE_COULDNT_RESOLVE_HOST));
+    else if (!set_addresses(request, found) || curl_multi_add_handle(request->http->multi, request->easy) != CURLM_OK)
+        finish(request, 0, curl_easy_strerror(CURLE_OUT_OF_MEMORY));
+}
+
+/* libcurl is about to look up the host. A result other than 0 aborts the transfer. */
+static int on_lookup_wanted(void *resolver, void *reserved, void *user)
+{
+    struct http_request *request = user;
+    (void)resolver, (void)reserved;
+    request->needs_lookup = true;
+    return 1;
+}
+
+static void start_lookup(struct http_request *request)
+{
+    request->needs_lookup = false;
+    curl_multi_remove_handle(request->http->multi, request->easy);
+    if (resolver_start(request->http->timer.loop, request->host, 0, on_resolved, request, &request->lookup) < 0)
+        finish(request, 0, curl_easy_strerror(CURLE_OUT_OF_MEMORY));
+}
+
 /* Ends one request that libcurl is done with. False: there is none. */
 static bool tell_end(struct http *http)
 {
@@ -92,19 +157,20 @@ static bool tell_end(struct http *http)
     struct http_request *request = http->requests;
     while (request->easy != message->easy_handle)
         request = request->next;
+    if (request->needs_lookup) {
+        start_lookup(request);
+        return true;
+    }
     CURLcode result = message->data.result;
     long status = 0, os_error = 0;
     if (result == CURLE_OK)
         curl_easy_getinfo(request->easy, CURLINFO_RESPONSE_CODE, &status);
     if (result == CURLE_COULDNT_CONNECT)
         curl_easy_getinfo(request->easy, CURLINFO_OS_ERRNO, &os_error);
-    detach(request);
     const char *why = os_error                      ? uv_strerror(-(int)os_error)
                       : result == CURLE_WRITE_ERROR ? "the answer is too long"
                                                     : curl_easy_strerror(result);
-    request->post.on_done(request->post.user, (int)status, buf_bytes(&request->answer), why);
-    buf_close(&request->answer);
-    free(request);
+    finish(request, (int)status, why);
     return true;
 }
 
@@ -212,6 +278,24 @@ static bool configure_tls(CURL *easy, const struct tls_settings *tls)
            set_file(easy, CURLOPT_SSLKEY, has_other ? tls->client_key : tls->key);
 }
 
+/* A numeric host is left to libcurl, which converts it without a thread. So is a URL that it will reject. */
+static bool configure_lookup(struct http_request *request)
+{
+    struct resolver_result numeric;
+    CURLU *url = curl_url();
+    if (!url)
+        return false;
+    bool is_valid = curl_url_set(url, CURLUPART_URL, request->post.url, 0) == CURLUE_OK &&
+                    curl_url_get(url, CURLUPART_HOST, &request->host, 0) == CURLUE_OK &&
+                    curl_url_get(url, CURLUPART_PORT, &request->port, CURLU_DEFAULT_PORT) == CURLUE_OK;
+    curl_url_cleanup(url);
+    if (!is_valid || request->host[0] == '[' || resolver_parse_numeric(request->host, 0, &numeric))
+        return true;
+    curl_easy_setopt(request->easy, CURLOPT_RESOLVER_START_FUNCTION, on_lookup_wanted);
+    curl_easy_setopt(request->easy, CURLOPT_RESOLVER_START_DATA, request);
+    return set_addresses(request, NULL);
+}
+
 static bool configure(struct http_request *request)
 {
     CURL *easy = request->easy;
@@ -229,11 +313,8 @@ static bool configure(struct http_request *request)
     curl_easy_setopt(easy, CURLOPT_DNS_CACHE_TIMEOUT, 0L);
     /* With HTTP/2 a cancelled request would leave its dead connection to the next one. */
     curl_easy_setopt(easy, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
-#if LIBCURL_VERSION_NUM >= 0x075700
-    /* Otherwise cancelling a request blocks until its name has been looked up. */
-    curl_easy_setopt(easy, CURLOPT_QUICK_EXIT, 1L);
-#endif
-    return configure_tls(easy, request->http->tls) && curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
+    return configure_lookup(request) && configure_tls(easy, request->http->tls) &&
+           curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
            curl_easy_setopt(easy, CURLOPT_URL, post->url) == CURLE_OK;
 }
 
