@@ -1,9 +1,7 @@
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/socket_path.h"
 #include "kvcore/client/uplink_parts.h"
 
-#include <netdb.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +16,6 @@ enum {
     STAND_BY_MS = 150,   /* the longest rest if a new primary would wait for this client */
     KEPT_MS = 500,       /* for so long a connection with TLS is asked again after it has answered MOVED */
     RETRANSMITS_MAX = 4, /* of one packet, which takes 3 s on a local network */
-    HOST_LINES_MAX = 16, /* addresses of one name that are tried */
 };
 
 /* --- when, and how attempts end --------------------------------------------------------------------------- */
@@ -55,9 +52,16 @@ static int64_t rest_ms(const struct uplink *uplink, struct client_node *node)
     return backoff_take(node);
 }
 
+static void cancel_lookup(struct client_node *node)
+{
+    resolver_cancel(node->lookup);
+    node->lookup = NULL;
+}
+
 /* An attempt at the node has failed. */
 static void node_rest(const struct uplink *uplink, struct client_node *node)
 {
+    cancel_lookup(node);
     node->trying = false;
     node->failed = true;
     node->due_ms = uplink_now_ms(uplink) + rest_ms(uplink, node);
@@ -84,6 +88,7 @@ void attempts_stop(struct uplink *uplink, const struct line *but)
     }
     TAILQ_FOREACH(node, &uplink->nodes.list, list)
         if (!but || node != but->node) {
+            cancel_lookup(node);
             node->trying = node->failed = false;
             node->due_ms = INT64_MAX;
         }
@@ -129,11 +134,13 @@ void line_drop(struct line *line, int code)
         uplink->chosen = NULL;
         attempts_resume(uplink);
     }
+    dialer_cancel(&line->dialer);
     conn_close(&line->conn, code);
 }
 
-void attempt_cancel(struct uplink *uplink, const struct client_node *node, int code)
+void attempt_cancel(struct uplink *uplink, struct client_node *node, int code)
 {
+    cancel_lookup(node);
     kept_drop(uplink, node);
     for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
         next = TAILQ_NEXT(line, list);
@@ -156,10 +163,10 @@ static void blame(struct client_node *node, int code, bool refused, const char *
 
 /* An address of the node has failed. Whatever the reason (no such socket, no permission, no route), the code is
  * -ECONNREFUSED: a caller would take -ENOENT for a missing key. */
-static void address_failed(struct uplink *uplink, struct client_node *node, int status)
+static void address_failed(struct uplink *uplink, struct client_node *node, int status, const char *errmsg)
 {
     uplink->forbidden = uplink->address.kind == ADDRESS_UNIX && status == -EACCES;
-    blame(node, -ECONNREFUSED, false, status == KV_TLS ? error_text(status) : uv_strerror(status));
+    blame(node, -ECONNREFUSED, false, errmsg ? errmsg : uv_strerror(status));
 }
 
 /* One of the node's connections is gone: the attempt fails with the last. */
@@ -205,6 +212,13 @@ void attempt_renew(struct uplink *uplink, struct client_node *node)
     node->trying = false;
 }
 
+static void node_recheck(struct uplink *uplink, struct client_node *node, const struct resolver_result *found);
+
+static bool is_serving(const struct uplink *uplink, const struct client_node *node)
+{
+    return uplink->up && uplink->up->node == node;
+}
+
 void attempt_too_slow(struct uplink *uplink, struct client_node *node)
 {
     static const char *const waited_for[] = {"no answer to the connection request",
@@ -213,6 +227,10 @@ void attempt_too_slow(struct uplink *uplink, struct client_node *node)
     const char *what = "no answer from the name service";
     char why[128];
     const struct line *line;
+    if (is_serving(uplink, node)) { /* only the lookup has timed out, which is no reason to drop the connection */
+        node_recheck(uplink, node, &(struct resolver_result){0});
+        return;
+    }
     if (node->lines)
         what = waited_for[0];
     TAILQ_FOREACH(line, &uplink->lines, list)
@@ -277,24 +295,18 @@ static int line_greet_first(struct line *line)
     return line_greet(line, uplink->wants_session && may_begin_session(line), uplink->serves == UPLINK_READER);
 }
 
-static void on_connect(uv_connect_t *connect, int status)
+static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
-    struct line *line = connect->data;
+    struct line *line = conn->owner;
     struct uplink *uplink = line->uplink;
     struct client_node *node = line->node;
-    if (!node)
-        return;
-    if (status == 0 && node->at.host[0])
-        conn_set_peer_timeout(&line->conn);
     if (status == 0)
-        status = conn_use_tls(&line->conn, uplink->address.login.tls, node->at.host);
-    if (status == 0)
-        status = conn_start(&line->conn);
+        conn_set_peer_timeout(conn);
     if (status == 0)
         status = line_greet_first(line);
     if (status == 0)
         return;
-    address_failed(uplink, node, status);
+    address_failed(uplink, node, status, errmsg);
     line_drop(line, -ECONNREFUSED);
     line_ended(uplink, node);
     uplink_settle(uplink);
@@ -312,7 +324,6 @@ static int line_new(struct uplink *uplink, struct client_node *node, struct line
     }
     line->conn.reads_always = true;
     line->uplink = uplink;
-    line->connect.data = line;
     line->node = node;
     node->lines++;
     TAILQ_INSERT_TAIL(&uplink->lines, line, list);
@@ -322,38 +333,28 @@ static int line_new(struct uplink *uplink, struct client_node *node, struct line
 }
 
 /* Connects to one address of the node; NULL: to the Unix socket. */
-static void line_connect(struct uplink *uplink, struct client_node *node, const struct sockaddr *address)
+static void line_connect(struct uplink *uplink, struct client_node *node, const union socket_address *address)
 {
-    struct line *line;
-    struct socket_path path;
+    const struct dial_target target = {.path = address ? NULL : uplink->address.path,
+                                       .host = node->at.host,
+                                       .address = address,
+                                       .tls = uplink->address.login.tls};
+    struct line *line = NULL;
     int rc = line_new(uplink, node, &line);
-    if (rc < 0) {
-        address_failed(uplink, node, rc);
-        return;
-    }
-    if (address) {
-        rc = uv_tcp_connect(&line->connect, &line->conn.tcp, address, on_connect);
-    } else if ((rc = socket_path_open(&path, uplink->address.path)) == 0) {
-        uv_pipe_connect(&line->connect, &line->conn.pipe, path.text, on_connect);
-        socket_path_close(&path); /* connect(2) to a Unix socket has finished when uv_pipe_connect returns */
-    }
-    if (rc < 0) {
-        address_failed(uplink, node, rc);
+    if (rc == 0)
+        rc = dialer_start(&line->dialer, &line->conn, &target, on_dialed);
+    if (rc < 0)
+        address_failed(uplink, node, rc, NULL);
+    if (rc < 0 && line)
         line_drop(line, -ECONNREFUSED);
-    }
 }
 
-/* Is the connection's peer at none of these addresses? */
-static bool has_moved(const struct line *line, const struct addrinfo *found)
+/* Is the connection's peer at none of these addresses? A failed lookup is no evidence that it has moved. */
+static bool has_moved(const struct line *line, const struct resolver_result *found)
 {
-    struct sockaddr_storage peer;
-    int bytes = sizeof peer;
-    if (uv_tcp_getpeername(&line->conn.tcp, (struct sockaddr *)&peer, &bytes) < 0)
-        return false;
-    for (; found; found = found->ai_next)
-        if (found->ai_addrlen == (socklen_t)bytes && memcmp(found->ai_addr, &peer, (size_t)bytes) == 0)
-            return false;
-    return true;
+    union socket_address peer;
+    return found->count && socket_address_of_peer(&line->conn.handle, &peer) == 0 &&
+           !resolver_result_contains(found, &peer);
 }
 
 /* Has the peer's kernel acknowledged nothing for seconds? That of a slow or stopped process does acknowledge. */
@@ -369,7 +370,7 @@ static bool is_cut_off(const struct line *line)
 /* The node that serves us is silent, and may still be the primary. If it is only slow, a second connection gains
  * nothing. A new one is made if the node has moved, or if the way was cut: TCP would notice too late that it is open
  * again. */
-static void node_recheck(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
+static void node_recheck(struct uplink *uplink, struct client_node *node, const struct resolver_result *found)
 {
     node_rest(uplink, node);
     if (has_moved(uplink->up, found))
@@ -379,9 +380,9 @@ static void node_recheck(struct uplink *uplink, struct client_node *node, const 
 }
 
 /* Asks on a connection to this address that was kept. False: there is none. */
-static bool line_reuse(struct uplink *uplink, struct client_node *node, const struct addrinfo *address)
+static bool line_reuse(struct uplink *uplink, struct client_node *node, const union socket_address *address)
 {
-    const struct addrinfo only = {.ai_addr = address->ai_addr, .ai_addrlen = address->ai_addrlen};
+    const struct resolver_result only = {.count = 1, .addresses = {*address}};
     struct line *line;
     TAILQ_FOREACH(line, &uplink->kept, list)
         if (line->node == node && uplink_now_ms(uplink) < line->kept_until_ms && !line->conn.closing &&
@@ -399,38 +400,32 @@ static bool line_reuse(struct uplink *uplink, struct client_node *node, const st
     return rc == 0;
 }
 
-/* A name may have many addresses, for example those of all nodes. */
-static void node_connect(struct uplink *uplink, struct client_node *node, const struct addrinfo *found)
+/* A name may stand for several nodes, of which only one is the primary. So each address gets a connection. */
+static void node_connect(struct uplink *uplink, struct client_node *node, const struct resolver_result *found)
 {
-    if (uplink->up && uplink->up->node == node) {
+    char errmsg[ERROR_TEXT_BYTES];
+    if (is_serving(uplink, node)) {
         node_recheck(uplink, node, found);
         return;
     }
-    for (unsigned count = 0; found && count < HOST_LINES_MAX; found = found->ai_next, count++)
-        if (!line_reuse(uplink, node, found))
-            line_connect(uplink, node, found->ai_addr);
+    if (found->error) {
+        snprintf(errmsg, sizeof errmsg, DIALER_UNRESOLVED_FORMAT, found->error);
+        blame(node, -ECONNREFUSED, false, errmsg);
+    }
+    for (unsigned i = 0; i < found->count; i++)
+        if (!line_reuse(uplink, node, &found->addresses[i]))
+            line_connect(uplink, node, &found->addresses[i]);
     kept_drop(uplink, node);
     line_ended(uplink, node);
 }
 
-static void on_resolved(uv_getaddrinfo_t *resolver, int status, struct addrinfo *found)
+static void on_resolved(void *user, const struct resolver_result *found)
 {
-    struct client_node *node = resolver->data;
+    struct client_node *node = user;
     struct uplink *uplink = node->uplink;
-    char why[160];
-    node->resolving = false;
-    if (node->forgotten) {
-        free(node);
-    } else if (node->trying && status < 0) {
-        snprintf(why, sizeof why, "the host name cannot be resolved: %s", uv_strerror(status));
-        blame(node, -ECONNREFUSED, false, why);
-        node_rest(uplink, node);
-    } else if (node->trying) {
-        node_connect(uplink, node, found);
-    }
-    uv_freeaddrinfo(found);
+    node->lookup = NULL;
+    node_connect(uplink, node, found);
     uplink_settle(uplink);
-    uplink_closed(uplink);
 }
 
 void attempt_begin(struct uplink *uplink, struct client_node *node)
@@ -443,28 +438,15 @@ void attempt_begin(struct uplink *uplink, struct client_node *node)
         line_ended(uplink, node);
         return;
     }
-    /* The name service may still be working on the question of the last attempt. Its answer will serve this attempt
-     * too. */
-    if (node->resolving)
-        return;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST}, *found;
-    char port[16];
-    snprintf(port, sizeof port, "%d", node->at.port);
-    /* A numeric address is converted here, without the name service and a thread that waits for it. */
-    if (getaddrinfo(node->at.host, port, &hints, &found) == 0) {
-        node_connect(uplink, node, found);
-        freeaddrinfo(found);
+    struct resolver_result numeric;
+    if (resolver_parse_numeric(node->at.host, node->at.port, &numeric)) {
+        node_connect(uplink, node, &numeric);
         return;
     }
-    hints.ai_flags = AI_NUMERICSERV;
     node->uplink = uplink;
-    node->resolver.data = node;
-    int rc = uv_getaddrinfo(uplink->loop, &node->resolver, on_resolved, node->at.host, port, &hints);
+    int rc = resolver_start(uplink->loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     if (rc < 0) {
-        address_failed(uplink, node, rc);
+        address_failed(uplink, node, rc, NULL);
         node_rest(uplink, node);
-        return;
     }
-    node->resolving = true;
-    uplink_opened(uplink);
 }

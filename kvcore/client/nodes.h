@@ -21,6 +21,7 @@
 /* Given nodes, members, and as many again that others name. */
 #define NODES_MAX (3 * ADDRESS_NODES_MAX)
 
+struct resolver_request;
 struct uplink;
 
 enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_NAMED };
@@ -53,10 +54,9 @@ struct client_node {
     char why[ERROR_TEXT_BYTES]; /* "connection refused" */
     /* What the node has said since the client was last served: */
     enum node_standing standing;
-    /* The question to the name service. It may outlast the attempt, and even the node's place in the list. */
+    /* The name lookup of the current attempt: */
     struct uplink *uplink;
-    uv_getaddrinfo_t resolver;
-    bool resolving, forgotten;
+    struct resolver_request *lookup; /* NULL: none is in flight */
 };
 
 TAILQ_HEAD(node_list, client_node);

@@ -1,20 +1,18 @@
 /* A struct peer is one connection with its calls. It is never made again: the next call finds none, and makes another.
  *
- *   resolving ──> dialing each address ──> up ──> retired: takes no calls ──> ended
- *       └───────────────┴───── failure ─────┴────────────────────────────────────^
+ *   dialing ──> up ──> retired: takes no calls ──> ended
+ *      └─────────┴───────────── failure ─────────────^
  */
 #include "kvcore/client/peers.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/hello.h"
 #include "kvcore/rpc/address.h"
+#include "kvcore/rpc/dialer.h"
 #include "kvcore/rpc/member_address.h"
 
-#include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-enum { DIALS_MAX = 16 }; /* addresses of one name that are tried */
 
 struct call {
     TAILQ_ENTRY(call) list;
@@ -26,28 +24,19 @@ struct call {
     void *user;
 };
 
-/* A connection to one of the peer's addresses. */
-struct dial {
-    struct conn conn;
-    uv_connect_t connect;
-    struct peer *peer;
-    LIST_ENTRY(dial) list;
-};
-
 struct peer {
     struct peers *peers;
     TAILQ_ENTRY(peer) list; /* until it has ended */
-    char address[MEMBER_ADDRESS_BYTES], host[256], port[16];
-    LIST_HEAD(, dial) dials;
-    struct dial *up;
-    struct buf early; /* requests from before it was up */
+    char address[MEMBER_ADDRESS_BYTES];
+    struct address_node at;
+    struct dialer dialer;
+    struct conn conn;
     TAILQ_HEAD(, call) calls;
     uint32_t call_count, last_id;
     uint64_t heard; /* number of messages */
-    uv_getaddrinfo_t resolver;
     uv_timer_t timer;
-    unsigned parts; /* the timer, the resolver and each dial, while libuv uses them */
-    bool begun, resolving, retired, ended;
+    unsigned parts; /* the timer and the connection, while libuv uses them */
+    bool begun, retired, ended;
 };
 
 /* --- the end ------------------------------------------------------------------------------------------------------ */
@@ -65,7 +54,6 @@ static void release(struct peer *peer)
     struct peers *peers = peer->peers;
     if (--peer->parts > 0)
         return;
-    buf_close(&peer->early);
     free(peer);
     peers->open--;
     finish_if_closed(peers);
@@ -84,7 +72,6 @@ static void answer(struct peer *peer, struct call *call, const struct kv_reply *
 static void end(struct peer *peer, int code, const char *why)
 {
     struct kv_reply reply = {0};
-    struct dial *dial;
     if (peer->ended)
         return;
     peer->ended = true;
@@ -92,10 +79,8 @@ static void end(struct peer *peer, int code, const char *why)
     kv_reply_fail(&reply, code, "%s", why);
     while (!TAILQ_EMPTY(&peer->calls))
         answer(peer, TAILQ_FIRST(&peer->calls), &reply);
-    LIST_FOREACH(dial, &peer->dials, list)
-        conn_close(&dial->conn, -ECANCELED);
-    if (peer->resolving)
-        uv_cancel((uv_req_t *)&peer->resolver);
+    dialer_cancel(&peer->dialer);
+    conn_close(&peer->conn, -ECANCELED);
     uv_close((uv_handle_t *)&peer->timer, on_timer_closed);
 }
 
@@ -133,8 +118,8 @@ static void on_timer(uv_timer_t *timer)
         begin(peer);
     for (struct call *call; (call = first_due(peer)) && call->due_ms <= uv_now(timer->loop);) {
         peer->retired |= call->heard == peer->heard;
-        kv_reply_fail(&reply, -ETIMEDOUT, "no answer%s within %u ms", peer->resolving ? " from the name service" : "",
-                      call->patience_ms);
+        kv_reply_fail(&reply, -ETIMEDOUT, "no answer%s within %u ms",
+                      dialer_is_resolving(&peer->dialer) ? " from the name service" : "", call->patience_ms);
         answer(peer, call, &reply);
     }
     timer_set(peer);
@@ -153,7 +138,7 @@ static void on_welcome(struct peer *peer, const struct message *message)
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct peer *peer = ((struct dial *)conn->owner)->peer;
+    struct peer *peer = conn->owner;
     struct kv_reply reply;
     struct call *call;
     if (peer->heard++ == 0) {
@@ -175,102 +160,28 @@ static void on_message(struct conn *conn, const struct message *message)
 
 static void on_close(struct conn *conn, int error)
 {
-    struct dial *dial = conn->owner;
-    struct peer *peer = dial->peer;
-    LIST_REMOVE(dial, list);
+    struct peer *peer = conn->owner;
     const char *why = conn_why(conn, error);
-    if (dial == peer->up || error == KV_TLS)
-        end(peer, error == KV_TLS ? error : -ECONNRESET, why ? why : "it has closed the connection");
-    else if (LIST_EMPTY(&peer->dials))
-        end(peer, -ECONNREFUSED, uv_strerror(error));
-    free(dial);
+    end(peer, error == KV_TLS ? error : -ECONNRESET, why ? why : "it has closed the connection");
     release(peer);
 }
 
 static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
 
-static void on_connect(uv_connect_t *connect, int status)
+static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
-    struct dial *dial = connect->data, *other;
-    struct peer *peer = dial->peer;
-    if (status == 0)
-        status = peer->up || peer->ended ? -ECANCELED : conn_use_tls(&dial->conn, peer->peers->login.tls, peer->host);
-    if (status == 0)
-        status = conn_start(&dial->conn);
-    if (status == 0)
-        status = buf_append(&dial->conn.out, peer->early.data, peer->early.len);
-    if (status < 0) {
-        conn_close(&dial->conn, status);
-        return;
-    }
-    peer->up = dial;
-    buf_close(&peer->early);
-    conn_flush(&dial->conn);
-    LIST_FOREACH(other, &peer->dials, list)
-        if (other != dial)
-            conn_close(&other->conn, -ECANCELED);
-}
-
-static void dial_one(struct peer *peer, const struct sockaddr *address)
-{
-    struct dial *dial = calloc(1, sizeof *dial);
-    if (!dial || conn_init(&dial->conn, &peer->peers->hub, false, &handler, dial) < 0) {
-        free(dial);
-        return;
-    }
-    dial->conn.reads_always = true;
-    dial->peer = peer;
-    dial->connect.data = dial;
-    LIST_INSERT_HEAD(&peer->dials, dial, list);
-    peer->parts++;
-    int rc = uv_tcp_connect(&dial->connect, &dial->conn.tcp, address, on_connect);
-    if (rc < 0)
-        conn_close(&dial->conn, rc);
-}
-
-static void dial_all(struct peer *peer, const struct addrinfo *found)
-{
-    for (unsigned count = 0; found && count < DIALS_MAX; found = found->ai_next, count++)
-        dial_one(peer, found->ai_addr);
-    if (LIST_EMPTY(&peer->dials))
-        end(peer, -ECONNREFUSED, "no socket could be made");
-}
-
-static void unresolved(struct peer *peer, int status)
-{
-    char why[ERROR_TEXT_BYTES];
-    snprintf(why, sizeof why, "the host name cannot be resolved: %s", uv_strerror(status));
-    end(peer, -ECONNREFUSED, why);
-}
-
-static void on_resolved(uv_getaddrinfo_t *resolver, int status, struct addrinfo *found)
-{
-    struct peer *peer = resolver->data;
-    peer->resolving = false;
     if (status < 0)
-        unresolved(peer, status);
-    else if (!peer->ended)
-        dial_all(peer, found);
-    uv_freeaddrinfo(found);
-    release(peer);
+        end(conn->owner, status == KV_TLS ? status : -ECONNREFUSED, status == KV_TLS ? conn_why(conn, status) : errmsg);
 }
 
 /* Runs from the timer, so that no failure is reported inside peers_call. */
 static void begin(struct peer *peer)
 {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST}, *found;
+    const struct dial_target target = {.host = peer->at.host, .port = peer->at.port, .tls = peer->peers->login.tls};
     peer->begun = true;
-    if (getaddrinfo(peer->host, peer->port, &hints, &found) == 0) { /* a numeric address needs no thread */
-        dial_all(peer, found);
-        freeaddrinfo(found);
-        return;
-    }
-    hints.ai_flags = AI_NUMERICSERV;
-    int rc = uv_getaddrinfo(peer->peers->loop, &peer->resolver, on_resolved, peer->host, peer->port, &hints);
-    peer->resolving = rc == 0;
-    peer->parts += peer->resolving;
+    int rc = dialer_start(&peer->dialer, &peer->conn, &target, on_dialed);
     if (rc < 0)
-        unresolved(peer, rc);
+        end(peer, -ECONNREFUSED, uv_strerror(rc));
 }
 
 static int peer_new(struct peers *peers, const char *address, struct peer **ret_peer)
@@ -282,16 +193,20 @@ static int peer_new(struct peers *peers, const char *address, struct peer **ret_
         address_parse_host_port(address, &parsed, why, sizeof why) < 0)
         return -EINVAL;
     struct peer *peer = calloc(1, sizeof *peer);
-    if (!peer || hello_encode(&peer->early, &hello) < 0) {
+    if (!peer)
+        return -ENOMEM;
+    if (hello_encode(&peer->conn.out, &hello) < 0 || conn_init(&peer->conn, &peers->hub, false, &handler, peer) < 0) {
+        buf_close(&peer->conn.out);
         free(peer);
         return -ENOMEM;
     }
+    peer->conn.reads_always = true;
     snprintf(peer->address, sizeof peer->address, "%s", address);
-    snprintf(peer->host, sizeof peer->host, "%s", parsed.host);
-    snprintf(peer->port, sizeof peer->port, "%d", parsed.port);
+    snprintf(peer->at.host, sizeof peer->at.host, "%s", parsed.host);
+    peer->at.port = parsed.port;
     peer->peers = peers;
-    peer->parts = 1;
-    peer->resolver.data = peer->timer.data = peer;
+    peer->parts = 2;
+    peer->timer.data = peer;
     TAILQ_INIT(&peer->calls);
     uv_timer_init(peers->loop, &peer->timer);
     TAILQ_INSERT_TAIL(&peers->list, peer, list);
@@ -336,7 +251,7 @@ int peers_call(struct peers *peers, const char *address, const struct kv_request
     if (peer->call_count == PEERS_CALLS_MAX)
         return KV_BUSY;
     struct call *call = malloc(sizeof *call);
-    rc = call ? encode_request(peer->up ? &peer->up->conn.out : &peer->early, ++peer->last_id, request) : -ENOMEM;
+    rc = call ? encode_request(&peer->conn.out, ++peer->last_id, request) : -ENOMEM;
     if (rc < 0) {
         free(call);
         return rc;
@@ -352,8 +267,7 @@ int peers_call(struct peers *peers, const char *address, const struct kv_request
                           .user = user};
     TAILQ_INSERT_TAIL(&peer->calls, call, list);
     peer->call_count++;
-    if (peer->up)
-        conn_flush_soon(&peer->up->conn);
+    conn_flush_soon(&peer->conn);
     timer_set(peer);
     return 0;
 }

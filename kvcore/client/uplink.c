@@ -40,10 +40,7 @@ static void node_forget(struct uplink *uplink, struct client_node *node)
 {
     attempt_cancel(uplink, node, -ECANCELED);
     nodes_remove(&uplink->nodes, node);
-    if (node->resolving)
-        node->forgotten = true;
-    else
-        free(node);
+    free(node);
 }
 
 /* Forgets the nodes that the user did not give and that `members` leaves out, except the one that serves us. */
@@ -659,10 +656,7 @@ void uplink_close(struct uplink *uplink)
     uplink->up = NULL;
     while ((line = TAILQ_FIRST(&uplink->lines)))
         line_drop(line, 0);
-    while ((node = TAILQ_FIRST(&uplink->nodes.list))) {
-        if (node->resolving)
-            uv_cancel((uv_req_t *)&node->resolver);
+    while ((node = TAILQ_FIRST(&uplink->nodes.list)))
         node_forget(uplink, node);
-    }
     uv_close((uv_handle_t *)&uplink->timer, on_timer_closed);
 }

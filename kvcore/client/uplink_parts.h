@@ -5,6 +5,7 @@
 
 #include "kvcore/client/hello.h"
 #include "kvcore/client/uplink.h"
+#include "kvcore/rpc/dialer.h"
 
 enum { HURRY_FOR_MS = 1000 }; /* how long the nodes of a shard are tried in short intervals after a break */
 
@@ -27,7 +28,7 @@ struct line {
     struct welcome welcome; /* its answer; what it borrowed is gone */
     int64_t hello_sent_ms;
     int64_t kept_until_ms; /* no attempt begins on it after this time; 0: it was never kept */
-    uv_connect_t connect;
+    struct dialer dialer;
     TAILQ_ENTRY(line) list;
 };
 
@@ -57,8 +58,8 @@ void attempt_too_slow(struct uplink *uplink, struct client_node *node);
 /* Gives up an attempt that has waited a while for its connection: the node may be back since, or at another address. */
 void attempt_renew(struct uplink *uplink, struct client_node *node);
 
-/* Closes the connections to a node, without a word about why. */
-void attempt_cancel(struct uplink *uplink, const struct client_node *node, int code);
+/* Cancels the lookup and closes the connections to a node, without a word about why. */
+void attempt_cancel(struct uplink *uplink, struct client_node *node, int code);
 
 /* A connection fails, and with a node's last one the attempt. */
 void attempt_fail(struct line *line, int code, bool refused, const char *why);

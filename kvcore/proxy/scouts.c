@@ -193,10 +193,9 @@ void scouts_close(struct scouts *scouts)
 static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
 {
     const struct conn *conn = uplink_conn(&scout->uplink);
-    int bytes = sizeof ret_end->socket;
     ret_end->path = conn->handle.type == UV_TCP ? NULL : scout->scouts->store->path;
     return ret_end->path || (uplink_node(&scout->uplink, &ret_end->node) &&
-                             uv_tcp_getpeername(&conn->tcp, (struct sockaddr *)&ret_end->socket, &bytes) == 0);
+                             socket_address_of_peer(&conn->handle, &ret_end->socket) == 0);
 }
 
 bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, char *why, size_t why_bytes)

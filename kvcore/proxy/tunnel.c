@@ -3,7 +3,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/base/socket_path.h"
 
 #include <stdlib.h>
 
@@ -13,7 +12,7 @@ struct tunnel {
     uint32_t shard;
     struct user user; /* without rights; no name: none */
     struct conn client, node;
-    uv_connect_t connect;
+    struct dialer dialer;
     unsigned open; /* sides */
     bool closing;
 };
@@ -31,6 +30,7 @@ static void tunnel_close(struct tunnel *tunnel)
     tunnel->closing = true;
     LIST_REMOVE(tunnel, list);
     tunnel->tunnels->count--;
+    dialer_cancel(&tunnel->dialer);
     conn_close(&tunnel->client, 0);
     conn_close(&tunnel->node, 0);
 }
@@ -68,25 +68,19 @@ static void on_close(struct conn *conn, int error)
 
 static const struct conn_handler handler = {.on_bytes = on_bytes, .on_drained = on_drained, .on_close = on_close};
 
-static void on_connect(uv_connect_t *connect, int status)
+static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
-    struct tunnel *tunnel = connect->data;
-    if (tunnel->closing || status < 0 || conn_start(&tunnel->node) < 0 || conn_start(&tunnel->client) < 0)
+    struct tunnel *tunnel = conn->owner;
+    (void)errmsg;
+    if (status < 0 || conn_start(&tunnel->client) < 0)
         tunnel_close(tunnel);
 }
 
 static int connect_to(struct tunnel *tunnel, const struct tunnel_end *end)
 {
-    const struct sockaddr *socket = (const struct sockaddr *)&end->socket;
-    struct socket_path path;
-    tunnel->connect.data = tunnel;
-    int rc = end->path ? socket_path_open(&path, end->path)
-                       : conn_use_tls(&tunnel->node, tunnel->tunnels->tls, end->node.host);
-    if (rc < 0 || !end->path)
-        return rc < 0 ? rc : uv_tcp_connect(&tunnel->connect, &tunnel->node.tcp, socket, on_connect);
-    uv_pipe_connect(&tunnel->connect, &tunnel->node.pipe, path.text, on_connect);
-    socket_path_close(&path);
-    return 0;
+    const struct dial_target target = {
+        .path = end->path, .host = end->node.host, .address = &end->socket, .tls = tunnel->tunnels->tls};
+    return dialer_start(&tunnel->dialer, &tunnel->node, &target, on_dialed);
 }
 
 static void side_init(struct tunnel *tunnel, struct conn *side, bool unix_socket)

@@ -9,13 +9,13 @@
 
 #include "kvcore/access/users.h"
 #include "kvcore/rpc/address.h"
-#include "kvcore/rpc/conn.h"
+#include "kvcore/rpc/dialer.h"
 
 #include <sys/queue.h>
 
 /* Where a node listens. */
 struct tunnel_end {
-    struct sockaddr_storage socket;
+    union socket_address socket;
     const char *path;         /* of a Unix socket, borrowed; NULL: `socket` counts */
     struct address_node node; /* the name of `socket`, for which the node's certificate must be */
 };

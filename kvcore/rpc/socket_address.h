@@ -29,6 +29,12 @@ bool socket_address_equal(const union socket_address *a, const union socket_addr
 /* The IP address as text, without brackets or zone. */
 void socket_address_host(const union socket_address *address, char ret_host[INET6_ADDRSTRLEN]);
 
+/* The length that bind(2) and connect(2) take. */
+static inline socklen_t socket_address_bytes(const union socket_address *address)
+{
+    return address->any.sa_family == AF_INET ? sizeof address->v4 : sizeof address->v6;
+}
+
 /* The port is at the same offset in both families. */
 static inline int socket_address_port(const union socket_address *address) { return ntohs(address->v4.sin_port); }
 static inline void socket_address_set_port(union socket_address *address, int port)

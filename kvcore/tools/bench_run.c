@@ -2,10 +2,9 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/socket_path.h"
 #include "kvcore/client/client.h"
+#include "kvcore/rpc/dialer.h"
 
-#include <netdb.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,7 +13,7 @@
  * wait a second each. The first one is made alone, to find out which address works. */
 enum { CONNECTING_MAX = 128, PROGRESS_MS = 250 };
 
-enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_GREETING, CLIENT_READY, CLIENT_RETRYING, CLIENT_GONE };
+enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_GREETING, CLIENT_READY, CLIENT_GONE };
 
 struct bench_call {
     struct kv_call call;
@@ -25,7 +24,7 @@ struct bench_client {
     struct client *routed; /* not NULL: this has the requests, and not `conn` */
     struct bench_call *calls;
     struct conn conn;
-    uv_connect_t connect;
+    struct dialer dialer;
     struct bench *bench;
     enum client_state state;
     unsigned outstanding;
@@ -37,9 +36,8 @@ struct bench {
     struct bench_options options;
     uv_loop_t loop;
     struct conn_hub hub;
-    uv_timer_t timer; /* shows progress, and notices silence */
-    struct addrinfo *found;
-    struct addrinfo *address; /* the address in use, of those found */
+    uv_timer_t timer;             /* shows progress, and notices silence */
+    union socket_address address; /* the one that the first connection has reached */
     struct bench_client *clients;
     unsigned started, ready;
     bool has_shards;
@@ -213,13 +211,6 @@ static void on_close(struct conn *conn, int error)
 {
     struct bench_client *client = conn->owner;
     struct bench *bench = client->bench;
-    if (client->state == CLIENT_RETRYING && !bench->error) {
-        bench->started--;
-        bench->address = bench->address->ai_next;
-        *client = (struct bench_client){0};
-        connect_more(bench);
-        return;
-    }
     if (bench->has_shards) { /* it has only told us so */
         client->state = CLIENT_GONE;
         return;
@@ -244,55 +235,38 @@ static int greet(struct bench_client *client)
     if (client->bench->options.replica)
         hello.options |= KV_OPT_REPLICA;
     client->state = CLIENT_GREETING;
-    int rc = conn_use_tls(&client->conn, address->login.tls, address->host);
-    if (rc == 0)
-        rc = conn_start(&client->conn);
-    if (rc == 0)
-        rc = encode_request(&client->conn.out, 0, &hello);
+    int rc = encode_request(&client->conn.out, 0, &hello);
     conn_flush(&client->conn);
     return rc;
 }
 
-static void on_connect(uv_connect_t *connect, int status)
+static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
-    struct bench_client *client = connect->data;
+    struct bench_client *client = conn->owner;
     struct bench *bench = client->bench;
-    if (status == UV_ECANCELED)
-        return;
+    if (status == 0 && bench->ready == 0 && conn->handle.type == UV_TCP)
+        status = socket_address_of_peer(&conn->handle, &bench->address);
     if (status == 0)
         status = greet(client);
-    if (status == 0)
-        return;
-    if (bench->ready == 0 && bench->address && bench->address->ai_next) {
-        /* "localhost" is ::1 and 127.0.0.1, and the server may listen on only one of them */
-        client->state = CLIENT_RETRYING;
-        conn_close(&client->conn, status);
-        return;
-    }
-    give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, uv_strerror(status));
+    if (status < 0)
+        give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, errmsg ? errmsg : uv_strerror(status));
 }
 
 static int client_start(struct bench *bench, struct bench_client *client)
 {
-    bool unix_socket = bench->options.address.kind == ADDRESS_UNIX;
+    const struct address *address = &bench->options.address;
+    const struct dial_target target = {.path = address->kind == ADDRESS_UNIX ? address->path : NULL,
+                                       .host = address->host,
+                                       .port = address->port,
+                                       .address = bench->ready ? &bench->address : NULL,
+                                       .tls = address->login.tls};
     client->bench = bench;
-    client->connect.data = client;
     client->conn.reads_always = true;
-    int rc = conn_init(&client->conn, &bench->hub, unix_socket, &handler, client);
+    int rc = conn_init(&client->conn, &bench->hub, target.path, &handler, client);
     if (rc < 0)
         return rc;
     client->state = CLIENT_CONNECTING;
-    if (unix_socket) {
-        struct socket_path path;
-        rc = socket_path_open(&path, bench->options.address.path);
-        if (rc < 0)
-            return rc;
-        uv_pipe_connect(&client->connect, &client->conn.pipe, path.text, on_connect);
-        socket_path_close(&path);
-    } else {
-        rc = uv_tcp_connect(&client->connect, &client->conn.tcp, bench->address->ai_addr, on_connect);
-    }
-    return rc;
+    return dialer_start(&client->dialer, &client->conn, &target, on_dialed);
 }
 
 static void connect_more(struct bench *bench)
@@ -352,7 +326,8 @@ static void on_tick(uv_timer_t *timer)
         bench->seen_answered = answered;
         bench->silent_since_ns = now_ns;
     } else if (bench->options.timeout_ms && (now_ns - bench->silent_since_ns) / 1000000 >= bench->options.timeout_ms) {
-        give_up(bench, -ETIMEDOUT, "%s: no answer within %g s", bench->options.address.text,
+        give_up(bench, -ETIMEDOUT, "%s: no answer%s within %g s", bench->options.address.text,
+                dialer_is_resolving(&bench->clients[0].dialer) ? " from the name service" : "",
                 bench->options.timeout_ms / 1000.0);
     }
 }
@@ -372,22 +347,6 @@ static int watch(struct bench *bench)
 
 /* --- public ----------------------------------------------------------------------------------------------------- */
 
-static int resolve(struct bench *bench)
-{
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
-    char port[16];
-    if (bench->options.address.kind == ADDRESS_UNIX)
-        return 0;
-    snprintf(port, sizeof port, "%d", bench->options.address.port);
-    int rc = getaddrinfo(bench->options.address.host, port, &hints, &bench->found);
-    bench->address = bench->found;
-    if (rc == 0)
-        return 0;
-    give_up(bench, -ECONNREFUSED, "%s: the host name cannot be resolved: %s", bench->options.address.text,
-            gai_strerror(rc));
-    return -ECONNREFUSED;
-}
-
 int bench_open(const struct bench_options *options, struct bench **ret_bench, char *ret_why, size_t why_bytes)
 {
     struct bench *bench = calloc(1, sizeof *bench);
@@ -401,7 +360,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, ch
     uv_timer_init(&bench->loop, &bench->timer);
     bench->timer.data = bench;
     bench->has_shards = options->address.by_hash;
-    if (!bench->has_shards && resolve(bench) == 0)
+    if (!bench->has_shards)
         connect_more(bench);
     if (!bench->has_shards && !bench->error)
         watch(bench);
@@ -450,8 +409,10 @@ void bench_close(struct bench *bench)
         if (bench->clients[i].routed)
             client_free(bench->clients[i].routed, NULL, NULL);
     for (unsigned i = 0; i < bench->started && !bench->has_shards; i++)
-        if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE)
+        if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE) {
+            dialer_cancel(&bench->clients[i].dialer);
             conn_close(&bench->clients[i].conn, -ECANCELED);
+        }
     uv_close((uv_handle_t *)&bench->timer, NULL);
     /* Each closing connection stops the loop, so run it again until nothing is left in it. */
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
@@ -460,8 +421,6 @@ void bench_close(struct bench *bench)
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
         ;
     CHECK(uv_loop_close(&bench->loop) == 0);
-    if (bench->found)
-        freeaddrinfo(bench->found);
     for (unsigned i = 0; i < bench->options.clients; i++)
         free(bench->clients[i].calls);
     buf_close(&bench->encoded);

@@ -32,6 +32,7 @@ struct peer {
     uv_loop_t *loop;
     uv_tcp_t *listener;
     struct conn_hub hub;
+    const char *host; /* an IPv4 address; NULL: 127.0.0.1 */
     int port;
     struct conn *conns[16];
     int conn_count;
@@ -187,7 +188,7 @@ static inline void peer_listen(struct peer *peer)
     peer->listener = calloc(1, sizeof *peer->listener);
     uv_tcp_init(peer->loop, peer->listener);
     peer->listener->data = peer;
-    uv_ip4_addr("127.0.0.1", peer->port, &name);
+    uv_ip4_addr(peer->host ? peer->host : "127.0.0.1", peer->port, &name);
     assert_int_equal(uv_tcp_bind(peer->listener, (struct sockaddr *)&name, 0), 0);
     assert_int_equal(uv_listen((uv_stream_t *)peer->listener, 16, peer_on_connection), 0);
     uv_tcp_getsockname(peer->listener, (struct sockaddr *)&name, &len);

@@ -4,6 +4,7 @@
 
 #include <dlfcn.h>
 #include <netdb.h>
+#include <stdatomic.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -224,10 +225,11 @@ static void two_addresses_of_one_node_make_one_session(void **state)
 
 /* --- names --------------------------------------------------------------------------------------------------- */
 
-/* What the name "moving" stands for: ports of 127.0.0.1, as if they were addresses. */
-static int moving[NODES], moving_count;
+/* The name "moving" has `moving_count` of these addresses, starting at index `moving_first`. */
+static const char *const moving_hosts[NODES] = {"127.0.53.1", "127.0.53.2", "127.0.53.3"};
+static atomic_int moving_first, moving_count;
 
-/* Takes the place of the C library's, for libuv too. */
+/* Replaces the C library's. */
 int getaddrinfo(const char *host, const char *service, const struct addrinfo *hints, struct addrinfo **ret_found)
 {
     static int (*real)(const char *, const char *, const struct addrinfo *, struct addrinfo **);
@@ -239,23 +241,39 @@ int getaddrinfo(const char *host, const char *service, const struct addrinfo *hi
     if (hints->ai_flags & AI_NUMERICHOST)
         return EAI_NONAME;
     for (int i = 0; i < moving_count; i++, end = &found->ai_next) {
-        char port[16];
-        snprintf(port, sizeof port, "%d", moving[i]);
-        assert_int_equal(real("127.0.0.1", port, hints, end), 0);
+        assert_int_equal(real(moving_hosts[moving_first + i], service, hints, end), 0);
         found = *end;
     }
     return 0;
 }
 
+/* Moves a node to one of the name's addresses. All of them have the same port. */
+static void move_node(int which, int host)
+{
+    peer_deafen(node(which));
+    node(which)->host = moving_hosts[host];
+    node(which)->port = node(0)->port;
+    peer_listen(node(which));
+}
+
+static void begin_at_moving_name(void)
+{
+    char text[32];
+    snprintf(text, sizeof text, "moving:%d", node(0)->port);
+    begin(text, &(struct client_options){.lasting = true});
+}
+
 static void a_name_is_looked_up_anew_in_each_attempt(void **state)
 {
     (void)state;
-    moving[0] = shard->dead;
+    move_node(0, 1);
+    moving_first = 0;
     moving_count = 1;
-    begin("moving", &(struct client_options){.lasting = true});
+    begin_at_moving_name();
     run_until(&shard->f, shard->f.downs);
-    assert_non_null(strstr(shard->f.state, "cannot reach kv://moving: connection refused"));
-    moving[0] = node(0)->port;
+    assert_non_null(strstr(shard->f.state, "cannot reach kv://moving:"));
+    assert_non_null(strstr(shard->f.state, ": connection refused"));
+    moving_first = 1;
     run_until(&shard->f, is_up());
     assert_int_equal(served_by(), 0);
 }
@@ -266,9 +284,11 @@ static void one_name_may_stand_for_all_nodes(void **state)
     (void)state;
     lead(2);
     node(0)->moved = node(1)->moved = "";
-    for (moving_count = 0; moving_count < NODES; moving_count++)
-        moving[moving_count] = node(moving_count)->port;
-    begin("moving", &(struct client_options){.lasting = true});
+    for (int i = 0; i < NODES; i++)
+        move_node(i, i);
+    moving_first = 0;
+    moving_count = NODES;
+    begin_at_moving_name();
     assert_in_range(connect_ms(), 0, 500);
     assert_int_equal(served_by(), 2);
 }

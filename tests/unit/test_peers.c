@@ -27,7 +27,7 @@ struct outcome {
     int next_rc;
 };
 
-/* --- a name service: slow.test is the loopback address, once the test lets it answer ------------------------------ */
+/* --- a name service: slow*.test is the loopback address, once the test lets it reply ------------------------------ */
 
 static atomic_bool lookup_begun, lookup_may_end;
 
@@ -36,7 +36,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
     __typeof__(getaddrinfo) *real = (__typeof__(getaddrinfo) *)dlsym(RTLD_NEXT, "getaddrinfo");
     if (hints->ai_flags & AI_NUMERICHOST)
         return real(name, service, hints, ret_found);
-    if (strcmp(name, "slow.test") != 0)
+    if (strncmp(name, "slow", 4) != 0)
         return EAI_NONAME;
     lookup_begun = true;
     while (!lookup_may_end)
@@ -228,18 +228,17 @@ static void closing_cancels_the_calls_under_way_and_takes_no_more(void **state)
     assert_int_equal(never.ended, 0);
 }
 
-static void closing_waits_for_the_name_service_and_connects_no_more(void **state)
+static void closing_does_not_wait_for_the_name_service(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
-    use_host("slow.test");
+    use_host("slow-abandoned.test");
     call(&outcome, 11, LONG_MS);
     loop_until(&f.loop, lookup_begun);
     peers_close(&f.peers, on_closed, NULL);
     expect_end(&outcome, -ECANCELED, "ending");
-    assert_int_equal(f.closed, 0);
-    lookup_may_end = true;
     loop_until(&f.loop, f.closed);
+    lookup_may_end = true;
     assert_int_equal(f.peer.accepted, 0);
 }
 
@@ -297,7 +296,7 @@ int main(void)
         TEST(a_bad_address_and_an_unknown_name_are_told_apart),
         TEST(a_wrong_password_ends_all_calls),
         TEST(closing_cancels_the_calls_under_way_and_takes_no_more),
-        TEST(closing_waits_for_the_name_service_and_connects_no_more),
+        TEST(closing_does_not_wait_for_the_name_service),
         TEST(a_slow_name_service_is_named_in_the_timeout),
         TEST(calls_beyond_the_limit_are_refused_until_one_ends),
         TEST(a_callback_may_call_again_after_a_timeout_a_break_and_an_answer),
