@@ -190,7 +190,7 @@ static void change_current(struct aof *aof, struct part *part, uint64_t room, bo
 
 int aof_begin_segment(struct aof *aof, uint64_t synced_index, bool abandon)
 {
-    struct segment_header header = {aof->options.epoch, aof_appended(aof) + 1, synced_index};
+    struct segment_header header = {aof->options.epoch, aof_appended(aof) + 1, synced_index, aof->salt};
     struct part *part = malloc(sizeof *part);
     struct blank blank = {0};
     int rc = part ? aof_reserve_known(aof) : -ENOMEM;
@@ -205,7 +205,7 @@ int aof_begin_segment(struct aof *aof, uint64_t synced_index, bool abandon)
         free(part);
         return rc;
     }
-    *part = (struct part){.file = blank.file, .first_index = header.first_index};
+    *part = (struct part){.file = blank.file, .first_index = header.first_index, .salt = header.salt};
     change_current(aof, part, blank.room, abandon);
     return 0;
 }
@@ -293,8 +293,8 @@ int aof_write_pending(struct aof *aof)
     uint64_t synced = aof_synced(aof);
     size_t from = MARK_BYTES;
     if (synced > aof->marked) {
-        segment_mark_encode(atomic_load(&aof->end), synced, aof->pending.data);
-        from = 0;
+        from -= segment_mark_bytes(aof->current->salt);
+        segment_mark_encode(aof->current->salt, atomic_load(&aof->end), synced, aof->pending.data + from);
     }
     if (aof->pending.len == from)
         return 0;

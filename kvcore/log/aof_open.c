@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/log/aof_parts.h"
+#include "kvcore/log/salt.h"
 #include "kvcore/log/segment.h"
 
 #include <stdlib.h>
@@ -144,6 +145,29 @@ static int reopen_segment(struct aof *aof, uint64_t first_index, const struct ao
     return 0;
 }
 
+/* Continues in the last segment if recovery has named one, else in a new one. A segment of version 1 is followed by a
+ * salted one at once. If that fails, as on a full disk, the old segment stays in use until the next rotation. */
+static int open_current(struct aof *aof, uint64_t first_index, const struct aof_end *end)
+{
+    uint64_t inherited = 0;
+    int rc = salt_find(aof->disk, end->segment ? first_index : end->index, &inherited);
+    aof->salt = inherited;
+    if (rc == 0 && !inherited)
+        rc = salt_generate(&aof->salt);
+    if (rc == 0 && end->segment)
+        rc = reopen_segment(aof, first_index, end);
+    if (rc < 0)
+        return rc;
+    if (end->segment)
+        aof->current->salt = inherited;
+    if (end->segment && inherited)
+        return 0;
+    rc = aof_begin_segment(aof, end->index, false);
+    if (rc < 0)
+        return end->segment ? 0 : rc;
+    return disk_sync(aof->current->file);
+}
+
 static int open_segments(struct aof *aof, const struct aof_end *end)
 {
     struct names names = {0};
@@ -156,9 +180,7 @@ static int open_segments(struct aof *aof, const struct aof_end *end)
     if (rc == 0)
         rc = settle_segments(aof, &names, end, kept);
     if (rc == 0)
-        rc = end->segment ? reopen_segment(aof, kept, end) : aof_begin_segment(aof, end->index, false);
-    if (rc == 0 && !end->segment)
-        rc = disk_sync(aof->current->file);
+        rc = open_current(aof, kept, end);
     if (rc == 0)
         rc = disk_sync_names(aof->disk);
     aof->names_changed = false;

@@ -17,6 +17,7 @@ struct part {
     struct part *next; /* the part that was retired before this one */
     struct disk_file *file;
     uint64_t first_index;
+    uint64_t salt;  /* 0: a segment of version 1 */
     uint64_t end;   /* once retired: offset behind the last written byte */
     bool abandoned; /* belongs to a broken log: do not sync it */
 };
@@ -29,6 +30,7 @@ struct known {
 struct aof {
     struct disk *disk;
     struct aof_options options;
+    uint64_t salt; /* of new segments */
 
     /* used by the store's thread */
     struct buf pending;

@@ -188,7 +188,7 @@ static int keep_segment(const struct cut *cut, uint64_t first_index, struct kept
 
 static int keep_all(const struct cut *cut, struct kept *kept)
 {
-    const struct segment_header header = {cut->end.epoch, cut->last.index + 1, 0};
+    const struct segment_header header = {.epoch = cut->end.epoch, .first_index = cut->last.index + 1};
     char bytes[SEGMENT_HEADER_BYTES];
     segment_header_encode(&header, bytes);
     int rc = buf_append(&kept->pending, bytes, sizeof bytes);

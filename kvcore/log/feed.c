@@ -49,12 +49,13 @@ enum found {
 
 static enum found take_mark(struct piece *piece)
 {
-    if (get_u32(piece->bytes + piece->at + 4) != MARK_BYTES)
+    size_t length = get_u32(piece->bytes + piece->at + 4);
+    if (!segment_is_mark_length(length))
         return FOUND_NOTHING;
-    piece->needed = MARK_BYTES;
-    if (piece->len - piece->at < MARK_BYTES)
+    piece->needed = length;
+    if (piece->len - piece->at < length)
         return FOUND_PART;
-    piece->at += MARK_BYTES;
+    piece->at += length;
     return FOUND_MARK;
 }
 

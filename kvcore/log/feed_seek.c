@@ -57,9 +57,8 @@ static int skip_records(struct window *window, uint64_t size, struct log_end end
         if (rc < 0)
             return rc;
         struct bytes frame = bytes_from(window, (size_t)(at - window->offset));
-        length = MARK_BYTES;
-        if (frame.len >= FRAME_HEAD_BYTES && frame.data[FRAME_HEAD_BYTES - 1] == FRAME_MARK &&
-            get_u32(frame.data + AT_LENGTH) == MARK_BYTES)
+        length = frame.len >= FRAME_HEAD_BYTES ? get_u32(frame.data + AT_LENGTH) : 0;
+        if (segment_is_mark_length(length) && frame.data[FRAME_HEAD_BYTES - 1] == FRAME_MARK)
             continue;
         if (record_peek(frame, &place, &length) < 0 || place.index <= last.index || !log_end_reaches(end, place))
             break;

@@ -3,6 +3,7 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/log/epoch.h"
+#include "kvcore/log/salt.h"
 #include "kvcore/log/segment_read.h"
 
 #include <inttypes.h>
@@ -203,6 +204,7 @@ struct search {
     struct bytes bytes;
     uint64_t offset; /* offset in the file of the first byte */
     uint64_t budget;
+    uint64_t salt; /* 0: unknown, or version 1; every mark counts then, so that synced records are never truncated */
     struct beyond *beyond;
 };
 
@@ -220,6 +222,8 @@ static size_t try_frame(struct search *search, size_t at)
         return 0;
     }
     if (segment_frame_read(rest, search->offset + at, &frame) < 0)
+        return 0;
+    if (frame.kind == FRAME_MARK && search->salt && frame.salt != search->salt)
         return 0;
     if (frame.kind == FRAME_RECORD)
         search->beyond->records++;
@@ -262,7 +266,9 @@ static int look_beyond(struct disk *disk, uint64_t first_index, uint64_t offset,
         header.synced_index > beyond->synced_index)
         beyond->synced_index = header.synced_index;
     beyond->bytes += bytes.len;
-    struct search search = {buf_bytes(&bytes), offset, BUDGET_FACTOR * (uint64_t)bytes.len, beyond};
+    struct search search = {buf_bytes(&bytes), offset, BUDGET_FACTOR * (uint64_t)bytes.len, .beyond = beyond};
+    if (rc == 0)
+        rc = salt_find(disk, first_index, &search.salt);
     if (rc == 0)
         search_frames(&search);
     buf_close(&bytes);

@@ -2,14 +2,15 @@
  *
  *   0   8   "KVFSLOG\n"
  *   8   4   format version
- *   12  4   0
+ *   12  4   the salt, low half; version 1: 0
  *   16  8   epoch
  *   24  8   index of the first record
  *   32  8   index up to which all was synced
- *   40  4   0
+ *   40  4   the salt, high half; version 1: 0
  *   44  4   CRC-32C of the 44 bytes before
  *
- * A MARK is a frame with 8 bytes of index; its checksum is begun with that of the 8 bytes of its offset.
+ * A MARK is a frame with 8 bytes of index and, from version 2 on, 8 bytes of salt. Its checksum is seeded with that of
+ * the 8 bytes of its offset.
  */
 #include "kvcore/log/segment.h"
 
@@ -22,7 +23,7 @@
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'L', 'O', 'G', '\n'};
 
-enum { AT_VERSION = 8, AT_EPOCH = 16, AT_FIRST = 24, AT_SYNCED = 32, AT_CRC = 44 };
+enum { AT_VERSION = 8, AT_SALT_LOW = 12, AT_EPOCH = 16, AT_FIRST = 24, AT_SYNCED = 32, AT_SALT_HIGH = 40, AT_CRC = 44 };
 
 void segment_name(uint64_t first_index, char name[LOG_NAME_BYTES])
 {
@@ -46,7 +47,9 @@ void segment_header_encode(const struct segment_header *header, char out[SEGMENT
 {
     memset(out, 0, SEGMENT_HEADER_BYTES);
     memcpy(out, magic, sizeof magic);
-    put_u32(out + AT_VERSION, SEGMENT_VERSION);
+    put_u32(out + AT_VERSION, header->salt ? SEGMENT_VERSION : 1);
+    put_u32(out + AT_SALT_LOW, (uint32_t)header->salt);
+    put_u32(out + AT_SALT_HIGH, (uint32_t)(header->salt >> 32));
     put_u64(out + AT_EPOCH, header->epoch);
     put_u64(out + AT_FIRST, header->first_index);
     put_u64(out + AT_SYNCED, header->synced_index);
@@ -64,6 +67,7 @@ int segment_header_decode(struct bytes bytes, struct segment_header *ret_header)
     ret_header->epoch = get_u64(bytes.data + AT_EPOCH);
     ret_header->first_index = get_u64(bytes.data + AT_FIRST);
     ret_header->synced_index = get_u64(bytes.data + AT_SYNCED);
+    ret_header->salt = (uint64_t)get_u32(bytes.data + AT_SALT_HIGH) << 32 | get_u32(bytes.data + AT_SALT_LOW);
     return 0;
 }
 
@@ -74,21 +78,25 @@ static uint32_t mark_seed(uint64_t offset)
     return crc32c(0, bytes, sizeof bytes);
 }
 
-void segment_mark_encode(uint64_t offset, uint64_t synced_index, char out[MARK_BYTES])
+void segment_mark_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out)
 {
     put_u64(out + FRAME_HEAD_BYTES, synced_index);
-    frame_seal(out, MARK_BYTES, FRAME_MARK, mark_seed(offset));
+    if (salt)
+        put_u64(out + MARK_UNSALTED_BYTES, salt);
+    frame_seal(out, segment_mark_bytes(salt), FRAME_MARK, mark_seed(offset));
 }
 
 static int read_mark(struct bytes bytes, uint64_t offset, struct segment_frame *frame)
 {
+    /* The length comes first: a value may imitate any number of long marks, and each would cost a checksum. */
+    if (!segment_is_mark_length(get_u32(bytes.data + 4)))
+        return -EBADMSG;
     int rc = frame_check(bytes, mark_seed(offset), &frame->length);
     if (rc < 0)
         return rc;
-    if (frame->length != MARK_BYTES)
-        return -EBADMSG;
     frame->kind = FRAME_MARK;
     frame->synced_index = get_u64(bytes.data + FRAME_HEAD_BYTES);
+    frame->salt = frame->length == MARK_BYTES ? get_u64(bytes.data + MARK_UNSALTED_BYTES) : 0;
     return 0;
 }
 

@@ -7,9 +7,9 @@
  * which record everything is synced, in a mark before the next records and in the header of each new segment. A bad
  * record is damage if a mark or header behind it, in this segment or a later one, says that it was synced.
  *
- * A mark's checksum also covers the mark's offset in the segment. So the marks in a log that somebody has stored as a
- * value do not count. A value that was made to fit its offset still passes for a mark, so a mark that a search has
- * found is no proof that a frame begins there.
+ * Recovery finds the marks after a bad record by trying every offset, including those inside stored values. So a mark
+ * contains the log's salt (salt.h), which no client knows, and its checksum covers its offset, which invalidates the
+ * marks in a stored copy of this very log. Version 1 has no salt: there a crafted value can pass for a mark.
  */
 #ifndef KV_LOG_SEGMENT_H
 #define KV_LOG_SEGMENT_H
@@ -19,12 +19,18 @@
 #include "kvcore/log/frame.h"
 #include "kvcore/log/record.h"
 
-enum { SEGMENT_VERSION = 1, SEGMENT_HEADER_BYTES = 48, MARK_BYTES = FRAME_HEAD_BYTES + 8 };
+enum {
+    SEGMENT_VERSION = 2,
+    SEGMENT_HEADER_BYTES = 48,
+    MARK_UNSALTED_BYTES = FRAME_HEAD_BYTES + 8, /* version 1 */
+    MARK_BYTES = MARK_UNSALTED_BYTES + 8,
+};
 
 struct segment_header {
     uint64_t epoch;        /* the node's epoch when the segment began */
     uint64_t first_index;  /* index of the first record in the segment */
     uint64_t synced_index; /* index up to which everything was synced when the segment began */
+    uint64_t salt;         /* 0: the segment is of version 1 */
 };
 
 /* A place between two frames. */
@@ -41,14 +47,22 @@ void segment_header_encode(const struct segment_header *header, char out[SEGMENT
 /* -ENODATA: the header is incomplete; -EBADMSG; KV_VERSION: the format is newer. */
 int segment_header_decode(struct bytes bytes, struct segment_header *ret_header);
 
-/* Encodes a mark for the place `offset` of its segment. */
-void segment_mark_encode(uint64_t offset, uint64_t synced_index, char out[MARK_BYTES]);
+/* The length of a mark in a segment with this salt. */
+static inline size_t segment_mark_bytes(uint64_t salt) { return salt ? MARK_BYTES : MARK_UNSALTED_BYTES; }
+static inline bool segment_is_mark_length(size_t length)
+{
+    return length == MARK_BYTES || length == MARK_UNSALTED_BYTES;
+}
+
+/* Encodes a mark for the place `offset` of its segment. Writes segment_mark_bytes(salt) bytes. */
+void segment_mark_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out);
 
 struct segment_frame {
     enum frame_kind kind;
     size_t length;
     struct record record;  /* if it is a record */
     uint64_t synced_index; /* if it is a mark */
+    uint64_t salt;         /* if it is a mark; 0: unsalted */
 };
 
 /* Reads the frame at the front of `bytes`, which begin at `offset` of the segment. Returns as record_read does. */

@@ -172,7 +172,7 @@ static struct aof *long_log(struct disk *disk, bool syncs)
         const struct record_head head = {.epoch = 1, .index = i};
         size_t start;
         value.len = record.len = 0;
-        segment_mark_encode(SEGMENT_HEADER_BYTES, i - 1, mark);
+        segment_mark_encode(1, SEGMENT_HEADER_BYTES, i - 1, mark);
         assert_int_equal(buf_append(&value, mark, sizeof mark), 0);
         assert_int_equal(record_begin(&value, &head, &start), 0);
         assert_int_equal(record_end(&value, start, bytes_make(filling, sizeof filling)), 0);
@@ -284,7 +284,7 @@ static void a_value_that_looks_like_the_log_is_not_fed(void **state)
     const char *place = memmem(records[4].data, records[4].len, value.data, value.len);
     assert_non_null(place);
     uint64_t offset = SEGMENT_HEADER_BYTES + records[1].len + records[2].len + records[3].len, index;
-    segment_mark_encode(offset + (uint64_t)(place - records[4].data), 1, value.data);
+    segment_mark_encode(1, offset + (uint64_t)(place - records[4].data), 1, value.data);
     records[4].len = 0;
     put_record(&records[4], 4, buf_bytes(&value));
     for (uint64_t i = 1; i <= 4; i++)

@@ -143,6 +143,129 @@ static void a_segment_cut_at_any_length_is_a_torn_end_or_refused(void **state)
     disk_free(whole);
 }
 
+/* Appends a record whose value holds a mark of each version, valid for its offset in the segment `first_index`. */
+static void append_forged_marks(struct disk *disk, struct aof *aof, uint64_t first_index, uint64_t index)
+{
+    char name[LOG_NAME_BYTES], value[200] = {0};
+    const struct record_head head = {.epoch = 1, .index = index};
+    struct buf record = {0};
+    size_t start, len;
+    assert_int_equal(aof_write(aof), 0);
+    segment_name(first_index, name);
+    disk_sim_bytes(disk, name, &len);
+    assert_int_equal(record_begin(&record, &head, &start), 0);
+    segment_mark_encode(0, len + record.len, 1000, value);
+    segment_mark_encode(42, len + record.len + MARK_BYTES, 1000, value + MARK_BYTES);
+    assert_int_equal(record_end(&record, start, bytes_make(value, sizeof value)), 0);
+    assert_int_equal(aof_append(aof, index, buf_bytes(&record)), 0);
+    assert_int_equal(aof_write(aof), 0);
+    buf_close(&record);
+}
+
+/* Recovers a copy of the disk in which `bytes` bytes of a segment are lost, from `offset` on (negative: from its end). */
+static int recover_with_hole(struct disk *disk, uint64_t first_index, int offset, size_t bytes, uint64_t *ret_index)
+{
+    struct disk *copy = disk_sim_clone(disk);
+    struct recovery recovery;
+    char name[LOG_NAME_BYTES];
+    size_t len;
+    segment_name(first_index, name);
+    char *data = disk_sim_bytes(copy, name, &len);
+    memset(data + (offset < 0 ? len : 0) + offset, 0xff, bytes);
+    int rc = story_recover(copy, &recovery);
+    if (rc == 0) {
+        *ret_index = recovery.index;
+        tree_free(recovery.tree);
+    }
+    disk_free(copy);
+    return rc;
+}
+
+static struct aof *reopen_log(struct disk *disk)
+{
+    const struct aof_options options = {.segment_bytes = 1 << 20, .epoch = 1};
+    struct recovery recovery;
+    struct aof *aof;
+    assert_int_equal(story_recover(disk, &recovery), 0);
+    const struct aof_end end = {recovery.index, recovery.segment, recovery.segment_bytes, recovery.synced, NULL};
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    tree_free(recovery.tree);
+    return aof;
+}
+
+static void forged_marks_do_not_make_a_torn_end_corrupt(void **state)
+{
+    (void)state;
+    struct disk *disk = make_log();
+    struct aof *aof = reopen_log(disk);
+    uint64_t index = 0, synced;
+    assert_int_equal(aof_rotate(aof), 0);
+    append_forged_marks(disk, aof, RECORDS + 1, RECORDS + 1);
+    assert_int_equal(recover_with_hole(disk, RECORDS + 1, -10, 10, &index), 0);
+    assert_int_equal(index, RECORDS);
+    assert_int_equal(recover_with_hole(disk, RECORDS + 1, 0, SEGMENT_HEADER_BYTES + 4, &index), 0);
+    assert_int_equal(index, RECORDS);
+
+    /* A real mark still counts if the header with its salt is lost. */
+    assert_int_equal(aof_sync(aof, &synced), 0);
+    assert_int_equal(aof_write(aof), 0);
+    assert_int_equal(recover_with_hole(disk, RECORDS + 1, 0, SEGMENT_HEADER_BYTES + 4, &index), -EBADMSG);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+/* A log of version 1: the records 1 and 2, and a mark that says they are synced. */
+static struct disk *make_unsalted_log(void)
+{
+    struct disk *disk = disk_sim_new(1);
+    struct disk_file *file;
+    struct buf bytes = {0};
+    char name[LOG_NAME_BYTES], header[SEGMENT_HEADER_BYTES], mark[MARK_UNSALTED_BYTES];
+    segment_header_encode(&(struct segment_header){.epoch = 1, .first_index = 1}, header);
+    assert_int_equal(buf_append(&bytes, header, sizeof header), 0);
+    for (uint64_t index = 1; index <= 2; index++)
+        assert_int_equal(buf_append(&bytes, story_record(index).data, story_record(index).len), 0);
+    segment_mark_encode(0, bytes.len, 2, mark);
+    assert_int_equal(buf_append(&bytes, mark, sizeof mark), 0);
+    segment_name(1, name);
+    assert_int_equal(disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file), 0);
+    assert_int_equal(disk_write(file, 0, bytes.data, bytes.len), 0);
+    disk_close(file);
+    buf_close(&bytes);
+    return disk;
+}
+
+static void a_log_of_version_1_continues_in_a_salted_segment(void **state)
+{
+    (void)state;
+    struct disk *disk = make_unsalted_log();
+    uint64_t index = 0;
+    assert_int_equal(recover_with_hole(disk, 1, SEGMENT_HEADER_BYTES, 4, &index), -EBADMSG);
+    struct aof *aof = reopen_log(disk);
+    append_forged_marks(disk, aof, 3, 3);
+    assert_int_equal(recover_with_hole(disk, 3, -10, 10, &index), 0);
+    assert_int_equal(index, 2);
+    aof_close(aof);
+    disk_free(disk);
+}
+
+static void a_log_of_version_1_opens_on_a_full_disk(void **state)
+{
+    (void)state;
+    struct disk *disk = make_unsalted_log();
+    struct recovery recovery;
+    disk_sim_set_budget(disk, 1);
+    struct aof *aof = reopen_log(disk);
+    disk_sim_set_budget(disk, 1 << 30);
+    assert_int_equal(aof_append(aof, 3, story_record(3)), 0);
+    assert_int_equal(aof_close(aof), 0);
+    story_expect_recovered(disk, 3, 3, &recovery);
+    assert_string_equal(recovery.segment, "log-00000000000000000001.aof");
+    uint64_t index;
+    assert_int_equal(recover_with_hole(disk, 1, -MARK_UNSALTED_BYTES - 4, 4, &index), -EBADMSG);
+    disk_free(disk);
+}
+
 static void a_missing_segment_is_refused(void **state)
 {
     (void)state;
@@ -386,6 +509,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_flipped_bit_anywhere_is_refused_where_it_is),
         cmocka_unit_test(a_segment_cut_at_any_length_is_a_torn_end_or_refused),
+        cmocka_unit_test(forged_marks_do_not_make_a_torn_end_corrupt),
+        cmocka_unit_test(a_log_of_version_1_continues_in_a_salted_segment),
+        cmocka_unit_test(a_log_of_version_1_opens_on_a_full_disk),
         cmocka_unit_test(a_missing_segment_is_refused),
         cmocka_unit_test(a_segment_under_anothers_name_is_refused),
         cmocka_unit_test(a_record_out_of_order_is_not_taken),

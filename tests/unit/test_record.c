@@ -214,10 +214,11 @@ static void a_mark_holds_only_where_it_stands(void **state)
     (void)state;
     char mark[MARK_BYTES];
     struct segment_frame frame;
-    segment_mark_encode(4711, 99, mark);
+    segment_mark_encode(0x1234567890, 4711, 99, mark);
     assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4711, &frame), 0);
     assert_int_equal(frame.kind, FRAME_MARK);
     assert_int_equal(frame.synced_index, 99);
+    assert_int_equal(frame.salt, 0x1234567890);
     assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4712, &frame), -EBADMSG);
     for (size_t len = 0; len < sizeof mark; len++)
         assert_int_equal(segment_frame_read(bytes_make(mark, len), 4711, &frame), -ENODATA);
@@ -227,7 +228,7 @@ static void a_header_is_refused_when_damaged_or_newer(void **state)
 {
     (void)state;
     char bytes[SEGMENT_HEADER_BYTES];
-    const struct segment_header header = {.epoch = 3, .first_index = 1000, .synced_index = 998};
+    const struct segment_header header = {.epoch = 3, .first_index = 1000, .synced_index = 998, .salt = 0x1234567890};
     struct segment_header again;
     segment_header_encode(&header, bytes);
     assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &again), 0);
