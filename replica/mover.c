@@ -125,10 +125,13 @@ static bool ends(struct mover *mover, struct errand *errand, uint64_t tag, const
 
 void mover_carried(struct mover *mover, uint64_t tag, const struct kv_reply *reply, int64_t now_ms)
 {
+    static const struct kv_reply no_lease = {.error = KV_BUSY, .text = "this primary waits for its lease"};
     struct carried decoded;
     mover->now_ms = now_ms;
     if (!is_at_work(mover))
         return;
+    if (!reply->error && !store_may_log(mover->store)) /* handled as a lost reply: the message is sent again */
+        reply = &no_lease;
     const struct carried *carried =
         !reply->error && carried_decode(kv_reply_bytes(reply), &decoded) == 0 ? &decoded : NULL;
     if (carried && carried->map.len)
@@ -162,7 +165,7 @@ void mover_consulted(struct mover *mover, int rc, const struct register_value *v
 {
     mover->now_ms = now_ms;
     mover->consults--;
-    if (!is_at_work(mover))
+    if (!is_at_work(mover) || !store_may_log(mover->store)) /* the register is read again later */
         return;
     uint64_t version = mover_placement(mover)->map->version;
     if (rc == 0 && value->version > version)
@@ -256,6 +259,8 @@ int64_t mover_step(struct mover *mover, int64_t now_ms)
     mover->wake_ms = INT64_MAX;
     if (!is_at_work(mover))
         return INT64_MAX;
+    if (!store_may_log(store))
+        return MOVER_AGAIN_MS;
     tell_target(mover);
     move_step(mover);
     sendings_step(mover);

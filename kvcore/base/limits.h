@@ -125,6 +125,8 @@
 #define MOVE_BACKLOG_BYTES_MAX (256u << 20) /* changes of moving slots that wait to be sent; beyond: the move ends */
 #define TRANSFERS_MAX          64           /* files that one shard is renaming to others at a time */
 #define RECEIPTS_MAX           (16 * SHARDS_MAX) /* answers to such renames that one shard remembers */
+#define LEASE_WAITER_BYTES_MAX (1u << 20)        /* requests of one connection that wait for the primary's lease */
+#define LEASE_QUEUE_BYTES_MAX  (64u << 20)       /* the same of all connections; beyond either, a connection pauses */
 #define PARKED_BYTES_MAX       (256u << 20)      /* requests of all clients that wait for a slot or a file on its way */
 
 /* kvproxy */

@@ -57,6 +57,10 @@ static void on_expiry_timer(uv_timer_t *timer)
     uint64_t start = uv_hrtime(); /* a million keys may expire at once: most of the time still belongs to clients */
     struct store *store = &engine->store;
     size_t removed;
+    if (!store_may_log(store)) {
+        set_expiry_timer(engine, EXPIRY_PERIOD_MS);
+        return;
+    }
     do
         removed = store_expire(store, EXPIRY_SLICE) + store_reap(store, EXPIRY_SLICE);
     while (removed >= EXPIRY_SLICE && uv_hrtime() - start < EXPIRY_BUDGET_NS);

@@ -199,7 +199,7 @@ static void tell_loaded(const struct engine *engine)
 static void on_orphan_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
-    if (store_release_orphans(&engine->store, ORPHAN_SLICE, &engine->orphans)) {
+    if (!store_may_log(&engine->store) || store_release_orphans(&engine->store, ORPHAN_SLICE, &engine->orphans)) {
         uv_timer_start(timer, on_orphan_timer, ORPHAN_PAUSE_MS, 0);
         return;
     }
@@ -212,7 +212,7 @@ static void on_orphan_timer(uv_timer_t *timer)
 static void on_claim_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
-    if (store_end_claims_if_due(&engine->store))
+    if (store_may_log(&engine->store) && store_end_claims_if_due(&engine->store))
         on_orphan_timer(timer);
     else
         uv_timer_start(timer, on_claim_timer, CLAIM_LOOK_MS, 0);

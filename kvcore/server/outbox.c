@@ -217,8 +217,7 @@ static void on_open(struct sync_wait *wait, int error)
 
 /* --- all answers --- */
 
-/* Asked once for all requests that have come since the last time. */
-static bool has_lease(struct outboxes *outboxes, const struct conn_hub *hub)
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub)
 {
     if (outboxes->holds && outboxes->asked_reads != hub->reads) {
         outboxes->has_lease = outboxes->holds(outboxes->user);
@@ -232,7 +231,7 @@ static enum outbox_reason reason_of(struct outbox *outbox, const struct store_wa
     const struct journal *journal = outbox->outboxes->journal;
     if (!journal)
         return OUTBOX_NOTHING;
-    if (wait->level >= DURABILITY_REPLICATED && !has_lease(outbox->outboxes, outbox->conn->hub))
+    if (wait->level >= DURABILITY_REPLICATED && !outbox_has_lease(outbox->outboxes, outbox->conn->hub))
         return OUTBOX_LEASE;
     switch (journal_judge(journal, wait)) {
     case JOURNAL_WRITES:

@@ -54,6 +54,9 @@ int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, co
 int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct store_wait *wait);
 
+/* Does the lease hold? Checked once for all requests that have arrived since the last check. */
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub);
+
 /* The lease is back: lets the answers out that have waited for it, as far as they wait for nothing else. */
 void outbox_resume(struct outbox *outbox);
 

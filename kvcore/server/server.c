@@ -7,6 +7,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/listeners.h"
+#include "kvcore/server/lease_queue.h"
 #include "kvcore/server/outbox.h"
 #include "kvcore/server/parked.h"
 
@@ -26,6 +27,7 @@ struct peer {
     struct session *session; /* `own`, or a lasting session; NULL: the store has forgotten the connection */
     struct session own;
     struct outbox outbox;
+    struct lease_waiter waiter;
     struct wait *waits; /* this connection's answers that wait for recalls */
     struct server *server;
     struct peer *next, *previous;
@@ -38,6 +40,7 @@ struct server {
     struct conn_hub hub;
     struct outboxes outboxes;
     struct service *service; /* NULL: none; borrowed */
+    struct lease_queue lease_queue;
     struct parked parked;
     uint64_t placed;        /* placement.changes when the parked requests last ran */
     struct store_sink sink; /* notices that they may go on */
@@ -80,7 +83,7 @@ static void before_flush(struct conn_hub *hub)
 static void session_timer_start(struct server *server);
 
 static void send_coherence(struct server *server);
-static void unpark(struct server *server);
+static void resume_requests(struct server *server);
 
 /* Sends the deferred answers that are ready, and recalls of nodes that have expired. It runs from the loop, since an
  * answer becomes ready in the middle of another request. */
@@ -89,7 +92,8 @@ static void on_late_answers(uv_idle_t *idle)
     struct server *server = idle->data;
     struct deferred *deferred;
     uv_idle_stop(idle);
-    unpark(server);
+    store_end_postponed(server->store);
+    resume_requests(server);
     while ((deferred = deferred_queue_next(&server->store->deferred))) {
         deferred_answer(deferred, &server->reply);
         deferred->on_answer(deferred, &server->reply);
@@ -184,6 +188,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     }
     store_add_info_source(store, &server->info);
     parked_init(&server->parked);
+    lease_queue_init(&server->lease_queue, &server->hub);
     server->sink.on_effect = on_effect;
     store_add_sink(store, &server->sink);
     *ret_server = server;
@@ -201,6 +206,7 @@ static void finish_if_closed(struct server *server)
     store_remove_info_source(server->store, &server->info);
     store_remove_sink(server->store, &server->sink);
     parked_close(&server->parked);
+    lease_queue_close(&server->lease_queue);
     store_use_users(server->store, NULL);
     door_free(server->door);
     conn_hub_close(&server->hub);
@@ -248,8 +254,8 @@ void server_use_service(struct server *server, struct service *service) { server
 
 void server_use_lease(struct server *server, bool (*holds)(void *user), void *user)
 {
-    server->outboxes.holds = holds;
-    server->outboxes.user = user;
+    server->outboxes.holds = server->store->holds_lease = holds;
+    server->outboxes.user = server->store->lease_user = user;
     server_lease_back(server);
 }
 
@@ -258,6 +264,8 @@ void server_lease_back(struct server *server)
     server->outboxes.asked_reads = UINT64_MAX;
     for (struct peer *peer = server->peers; peer; peer = peer->next)
         outbox_resume(&peer->outbox);
+    if (!server->closing)
+        uv_idle_start(&server->late_answers, on_late_answers);
 }
 
 /* Sends an answer when the disk allows it. `repeated`: the whole encoded answer, if the request is a repetition. */
@@ -326,7 +334,7 @@ static void answer_deferred(struct peer *peer, const struct message *message, st
 void server_rest(struct server *server, bool rests)
 {
     server->hub.resting = rests;
-    if (!rests && server->parked.count && !server->closing)
+    if (!rests && !server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
     for (struct peer *peer = rests ? NULL : server->peers; peer; peer = peer->next)
         conn_flush_soon(&peer->conn);
@@ -417,7 +425,8 @@ static void park(struct peer *peer, const struct message *message)
 static void cancel_parked(struct peer *peer, uint32_t id)
 {
     struct kv_reply reply = {0};
-    if (!parked_cancel(&peer->server->parked, peer, id))
+    if (!parked_cancel(&peer->server->parked, peer, id) &&
+        !lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
         return;
     kv_reply_fail(&reply, -EINTR, "taken back before it was done");
     answer(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
@@ -480,17 +489,59 @@ static void run_parked(void *owner, const struct message *message)
     conn_flush_soon(&peer->conn);
 }
 
+static bool has_lease(struct server *server) { return outbox_has_lease(&server->outboxes, &server->hub); }
+
+/* For requests that have waited: the lease may have ended, or returned, since the last check. */
+static bool has_lease_now(struct server *server)
+{
+    server->outboxes.asked_reads = UINT64_MAX;
+    return has_lease(server);
+}
+
 /* Runs the parked requests again, if they may be able to go on. While the server rests, they wait like all others. */
 static void unpark(struct server *server)
 {
     struct store *store = server->store;
-    while (server->placed != store->state.placement.changes && !server->hub.resting) {
+    while (server->placed != store->state.placement.changes && !server->hub.resting && has_lease_now(server)) {
         server->placed = store->state.placement.changes;
-        server->outboxes.asked_reads = UINT64_MAX; /* the lease may have ended since they came */
         parked_run(&server->parked, run_parked);
         count_parked(server);
         store_unparked(store);
     }
+}
+
+/* `is_behind`: earlier requests of this connection are still in the lease queue. */
+static void execute_or_queue(struct peer *peer, const struct message *message, bool is_behind)
+{
+    struct server *server = peer->server;
+    bool waits = (is_behind || !has_lease(server)) && !message->error &&
+                 (store_needs_lease(server->store, peer->session, &message->request) ||
+                  (is_behind && message->request.op == KV_OP_BYE));
+    if (waits)
+        lease_queue_add(&server->lease_queue, &peer->waiter, message);
+    else
+        execute(peer, message);
+}
+
+static void run_queued(void *owner, const struct message *message)
+{
+    struct lease_waiter *waiter = owner;
+    struct peer *peer = waiter->conn->owner;
+    lease_waiter_dequeued(waiter);
+    unpark(peer->server);
+    if (!message)
+        conn_close(&peer->conn, -ENOMEM);
+    else if (!peer->conn.closing)
+        execute_or_queue(peer, message, false);
+    conn_flush_soon(&peer->conn);
+}
+
+/* Runs the waiting requests that can continue, oldest first. */
+static void resume_requests(struct server *server)
+{
+    unpark(server);
+    if (server->lease_queue.requests.count && !server->hub.resting && has_lease_now(server))
+        lease_queue_run(&server->lease_queue, run_queued);
 }
 
 static void on_message(struct conn *conn, const struct message *message)
@@ -510,8 +561,9 @@ static void on_message(struct conn *conn, const struct message *message)
         pass_on(peer, message);
         return;
     }
-    unpark(server);
-    execute(peer, message);
+    resume_requests(server);
+    if (!conn->closing)
+        execute_or_queue(peer, message, peer->waiter.count);
 }
 
 /* --- recalls --- */
@@ -566,7 +618,12 @@ static void on_ask_timer(uv_timer_t *timer)
     send_coherence(server);
 }
 
-static void on_batch_end(struct conn *conn) { send_coherence(((struct peer *)conn->owner)->server); }
+static void on_batch_end(struct conn *conn)
+{
+    struct server *server = ((struct peer *)conn->owner)->server;
+    send_coherence(server);
+    server->outboxes.asked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
+}
 
 /* Ends lost sessions at once, so that no change waits for them. Their connections close in the loop, which tells the
  * clients. */
@@ -610,6 +667,7 @@ static void log_closed(const struct session *session, int error)
 static void peer_leave(struct peer *peer)
 {
     outbox_close(&peer->outbox);
+    lease_queue_drop(&peer->server->lease_queue, &peer->waiter);
     parked_drop(&peer->server->parked, peer);
     count_parked(peer->server);
     store_session_leave(peer->server->store, peer->session);
@@ -673,6 +731,7 @@ static struct peer *peer_new(struct server *server, bool unix_socket)
         return NULL;
     }
     peer->server = server;
+    peer->waiter.conn = &peer->conn;
     outbox_init(&peer->outbox, &server->outboxes, &peer->conn);
     store_session_begin(server->store, &peer->own);
     peer->session = &peer->own;

@@ -35,8 +35,9 @@ void server_use_journal(struct server *server, struct journal *journal);
 void server_use_service(struct server *server, struct service *service);
 
 /* The node leads a shard: `holds` says whether its lease holds for all requests that have come before the call. It is
- * asked before they are answered, once for all that have come together. If the lease does not hold, answers that tell
- * of the store stay until server_lease_back. NULL: the node needs no lease, and answers that wait for one leave. */
+ * called once for all that have arrived together. If the lease does not hold, requests about the store and their
+ * replies wait until server_lease_back, and the store logs nothing (lease_queue.h). NULL: the node needs no lease, and
+ * whatever waits for one continues. */
 void server_use_lease(struct server *server, bool (*holds)(void *user), void *user);
 void server_lease_back(struct server *server);
 

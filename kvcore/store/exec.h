@@ -125,6 +125,8 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
 void store_log_session(struct store *store, const struct lasting *lasting);
 /* Takes over the lasting sessions of an earlier run, and expects their clients back. */
 void store_expect_sessions(struct store *store, struct sessions *sessions);
+/* Frees store->ended_holds without releasing the inodes. */
+void store_drop_ended_holds(struct store *store);
 /* In a store that follows: leaves of the session what the log describes, and records nothing. */
 void store_retire(struct store *store, struct lasting *lasting);
 /* Frees the lasting sessions without logging anything, as if the process had ended here. */

@@ -193,7 +193,7 @@ void store_review_covers(struct store *store)
 {
     struct lasting *lasting;
     size_t seen = 0;
-    if (!store->shared || store->follows)
+    if (!store->shared || store->follows || !store_may_log(store))
         return;
     int64_t now_ms = clock_mono_ms(store->options.clock);
     TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {

@@ -240,7 +240,7 @@ int exec_remove(struct exec *exec, struct effect *effect)
 void store_part(struct store *store)
 {
     struct farewell *farewell;
-    if (!store->coherence || !coherence_parts(store->coherence))
+    if (!store->coherence || !coherence_parts(store->coherence) || !store_may_log(store))
         return;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);

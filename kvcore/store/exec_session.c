@@ -38,6 +38,32 @@ void store_log_session(struct store *store, const struct lasting *lasting)
     exec_end(&exec);
 }
 
+/* Without the primary's lease, keeps the unlinked inodes of a session that ends, since releasing them is a record. */
+static void postpone_release(struct store *store, struct session *session)
+{
+    if (session->held.count && !store_may_log(store) &&
+        buf_append(&store->ended_holds, &session->held, sizeof session->held) == 0)
+        session->held = (struct radix){0};
+}
+
+/* Moves the last of store->ended_holds to *ret_held. False: there is none. */
+static bool pop_ended_holds(struct store *store, struct radix *ret_held)
+{
+    if (store->ended_holds.len == 0) {
+        buf_close(&store->ended_holds);
+        return false;
+    }
+    store->ended_holds.len -= sizeof *ret_held;
+    memcpy(ret_held, store->ended_holds.data + store->ended_holds.len, sizeof *ret_held);
+    return true;
+}
+
+void store_drop_ended_holds(struct store *store)
+{
+    for (struct radix held; pop_ended_holds(store, &held);)
+        radix_close(&held, &store->state.tree->mem);
+}
+
 /* Takes everything that the session holds. */
 static void let_go(struct store *store, struct session *session, enum session_event event)
 {
@@ -55,6 +81,8 @@ static void let_go(struct store *store, struct session *session, enum session_ev
     exec_stamp(&exec);
     if (session->lasting)
         tell(&exec, event, session->lasting);
+    else
+        postpone_release(store, session);
     exec_release_session(&exec, session);
     exec_end(&exec);
     if (had_locks && exec.changed)
@@ -75,6 +103,24 @@ static void forget(struct store *store, struct lasting *lasting)
     sessions_forget(&store->state.sessions, lasting);
 }
 
+void store_end_postponed(struct store *store)
+{
+    if ((!store->has_postponed_ends && !store->ended_holds.len) || store->follows || !store_may_log(store))
+        return;
+    store->has_postponed_ends = false;
+    for (struct lasting *lasting = TAILQ_FIRST(&store->state.sessions.away), *next; lasting; lasting = next) {
+        next = TAILQ_NEXT(lasting, list);
+        if (lasting->leaves)
+            forget(store, lasting);
+    }
+    for (struct session ended = {0}; pop_ended_holds(store, &ended.held);) {
+        struct exec exec = exec_begin(store, NULL, NULL, NULL);
+        exec_stamp(&exec);
+        exec_release_session(&exec, &ended);
+        exec_end(&exec);
+    }
+}
+
 bool store_forget_one(struct store *store)
 {
     struct lasting *lasting = TAILQ_FIRST(&store->state.sessions.away);
@@ -88,6 +134,7 @@ bool store_forget_one(struct store *store)
 void store_drop_sessions(struct store *store)
 {
     struct lasting *lasting;
+    store_drop_ended_holds(store);
     while ((lasting = sessions_any(&store->state.sessions))) {
         deferred_list_drop(&lasting->session.deferred);
         fencing_end_locks(store, &lasting->session);
@@ -113,9 +160,10 @@ void store_session_leave(struct store *store, struct session *session)
         store_session_end(store, session);
     } else if (store->follows) {
         store_retire(store, lasting);
-    } else if (lasting->leaves) {
+    } else if (lasting->leaves && store_may_log(store)) {
         forget(store, lasting);
     } else {
+        store->has_postponed_ends |= lasting->leaves;
         sessions_leave(&store->state.sessions, lasting, clock_mono_ms(store->options.clock));
         if (session->member.joined && lasting->same_host)
             coherence_hasten(store->coherence, &session->member, SESSION_NEARBY_MS);
@@ -151,7 +199,7 @@ static struct session *next_silent(struct store *store)
 
 struct session *store_next_lost(struct store *store)
 {
-    if (store->follows) /* the primary decides that */
+    if (store->follows || !store_may_log(store)) /* the primary decides that */
         return NULL;
     fencing_log_revocations(store);
     struct session *silent = next_silent(store);
@@ -299,6 +347,25 @@ static void describe(struct exec *exec, struct lasting *lasting, bool is_known, 
     tell(exec, SESSION_BEGINS, lasting);
 }
 
+/* While writes are rejected, a new session would wait with them. A client that needs no leases does without one. */
+static bool wants_lasting(const struct store *store, const struct kv_request *hello)
+{
+    bool leases = store->coherence && hello->options & KV_OPT_LEASE;
+    return hello->options & KV_OPT_SESSION && !store->follows && (!store->refusal || leases || hello->session);
+}
+
+bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request)
+{
+    unsigned flags = kv_op_info(request->op)->flags;
+    if (request->op == KV_OP_HELLO && wants_lasting(store, request)) { /* resuming a session logs nothing */
+        const struct lasting *lasting = sessions_find(&store->state.sessions, request->session);
+        return !lasting || lasting->lapsed ||
+               (lasting->session.user_is_known && lasting->session.user != session->user);
+    }
+    bool is_rejected = store->refusal && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
+    return !(flags & KV_OP_L) && !is_rejected;
+}
+
 int exec_HELLO(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -306,9 +373,7 @@ int exec_HELLO(struct exec *exec)
     struct coherence *coherence = store->coherence;
     /* On a replica a session begins and ends with its connection, and has no leases. */
     bool leases = coherence && request->options & KV_OPT_LEASE && !store->follows;
-    bool lasts = request->options & KV_OPT_SESSION && !store->follows;
-    if (store->refusal && !leases && !request->session) /* a new session would wait with all other changes */
-        lasts = false;
+    bool lasts = wants_lasting(store, request);
     bool resumed = false, lapsed = false;
     int rc = request->options & KV_OPT_MONITOR ? exec_no_sentinel(exec) : authenticate(exec);
     if (rc == 0)

@@ -119,6 +119,7 @@ void store_follow(struct store *store, const char *primary)
     }
     if (store->coherence)
         farewells_close(&store->coherence->farewells);
+    store_drop_ended_holds(store);
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
