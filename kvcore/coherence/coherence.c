@@ -14,14 +14,14 @@ enum {
     ANY_SYMLINK = 0, /* as the directory of a pending entry: a symlink has changed, which may be on any path */
 };
 
-static struct member *member_of(struct lessee *lessee)
+static struct lease_client *member_of(struct lessee *lessee)
 {
-    return (struct member *)((char *)lessee - offsetof(struct member, lessee));
+    return (struct lease_client *)((char *)lessee - offsetof(struct lease_client, lessee));
 }
 
 static int64_t now_of(const struct coherence *coherence) { return clock_mono_ms(coherence->clock); }
 
-static void enqueue(struct coherence *coherence, struct member *member)
+static void enqueue(struct coherence *coherence, struct lease_client *member)
 {
     if (!member->to_tell)
         TAILQ_INSERT_TAIL(&coherence->to_tell, member, tell_list);
@@ -31,7 +31,7 @@ static void enqueue(struct coherence *coherence, struct member *member)
 }
 
 /* Makes a message of the changes under the open ticket. */
-static void seal(struct coherence *coherence, struct member *member)
+static void seal(struct coherence *coherence, struct lease_client *member)
 {
     if (!member->change_count)
         return;
@@ -42,7 +42,7 @@ static void seal(struct coherence *coherence, struct member *member)
     coherence->messages++;
 }
 
-static void add_recall(struct coherence *coherence, struct member *member, const struct kv_change *change)
+static void add_recall(struct coherence *coherence, struct lease_client *member, const struct kv_change *change)
 {
     if (recall_add(&member->changes, change) < 0)
         member->broken = true;
@@ -67,7 +67,7 @@ static void await_ticket_of_other(void *user, struct lessee *lessee, uint64_t ti
 }
 
 /* Lists the member as one that may show the old state of the entry being recalled, until it acknowledges `ticket`. */
-static void add_stale_member(struct coherence *coherence, struct member *member, uint64_t ticket)
+static void add_stale_member(struct coherence *coherence, struct lease_client *member, uint64_t ticket)
 {
     if (!member->stale_ticket)
         SLIST_INSERT_HEAD(&coherence->stale_members, member, stale_list);
@@ -89,7 +89,7 @@ static void on_tell(void *user, struct lessee *lessee, const struct kv_change *c
 static void on_advise(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
 {
     struct coherence *coherence = user;
-    struct member *member = member_of(lessee);
+    struct lease_client *member = member_of(lessee);
     if (coherence->gathering && member != coherence->current && !member->is_unresponsive)
         waits_for(&coherence->waits, &member->advisory_party, ticket, now_of(coherence));
     if (change)
@@ -122,7 +122,7 @@ void coherence_close(struct coherence *coherence)
     buf_close(&coherence->grants.uncovered);
 }
 
-int coherence_join(struct coherence *coherence, struct member *member)
+int coherence_join(struct coherence *coherence, struct lease_client *member)
 {
     if (member->joined)
         return 0;
@@ -138,7 +138,8 @@ int coherence_join(struct coherence *coherence, struct member *member)
     return 0;
 }
 
-int coherence_expect(struct coherence *coherence, struct member *member, const struct cover *cover, int64_t within_ms)
+int coherence_expect(struct coherence *coherence, struct lease_client *member, const struct cover *cover,
+                     int64_t within_ms)
 {
     int rc = coherence_join(coherence, member);
     if (rc < 0)
@@ -152,7 +153,7 @@ int coherence_expect(struct coherence *coherence, struct member *member, const s
 }
 
 /* Takes out a member that has no leases any more. */
-static void take_out(struct coherence *coherence, struct member *member)
+static void take_out(struct coherence *coherence, struct lease_client *member)
 {
     coherence->unknown -= member->unknown;
     waits_party_gone(&coherence->waits, &member->party);
@@ -163,10 +164,10 @@ static void take_out(struct coherence *coherence, struct member *member)
     coherence->member_count--;
     buf_close(&member->changes);
     buf_close(&member->messages);
-    *member = (struct member){.farewell = member->farewell};
+    *member = (struct lease_client){.farewell = member->farewell};
 }
 
-void coherence_leave(struct coherence *coherence, struct member *member)
+void coherence_leave(struct coherence *coherence, struct lease_client *member)
 {
     if (!member->joined)
         return;
@@ -193,14 +194,14 @@ int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases)
     return 0;
 }
 
-void coherence_end_session(struct coherence *coherence, struct member *member)
+void coherence_end_session(struct coherence *coherence, struct lease_client *member)
 {
     coherence_leave(coherence, member);
     farewells_leave(&coherence->farewells, &member->farewell);
 }
 
 /* Writes the ids that the member may know of. False: no memory. */
-static bool select_visible(const struct member_sight *sight, const struct member *member, const struct buf *ids,
+static bool select_visible(const struct member_sight *sight, const struct lease_client *member, const struct buf *ids,
                            struct buf *visible)
 {
     uint64_t id;
@@ -213,7 +214,7 @@ static bool select_visible(const struct member_sight *sight, const struct member
 }
 
 /* A question about hidden nodes alone counts as answered, unless the member still owes an earlier answer. */
-static void ask(struct coherence *coherence, struct member *member, const struct farewell *farewell)
+static void ask(struct coherence *coherence, struct lease_client *member, const struct farewell *farewell)
 {
     const struct member_sight *sight = &coherence->sight;
     struct buf visible = {0};
@@ -229,7 +230,7 @@ static void ask(struct coherence *coherence, struct member *member, const struct
     enqueue(coherence, member);
 }
 
-void coherence_heard(struct coherence *coherence, struct member *member)
+void coherence_heard(struct coherence *coherence, struct lease_client *member)
 {
     const struct farewell *farewell = NULL;
     member->heard_ms = now_of(coherence);
@@ -244,7 +245,7 @@ void coherence_heard(struct coherence *coherence, struct member *member)
         ask(coherence, member, farewell);
 }
 
-void coherence_hasten(struct coherence *coherence, struct member *member, int64_t within_ms)
+void coherence_hasten(struct coherence *coherence, struct lease_client *member, int64_t within_ms)
 {
     int64_t heard_ms = now_of(coherence) + within_ms - coherence->term_ms;
     member->heard_ms = heard_ms < member->heard_ms ? heard_ms : member->heard_ms;
@@ -252,7 +253,7 @@ void coherence_hasten(struct coherence *coherence, struct member *member, int64_
 
 /* --- during a request --- */
 
-int coherence_begin(struct coherence *coherence, struct member *member)
+int coherence_begin(struct coherence *coherence, struct lease_client *member)
 {
     int rc = waits_prepare(&coherence->waits);
     if (rc < 0)
@@ -267,7 +268,7 @@ int coherence_begin(struct coherence *coherence, struct member *member)
  * anything: the wait ends when they leave. */
 static void wait_for_unknown(struct coherence *coherence, const struct footprint *changed)
 {
-    struct member *member;
+    struct lease_client *member;
     TAILQ_FOREACH(member, &coherence->members, list)
         if (member->unknown && member != coherence->current && cover_meets(member->cover, changed))
             waits_for(&coherence->waits, &member->party, 0, now_of(coherence));
@@ -277,7 +278,8 @@ static bool is_entry_hidden(void *user, const struct lessee *lessee)
 {
     const struct coherence *coherence = user;
     const struct member_sight *sight = &coherence->sight;
-    const struct member *member = (const struct member *)((const char *)lessee - offsetof(struct member, lessee));
+    const struct lease_client *member =
+        (const struct lease_client *)((const char *)lessee - offsetof(struct lease_client, lessee));
     return sight->hides_name && sight->hides_name(sight->owner, member, coherence->entry.id, coherence->entry.name);
 }
 
@@ -289,7 +291,7 @@ static bool is_entry_hidden(void *user, const struct lessee *lessee)
 static void recall_below(struct coherence *coherence, uint64_t dir)
 {
     struct kv_change all = {.id = dir, .kind = KV_CHANGE_ALL};
-    struct member *member;
+    struct lease_client *member;
     TAILQ_FOREACH(member, &coherence->members, list)
         if (!member->listens && !member->unknown && !member->lessee.count)
             member->missed_root |= dir == ROOT_ID;
@@ -308,7 +310,7 @@ static const struct node *linked_inode(const struct tree *tree, const struct eff
     return effect->flags & EFFECT_EXCHANGE ? tree_find(tree, effect->ret_other) : NULL;
 }
 
-static void add_pending(struct coherence *coherence, struct member *member, uint64_t dir, struct bytes name,
+static void add_pending(struct coherence *coherence, struct lease_client *member, uint64_t dir, struct bytes name,
                         uint64_t ticket)
 {
     if (!leases_add_pending(&coherence->leases, &member->lessee, dir, name, ticket))
@@ -321,7 +323,7 @@ static void recall_entry(struct coherence *coherence, const struct kv_change *en
                          const struct node *linked, struct lessee *by)
 {
     struct leases *leases = &coherence->leases;
-    struct member *member;
+    struct lease_client *member;
     coherence->entry = *entry;
     leases_each_pending(leases, entry->id, entry->name, await_ticket_of_other);
     coherence->is_recalling_entry = true;
@@ -403,7 +405,7 @@ static void await_keys(struct coherence *coherence, const struct tree *tree, con
     }
 }
 
-void coherence_effect(struct coherence *coherence, const struct tree *tree, struct member *by,
+void coherence_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
                       const struct effect *effect)
 {
     struct kv_change changes[CHANGES_MAX];
@@ -570,7 +572,8 @@ void coherence_hide_leases(struct kv_reply *reply)
             entries[i].attr.leased = false;
 }
 
-void coherence_take_back_moved(struct coherence *coherence, struct member *member, const struct kv_request *rename)
+void coherence_take_back_moved(struct coherence *coherence, struct lease_client *member,
+                               const struct kv_request *rename)
 {
     take_back_entry(coherence, &member->lessee, &rename->target);
     if (rename->options & KV_OPT_EXCHANGE)
@@ -599,14 +602,14 @@ struct wait *coherence_fence(struct coherence *coherence, const struct footprint
     return waits_take(&coherence->waits);
 }
 
-static uint64_t newest_ticket(const struct member *member)
+static uint64_t newest_ticket(const struct lease_client *member)
 {
     return member->lessee.ticket - (member->change_count == 0);
 }
 
 void coherence_await_all(struct coherence *coherence)
 {
-    struct member *member;
+    struct lease_client *member;
     TAILQ_FOREACH(member, &coherence->members, list)
         if (newest_ticket(member) > member->lessee.acknowledged)
             await_ticket(coherence, &member->lessee, newest_ticket(member));
@@ -614,7 +617,7 @@ void coherence_await_all(struct coherence *coherence)
 
 void coherence_await_visible(struct coherence *coherence)
 {
-    struct member *member;
+    struct lease_client *member;
     TAILQ_FOREACH(member, &coherence->members, list) {
         if (member->required_ticket > member->lessee.acknowledged)
             await_ticket(coherence, &member->lessee, member->required_ticket);
@@ -665,9 +668,9 @@ struct wait *coherence_outstanding(struct coherence *coherence)
 
 /* --- messages, acknowledgements, lost sessions --- */
 
-struct member *coherence_next_to_tell(struct coherence *coherence, struct buf *ret_messages)
+struct lease_client *coherence_next_to_tell(struct coherence *coherence, struct buf *ret_messages)
 {
-    struct member *member = TAILQ_FIRST(&coherence->to_tell);
+    struct lease_client *member = TAILQ_FIRST(&coherence->to_tell);
     if (!member)
         return NULL;
     TAILQ_REMOVE(&coherence->to_tell, member, tell_list);
@@ -690,7 +693,7 @@ int coherence_part(struct coherence *coherence, uint64_t id, uint64_t bytes)
 void coherence_ask(struct coherence *coherence)
 {
     const struct farewell *farewell = farewells_seal(&coherence->farewells);
-    struct member *member;
+    struct lease_client *member;
     if (!farewell)
         return;
     TAILQ_FOREACH(member, &coherence->members, list) {
@@ -699,7 +702,7 @@ void coherence_ask(struct coherence *coherence)
     }
 }
 
-void coherence_query_open_inodes(struct coherence *coherence, struct member *member)
+void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *member)
 {
     if (member->listens && inuse_query_encode(&member->messages) == 0)
         enqueue(coherence, member);
@@ -710,7 +713,7 @@ struct farewell *coherence_next_parted(struct coherence *coherence)
     return farewells_next_done(&coherence->farewells, now_of(coherence), coherence->term_ms);
 }
 
-int coherence_acknowledged(struct coherence *coherence, struct member *member, uint64_t ticket)
+int coherence_acknowledged(struct coherence *coherence, struct lease_client *member, uint64_t ticket)
 {
     if (!leases_acknowledged(&coherence->leases, &member->lessee, ticket))
         return -EINVAL;
@@ -720,10 +723,10 @@ int coherence_acknowledged(struct coherence *coherence, struct member *member, u
     return 0;
 }
 
-struct member *coherence_next_lost(struct coherence *coherence)
+struct lease_client *coherence_next_lost(struct coherence *coherence)
 {
     int64_t now_ms = now_of(coherence), since_ms;
-    struct member *member;
+    struct lease_client *member;
     waits_tick(&coherence->waits, now_ms, coherence->term_ms);
     TAILQ_FOREACH(member, &coherence->members, list) {
         if (waits_since(&member->advisory_party, &since_ms) && now_ms - since_ms >= ADVISORY_TIMEOUT_MS) {

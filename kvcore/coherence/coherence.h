@@ -68,7 +68,7 @@ struct tree;
 enum { ADVISORY_TIMEOUT_MS = 500 };
 
 /* A session's part. Zeroed: the session has not asked for leases. */
-struct member {
+struct lease_client {
     bool joined;
     bool broken;  /* there was no memory for a message to the session, which must be ended at once */
     bool unknown; /* it is unknown which leases the session has, so every change within its cover waits for it */
@@ -87,12 +87,12 @@ struct member {
     int64_t heard_ms;
     bool to_tell;
     uint64_t stale_ticket; /* the ticket that ends its old view of coherence.entry; 0: it is not in stale_members */
-    SLIST_ENTRY(member) stale_list;
-    TAILQ_ENTRY(member) tell_list;
-    TAILQ_ENTRY(member) list;
+    SLIST_ENTRY(lease_client) stale_list;
+    TAILQ_ENTRY(lease_client) tell_list;
+    TAILQ_ENTRY(lease_client) list;
 };
 
-TAILQ_HEAD(member_list, member);
+TAILQ_HEAD(member_list, lease_client);
 
 /* What the last request has granted to a member with a cover. */
 struct grants {
@@ -104,8 +104,8 @@ struct grants {
 /* What a member's user may not know of. A change of a hidden name recalls nothing from the member, not even the
  * directory, and the member is not asked about a hidden node. Zeroed: nothing is hidden. */
 struct member_sight {
-    bool (*hides_name)(void *owner, const struct member *member, uint64_t dir, struct bytes name);
-    bool (*hides_node)(void *owner, const struct member *member, uint64_t id);
+    bool (*hides_name)(void *owner, const struct lease_client *member, uint64_t dir, struct bytes name);
+    bool (*hides_node)(void *owner, const struct lease_client *member, uint64_t id);
     void *owner;
 };
 
@@ -115,13 +115,13 @@ struct coherence {
     struct farewells farewells; /* nodes without a name that mounts may have open */
     struct clock *clock;
     int64_t term_ms;
-    struct member *current; /* the member whose request is running */
-    bool gathering;         /* a request is running */
+    struct lease_client *current; /* the member whose request is running */
+    bool gathering;               /* a request is running */
     struct grants grants;
     struct member_sight sight;
     struct kv_change entry; /* the name whose change is being recalled */
     bool is_recalling_entry;
-    SLIST_HEAD(, member) stale_members; /* meanwhile: the members that may still show its old state */
+    SLIST_HEAD(, lease_client) stale_members; /* meanwhile: the members that may still show its old state */
     struct member_list members, to_tell;
     /* Fires when there are recalls to send outside of a request, since a node has expired. May be NULL. */
     void (*on_news)(struct coherence *coherence);
@@ -136,27 +136,28 @@ int coherence_init(struct coherence *coherence, int64_t term_ms, uint64_t seed, 
 void coherence_close(struct coherence *coherence);
 
 /* Lets the session have leases from now on. -ENOMEM. */
-int coherence_join(struct coherence *coherence, struct member *member);
+int coherence_join(struct coherence *coherence, struct lease_client *member);
 /* The session had leases before the store restarted, and all that is known of them is `cover`, which is borrowed. Its
  * member leaves when the client comes back; otherwise the session is lost after `within_ms`. -ENOMEM. */
-int coherence_expect(struct coherence *coherence, struct member *member, const struct cover *cover, int64_t within_ms);
+int coherence_expect(struct coherence *coherence, struct lease_client *member, const struct cover *cover,
+                     int64_t within_ms);
 /* Ends the session's leases, and all waits for it. Accepts a member that has not joined. */
-void coherence_leave(struct coherence *coherence, struct member *member);
+void coherence_leave(struct coherence *coherence, struct lease_client *member);
 /* The same, and the session no longer uses any nodes. */
-void coherence_end_session(struct coherence *coherence, struct member *member);
+void coherence_end_session(struct coherence *coherence, struct lease_client *member);
 /* All members leave at once. Their leases go to *ret_leases, for leases_close, which takes long if there are very many
  * and may run in any thread. -ENOMEM: nothing has happened. */
 int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases);
 /* Call it for each message from the session. */
-void coherence_heard(struct coherence *coherence, struct member *member);
+void coherence_heard(struct coherence *coherence, struct lease_client *member);
 /* Lets the session be lost after at most `within_ms`, unless it sends a message before. */
-void coherence_hasten(struct coherence *coherence, struct member *member, int64_t within_ms);
+void coherence_hasten(struct coherence *coherence, struct lease_client *member, int64_t within_ms);
 
 /* Call these around each request. coherence_end grants the leases that the answer carries, and marks the answer
  * accordingly. It returns the wait to park the answer with; NULL: the answer need not wait. `member` may be NULL, and
  * so may `request`, if nothing is to be granted. -ENOMEM: the request must not run. */
-int coherence_begin(struct coherence *coherence, struct member *member);
-void coherence_effect(struct coherence *coherence, const struct tree *tree, struct member *by,
+int coherence_begin(struct coherence *coherence, struct lease_client *member);
+void coherence_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
                       const struct effect *effect);
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply);
 
@@ -164,7 +165,8 @@ struct wait *coherence_end(struct coherence *coherence, const struct kv_request 
  * The leases stay, and cost at most a recall in vain. */
 void coherence_hide_leases(struct kv_reply *reply);
 /* Tells the member to forget the entries that its rename has made. Its kernel keeps them whatever the answer says. */
-void coherence_take_back_moved(struct coherence *coherence, struct member *member, const struct kv_request *rename);
+void coherence_take_back_moved(struct coherence *coherence, struct lease_client *member,
+                               const struct kv_request *rename);
 
 /* For a repeated answer: returns a wait for all recalls that any answer waits for now, and for the expected members
  * that the request's change concerns. Call it after coherence_begin, instead of coherence_end. */
@@ -185,10 +187,10 @@ bool coherence_recall_attributes(struct coherence *coherence, uint64_t id);
 struct wait *coherence_outstanding(struct coherence *coherence);
 
 /* The next member with messages to send, which are moved to *ret_messages. NULL: none. -ENOMEM is noted as `broken`. */
-struct member *coherence_next_to_tell(struct coherence *coherence, struct buf *ret_messages);
+struct lease_client *coherence_next_to_tell(struct coherence *coherence, struct buf *ret_messages);
 
 /* The member has acknowledged a ticket. -EINVAL: there was no such ticket. */
-int coherence_acknowledged(struct coherence *coherence, struct member *member, uint64_t ticket);
+int coherence_acknowledged(struct coherence *coherence, struct lease_client *member, uint64_t ticket);
 
 /* A node has lost its last name, so every party to the farewells must be asked whether it uses the node. The question
  * is sent at once if it concerns much memory, else by coherence_ask. The owner calls that FAREWELL_GATHER_MS after the
@@ -204,11 +206,11 @@ static inline bool coherence_parts(const struct coherence *coherence)
 }
 
 /* Sends the query `inuse?` (kvcore/store/open_inodes.h), unless the member has not spoken since its hello. */
-void coherence_query_open_inodes(struct coherence *coherence, struct member *member);
+void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *member);
 
 /* A member whose session is lost; NULL: none. The caller ends the session, which must make the member leave, and calls
  * again. */
-struct member *coherence_next_lost(struct coherence *coherence);
+struct lease_client *coherence_next_lost(struct coherence *coherence);
 
 /* How often to call coherence_next_lost. */
 static inline int64_t coherence_period_ms(const struct coherence *coherence)

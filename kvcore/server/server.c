@@ -569,7 +569,7 @@ static void on_message(struct conn *conn, const struct message *message)
 /* --- recalls --- */
 
 /* NULL: the session has no connection. */
-static struct peer *peer_of_member(struct member *member)
+static struct peer *peer_of_member(struct lease_client *member)
 {
     return ((struct session *)((char *)member - offsetof(struct session, member)))->connection;
 }
@@ -590,7 +590,7 @@ static void on_ask_timer(uv_timer_t *timer);
 static void send_coherence(struct server *server)
 {
     struct coherence *coherence = server->store->coherence;
-    struct member *member;
+    struct lease_client *member;
     struct wait *wait;
     struct buf messages;
     if (!coherence)

@@ -187,7 +187,7 @@ static struct session *lapse(struct store *store, struct session *session)
  * here. It keeps everything else for the whole term, since the client may be on its way back. */
 static struct session *next_silent(struct store *store)
 {
-    struct member *member;
+    struct lease_client *member;
     while (store->coherence && (member = coherence_next_lost(store->coherence))) {
         struct session *session = (struct session *)((char *)member - offsetof(struct session, member));
         if (!session->lasting || !session->lasting->away)

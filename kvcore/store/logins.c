@@ -20,14 +20,14 @@ const struct user *logins_restricted(const struct store *store, struct bytes nam
     return user ? restricted_of(user) : &removed_user;
 }
 
-static struct session *session_of(const struct member *member)
+static struct session *session_of(const struct lease_client *member)
 {
     return (struct session *)((uintptr_t)member - offsetof(struct session, member));
 }
 
 /* --- what mounts are not told --- */
 
-static bool hides_name(void *owner, const struct member *member, uint64_t dir, struct bytes name)
+static bool hides_name(void *owner, const struct lease_client *member, uint64_t dir, struct bytes name)
 {
     const struct store *store = owner;
     const struct user *user = session_of(member)->restricted;
@@ -35,7 +35,7 @@ static bool hides_name(void *owner, const struct member *member, uint64_t dir, s
     return node && node_is_dir(node) && reach_name(user, node, name) == RIGHT_NONE;
 }
 
-static bool hides_node(void *owner, const struct member *member, uint64_t id)
+static bool hides_node(void *owner, const struct lease_client *member, uint64_t id)
 {
     const struct store *store = owner;
     const struct user *user = session_of(member)->restricted;
@@ -95,7 +95,7 @@ static void recall(struct store *store, struct session *session, const struct no
 static void after_move(struct store *store, const struct node *node, uint64_t from_id, struct bytes from)
 {
     const struct node *from_dir = tree_find(store->state.tree, from_id);
-    struct member *member;
+    struct lease_client *member;
     TAILQ_FOREACH(member, &store->coherence->members, list) {
         struct session *session = session_of(member);
         enum right before = session->restricted ? reach_name(session->restricted, from_dir, from) : RIGHT_NONE;

@@ -59,7 +59,7 @@ struct session {
     char client[64];               /* the client's name for itself */
     struct radix held;             /* ids of nameless nodes that the session keeps -> how often (as a pointer) */
     struct radix reserved;         /* ids of nameless nodes in its stored answers after a restart (exec_hold.c) */
-    struct member member;          /* the session's leases */
+    struct lease_client member;    /* the session's leases */
     struct locker locker;          /* the session's locks */
     struct locker expired_locker;  /* its locks in store->expired_locks */
     struct deferred_list deferred; /* the session's requests with a deferred answer */

@@ -90,7 +90,7 @@ static void send_coherence(struct primary *primary)
 {
     struct buf messages;
     store_part(&primary->store);
-    for (struct member *member; (member = coherence_next_to_tell(&primary->coherence, &messages));) {
+    for (struct lease_client *member; (member = coherence_next_to_tell(&primary->coherence, &messages));) {
         struct line *line = OWNER_OF(member, struct session, member)->connection;
         if (line)
             send_each(line, buf_bytes(&messages));

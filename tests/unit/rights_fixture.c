@@ -77,7 +77,8 @@ int site_run(struct site *site, struct session *session, struct kv_request reque
 void site_deliver(struct site *site, const struct session *session, struct buf *out)
 {
     struct buf messages;
-    for (struct member *member; (member = coherence_next_to_tell(&site->coherence, &messages)); buf_close(&messages)) {
+    for (struct lease_client *member; (member = coherence_next_to_tell(&site->coherence, &messages));
+         buf_close(&messages)) {
         if (session && member == &session->member)
             assert_int_equal(buf_append(out, messages.data, messages.len), 0);
         assert_int_equal(coherence_acknowledged(&site->coherence, member, member->lessee.ticket - 1), 0);

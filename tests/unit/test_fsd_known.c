@@ -161,7 +161,7 @@ static void send_to_us(const struct buf *message)
 /* As the server does after each request: recalls, and answers that need not wait any more. */
 static void send_coherence(void)
 {
-    struct member *member;
+    struct lease_client *member;
     struct wait *wait;
     struct buf messages;
     while ((member = coherence_next_to_tell(&world.coherence, &messages))) {

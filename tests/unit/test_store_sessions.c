@@ -135,7 +135,7 @@ static void only_who_lasts_is_asked_what_is_open(void **state)
 static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **state)
 {
     struct fixture *f = *state;
-    struct member *mount = &hello(f, 0, "elsewhere")->member;
+    struct lease_client *mount = &hello(f, 0, "elsewhere")->member;
     struct buf messages;
     coherence_recall_root(&f->coherence);
     assert_null(coherence_next_to_tell(&f->coherence, &messages));

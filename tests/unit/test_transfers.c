@@ -274,7 +274,7 @@ static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **stat
 {
     struct pair *pair = *state;
     struct side *source = pair->sides;
-    struct member *mount = &source->peer.member;
+    struct lease_client *mount = &source->peer.member;
     struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
     struct coherence coherence;
     assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
