@@ -68,9 +68,10 @@ static void wake(struct courier *courier)
 static void locate(struct courier *courier)
 {
     const struct membership *membership = courier->membership;
-    const struct roster *roster = &membership->file.roster;
-    const char *own =
-        membership->is_member && member_serves(membership) ? roster_address(roster, membership->file.node) : "";
+    const struct roster *roster = &membership->member.file.roster;
+    const char *own = membership->member.in_shard && member_serves(&membership->member, member_now_ms())
+                          ? roster_address(roster, membership->member.file.node)
+                          : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
     size_t len = (size_t)snprintf(all, sizeof all, "%s", own);
     for (uint32_t i = 0; own[0] && i < roster->config.count; i++)
@@ -198,8 +199,8 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
 {
     struct courier *courier = user;
     const struct roster_home *home = &courier->store->state.placement.map->home,
-                             *own = &courier->membership->file.roster.home;
-    if (member_is_watched(courier->membership) && own->registers_id == home->registers_id)
+                             *own = &courier->membership->member.file.roster.home;
+    if (member_is_watched(&courier->membership->member) && own->registers_id == home->registers_id)
         home = own;
     struct register_request asked = {.registers_id = home->registers_id,
                                      .name = CLUSTER_REGISTER,

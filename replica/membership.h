@@ -1,26 +1,15 @@
-/* This node as a member of a shard: carries out what shard.h decides, with the engine, the other members and the
- * server.
+/* Runs a node's member.h in kvcored: passes it events and the time, and performs its effects on the engine, the server
+ * and the network. The decisions are made there.
  *
  *              on_fed: records of the primary            on_ack: how far the replicas are
  *   upstream ───────────────────┐                          ┌─────────────────── feeders
  *                               v                          v
- *                        struct shard: who leads, what is committed, when to read
- *                               │ todo
+ *                        struct member: who leads, what is committed, when to read
+ *                               │ struct member_host
  *                               v
- *            shard.conf, engine (append, apply, lead, follow), server (answers, clients)
+ *            shard.conf, engine (append, apply, lead, follow), server (replies, clients), peers
  *
- * A NODE OUTSIDE of any shard becomes one with its first replica. Until then nothing here costs it anything.
- *
- * WITHOUT SENTINELS the primary keeps the configuration. It saves each change in its own shard.conf and tells the
- * others; every member knows the last one that it was told of. Before it takes a member out it asks all: who was
- * stopped or cut off for a while may have been replaced. A primary that starts again asks them first (convene.h). Once
- * a second it looks for members that are not connected, in case that somebody has named another primary.
- *
- * WITH SENTINELS their register keeps it (membership_register.c), and they name a new primary when one fails. Members
- * still tell each other the roster, but only versions that the register has held.
- *
- * HAND-OVER. The server reads no more requests, which takes the replica the last few records; then the replica is
- * named, and the clients' connections are closed. They find the new primary by themselves.
+ * A standalone node becomes a shard when its first replica connects. Until then nothing here costs it anything.
  */
 #ifndef KV_REPLICA_MEMBERSHIP_H
 #define KV_REPLICA_MEMBERSHIP_H
@@ -29,10 +18,8 @@
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
 #include "kvcore/rpc/service.h"
-#include "replica/convene.h"
 #include "replica/feeders.h"
-#include "replica/shard.h"
-#include "replica/shard_file.h"
+#include "replica/member.h"
 #include "replica/upstream.h"
 
 /* What the node's server does for its membership. */
@@ -55,9 +42,6 @@ struct membership_options {
     struct shard_times times;
 };
 
-/* Why all members are asked. */
-enum round { ROUND_NONE, ROUND_START, ROUND_PROMOTION, ROUND_PROMISES, ROUND_TELLS, ROUND_REMOVES };
-
 /* An operator's request that has no answer yet. */
 struct pending_order {
     struct conn *conn; /* NULL: there is none, or its connection is gone */
@@ -65,28 +49,11 @@ struct pending_order {
     enum kv_op op;
 };
 
-/* A sentinel, and which questions it has not answered yet. */
-struct consulted {
+/* The context of a call to a sentinel. At most one read and one compare-and-swap are in flight for each. */
+struct register_call {
     struct membership *membership;
-    bool reads, swaps;
-    int64_t heard_ms; /* its last answer that showed this shard */
-};
-
-/* How this node gets on with its sentinels. Times of 0: never. */
-struct consulting {
-    struct consulted sentinels[SENTINELS_MAX]; /* in the order of the roster's home */
-    uint32_t preferred;                        /* gets the next swap */
-    uint32_t swap_at;                          /* has got the last one */
-    uint64_t swap_version;
-    int64_t swap_ms, read_ms;
-    uint64_t alone_version;         /* would leave this node alone in sync ... */
-    int64_t alone_ms;               /* ... and was first wanted then */
-    int64_t asked_ms;               /* the first question since the last answer */
-    int64_t heard_ms;               /* the last answer that showed this shard */
-    int64_t offered_ms;             /* a sentinel has last asked this node */
-    char refusal[ERROR_TEXT_BYTES]; /* why a sentinel could not answer; "": none has said so */
-    int64_t refused_ms;
-    char hindrance[ERROR_TEXT_BYTES];
+    uint32_t sentinel;
+    bool is_swap;
 };
 
 struct membership {
@@ -96,10 +63,9 @@ struct membership {
     struct engine *engine;
     struct membership_server server;
     struct membership_options options;
-    bool is_member; /* `shard` is valid */
-    bool joins;     /* it belongs to none yet, and asks to */
-    struct shard_file file;
-    struct shard shard;
+    struct member_host host;
+    struct member member;
+    bool joins; /* it belongs to no shard yet, and asks to */
     struct feeders feeders;
     struct upstream *upstream; /* NULL: there is none */
     struct peers peers;
@@ -110,40 +76,15 @@ struct membership {
     /* The fields below are private to replica/membership*.c. */
     uv_timer_t tick;
     unsigned ticks;
-    bool unsaved;    /* shard.conf could not be written: nothing is promised or acknowledged until it was */
-    bool lost;       /* the next epoch begins without changes that were acknowledged */
-    bool leads_late; /* the epoch's first record could not be written yet */
     bool lease_lapsed;
-    char awaited[ERROR_TEXT_BYTES];  /* the members that a start waits for, as was logged */
-    char shortage[ERROR_TEXT_BYTES]; /* why no changes are taken: there are fewer in sync than min_in_sync */
-    int64_t short_ms;                /* since when there are fewer; 0: there are enough */
+    char shortage[ERROR_TEXT_BYTES]; /* the error for writes while fewer than min_in_sync members are in sync */
     char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];                 /* for the answer to `hello` */
     char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */
     uint64_t sought_primary;           /* whom `upstream` is to find, or has found */
     char not_let_in[ERROR_TEXT_BYTES]; /* what clients are told while it joins */
-    struct consulting consulting;
-    /* a round of questions */
-    enum round round;
-    struct standing *standings; /* [0]: this node's own */
-    size_t standing_count, asked;
-    uint64_t cleared; /* nobody knows of a later configuration than the one before this version */
-    uint64_t refused; /* a member has promised this epoch to somebody else */
-    int64_t round_ms; /* when the next one is due */
-    struct convened *convened;
-    bool forced, promotes; /* an operator wants this node to be the primary; that was not decided yet */
-    bool releases;         /* ... and the shard to be without sentinels */
-    int64_t promotes_until_ms;
-    uint64_t convened_on; /* the version that `convened` follows */
-    bool names;           /* the register is asked for `convened` */
-    /* a hand-over */
-    uint64_t heir; /* the member that is to lead; 0: no hand-over is under way */
-    int64_t heir_since_ms;
-    int64_t heir_until_ms;
-    uint64_t refusals; /* of the engine, as last seen */
-    int64_t ailed_ms;  /* when the log began to fail; 0: it has not */
-    int64_t fled_ms;   /* when the last hand-over began for that reason; 0: none has */
-    bool rested;
-    uint64_t handed_on; /* this node has stepped down, and waits for a version after this one; 0: it has not */
+    struct register_call register_calls[SENTINELS_MAX][2];
+    uint64_t refusals;       /* of the engine, as last seen */
+    int64_t follow_until_ms; /* after a switchover, on_handed waits this long for a connection to the new primary */
     void (*on_handed)(void *user);
     void *handed_user;
     struct pending_order order;

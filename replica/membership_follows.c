@@ -34,12 +34,12 @@ void member_announce(const struct membership *membership, char address[ROSTER_AD
 static void introduce(struct upstream *upstream, struct joining *ret_joining)
 {
     struct membership *membership = upstream->owner;
-    *ret_joining = (struct joining){.shard = membership->is_member ? membership->file.roster.shard : 0,
+    *ret_joining = (struct joining){.shard = membership->member.in_shard ? membership->member.file.roster.shard : 0,
                                     .node = member_id(membership),
-                                    .incarnation = membership->file.incarnation,
-                                    .promised = membership->shard.promised,
+                                    .incarnation = membership->member.file.incarnation,
+                                    .promised = membership->member.shard.promised,
                                     .tail = member_tail(membership),
-                                    .is_sub = membership->file.is_sub,
+                                    .is_sub = membership->member.file.is_sub,
                                     .priority = membership->options.priority};
     member_announce(membership, ret_joining->address);
 }
@@ -47,28 +47,26 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
 static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
 {
     struct membership *membership = upstream->owner;
-    if (!membership->is_member) {
-        if (engine_log_end(membership->engine).index && !membership->file.is_foreign) {
+    if (!membership->member.in_shard) {
+        if (engine_log_end(membership->engine).index && !membership->member.file.is_foreign) {
             log_error("this node has got data of its own before it was let in, and goes on by itself");
             membership->joins = false;
             member_stop_following(membership);
             return false;
         }
-        membership->file.roster = welcome->roster;
-        if (member_save(membership) < 0)
+        const struct member_log log = membership_log(membership);
+        if (member_join(&membership->member, &welcome->roster, &log, member_now_ms()) < 0)
             return false;
         engine_follow(membership->engine, member_primary(membership));
         membership->server.close_clients(membership->server.server);
         membership->joins = false;
-        membership->engine->store.hindrance = NULL;
-        member_name_all(membership);
-        member_begin(membership);
-    } else if (welcome->roster.shard != membership->file.roster.shard) {
+    } else if (welcome->roster.shard != membership->member.file.roster.shard) {
         log_error("%s belongs to another shard now", roster_address(&welcome->roster, welcome->roster.config.primary));
         return false;
     } else {
-        member_adopt(membership, &welcome->roster, false);
+        member_adopt(&membership->member, &welcome->roster, member_now_ms());
     }
+    membership_settle(membership);
     membership->sought_primary = welcome->roster.config.primary;
     return membership->upstream == upstream;
 }
@@ -82,7 +80,7 @@ static void take_records(struct membership *membership, const struct fed *fed)
         return;
     }
     end = engine_log_end(membership->engine);
-    shard_followed(&membership->shard, (struct shard_place){end.epoch, end.index},
+    shard_followed(&membership->member.shard, (struct shard_place){end.epoch, end.index},
                    engine_log_synced(membership->engine));
     membership->seen_committed = fed->committed ? fed->committed : membership->seen_committed;
     membership->primary_end = fed->end;
@@ -101,29 +99,23 @@ static void take_records(struct membership *membership, const struct fed *fed)
 static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack)
 {
     struct membership *membership = upstream->owner;
-    struct shard_todo todo = {0};
     struct roster roster;
     struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
-    bool heeds = shard_heeds(&membership->shard, fed->epoch, fed->beat_ms, member_now_ms(), &todo);
-    ret_ack->epoch = fed->epoch;
-    ret_ack->promised = membership->shard.promised;
-    if (!heeds)
-        return;
-    member_act(membership, &todo);
-    if (membership->unsaved && member_save(membership) < 0)
+    if (!member_accept_feed(&membership->member, fed, member_now_ms(), ret_ack))
         return;
     engine_heed_time(membership->engine, fed->time_ns);
     if (upstream->state == UPSTREAM_FOLLOWS)
         take_records(membership, fed);
     if (membership->upstream != upstream || !uplink_is_up(&upstream->uplink))
         return;
-    ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? membership->shard.tail.index : 0;
-    ret_ack->synced = membership->shard.synced;
+    ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? membership->member.shard.tail.index : 0;
+    ret_ack->synced = membership->member.shard.synced;
     ret_ack->beat_ms = fed->beat_ms;
     if (fed->roster.len)
         roster_decode(&decode, &roster);
     if (fed->roster.len && !decode.bad)
-        member_adopt(membership, &roster, false);
+        member_adopt(&membership->member, &roster, member_now_ms());
+    membership_settle(membership);
 }
 
 static void on_reload(struct upstream *upstream, bool loaded, bool copied)
@@ -131,14 +123,12 @@ static void on_reload(struct upstream *upstream, bool loaded, bool copied)
     struct membership *membership = upstream->owner;
     feeders_part(&membership->feeders, true); /* they may have read what is given up */
     if (loaded) {
-        membership->file.is_foreign &= !copied;
-        if (!engine_is_whole(membership->engine))
-            membership->file.incarnation = member_next_incarnation(membership->file.incarnation);
-        (void)member_save(membership);
-        member_begin(membership);
+        membership->member.file.is_foreign &= !copied;
+        const struct member_log log = membership_log(membership);
+        member_log_reloaded(&membership->member, &log, member_now_ms());
+        membership_settle(membership);
     } else if (copied) {
-        membership->file.incarnation = member_next_incarnation(membership->file.incarnation);
-        (void)member_save(membership);
+        member_log_replaced(&membership->member, member_now_ms());
     }
 }
 
@@ -148,16 +138,16 @@ static const struct upstream_events upstream_events = {
 static int follow(struct membership *membership, const char *addresses, char *why, size_t why_bytes)
 {
     struct upstream *upstream = calloc(1, sizeof *upstream);
-    int rc = upstream
-                 ? upstream_open(upstream, membership->loop, membership->engine, addresses, membership->file.is_sub,
-                                 &membership->options.login, &upstream_events, membership, why, why_bytes)
-                 : -ENOMEM;
+    int rc = upstream ? upstream_open(upstream, membership->loop, membership->engine, addresses,
+                                      membership->member.file.is_sub, &membership->options.login, &upstream_events,
+                                      membership, why, why_bytes)
+                      : -ENOMEM;
     if (rc < 0) {
         free(upstream);
         return rc;
     }
     upstream->uplink.served =
-        (struct identity){.in_shard = membership->is_member, .shard = membership->file.roster.shard};
+        (struct identity){.in_shard = membership->member.in_shard, .shard = membership->member.file.roster.shard};
     member_stop_following(membership);
     membership->upstream = upstream;
     snprintf(membership->sought, sizeof membership->sought, "%s", addresses);
@@ -168,19 +158,19 @@ static int follow(struct membership *membership, const char *addresses, char *wh
  * another one is named, the former is left at once, also if it is merely silent. */
 void member_seek(struct membership *membership)
 {
-    const struct roster *roster = &membership->file.roster;
+    const struct roster *roster = &membership->member.file.roster;
     char addresses[sizeof "kv://" + sizeof membership->members] = "kv://", why[ERROR_TEXT_BYTES] = "";
     size_t len = strlen(addresses);
-    bool is_another = !membership->file.is_sub && roster->config.primary != membership->sought_primary;
+    bool is_another = !membership->member.file.is_sub && roster->config.primary != membership->sought_primary;
     enum upstream_state state = membership->upstream ? membership->upstream->state : UPSTREAM_SEEKS;
-    if (membership->on_closed || membership->shard.role != SHARD_FOLLOWS ||
-        roster->config.primary == membership->file.node || state == UPSTREAM_LOADS ||
+    if (membership->on_closed || membership->member.shard.role != SHARD_FOLLOWS ||
+        roster->config.primary == membership->member.file.node || state == UPSTREAM_LOADS ||
         (state != UPSTREAM_SEEKS && !is_another))
         return;
-    if (membership->file.is_sub)
-        len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", membership->file.source);
-    for (uint32_t i = 0; !membership->file.is_sub && i < roster->config.count; i++)
-        if (roster->config.members[i].node != membership->file.node && roster->addresses[i][0])
+    if (membership->member.file.is_sub)
+        len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", membership->member.file.source);
+    for (uint32_t i = 0; !membership->member.file.is_sub && i < roster->config.count; i++)
+        if (roster->config.members[i].node != membership->member.file.node && roster->addresses[i][0])
             len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
                                     addresses[len - 1] == '/' ? "" : ",", roster->addresses[i]);
     if (membership->upstream && !is_another && strcmp(addresses, membership->sought) == 0)
@@ -190,21 +180,22 @@ void member_seek(struct membership *membership)
         log_error("the primary cannot be looked for at %s: %s", addresses, why);
 }
 
-int member_join(struct membership *membership, const char *address, bool gives_up, bool is_sub, char *why,
-                size_t why_bytes)
+int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub, char *why,
+                    size_t why_bytes)
 {
     char text[ROSTER_ADDRESS_BYTES + sizeof "kv://"];
-    const struct shard_file before = membership->file;
+    const struct shard_file before = membership->member.file;
     const char *host_port = strstr(address, "://") ? strstr(address, "://") + 3 : address;
     snprintf(text, sizeof text, "kv://%s", host_port);
-    membership->file = (struct shard_file){.node = member_id(membership),
-                                           .incarnation = member_next_incarnation(before.incarnation),
-                                           .is_foreign = gives_up,
-                                           .is_sub = is_sub};
-    snprintf(membership->file.source, sizeof membership->file.source, "%s", host_port);
+    membership->member.file = (struct shard_file){
+        .node = member_id(membership),
+        .incarnation = member_next_incarnation(&membership->member, before.incarnation, member_now_ms()),
+        .is_foreign = gives_up,
+        .is_sub = is_sub};
+    snprintf(membership->member.file.source, sizeof membership->member.file.source, "%s", host_port);
     int rc = follow(membership, text, why, why_bytes);
     if (rc < 0)
-        membership->file = before;
+        membership->member.file = before;
     membership->joins = rc == 0;
     return rc;
 }
@@ -216,29 +207,27 @@ void member_tell_joining(struct membership *membership)
         return;
     const char *why = membership->upstream->why;
     snprintf(membership->not_let_in, sizeof membership->not_let_in, "this node was not let in by %.80s yet: %.200s",
-             membership->file.source, why[0] ? why : "no answer so far");
+             membership->member.file.source, why[0] ? why : "no answer so far");
     store->hindrance = membership->not_let_in;
 }
 
-int member_leave(struct membership *membership)
+int membership_leave(struct membership *membership)
 {
     struct engine *engine = membership->engine;
     uint64_t index;
     int rc = shard_file_remove(engine->disk);
-    if (rc == 0 && (membership->is_member || engine->store.follows))
+    if (rc == 0 && (membership->member.in_shard || engine->store.follows))
         rc = engine_lead(engine, engine_log_end(engine).epoch + 1, true, &index);
     if (rc < 0) {
-        if (membership->is_member)
-            (void)member_save(membership); /* it is a member still */
+        if (membership->member.in_shard)
+            (void)member_save(&membership->member); /* it is a member still */
         return rc;
     }
     engine_stand_alone(engine);
     member_stop_following(membership);
-    membership->is_member = membership->joins = membership->unsaved = membership->leads_late = false;
-    membership->file = (struct shard_file){.incarnation = membership->file.incarnation};
-    membership->shard = (struct shard){0};
+    member_leave(&membership->member);
+    membership->joins = false;
     engine->store.members = engine->store.refusal = engine->store.hindrance = NULL;
-    membership->consulting.heard_ms = membership->consulting.asked_ms = 0;
     journal_share(member_journal(membership), false);
     membership->server.use_lease(membership->server.server, NULL, NULL);
     return 0;

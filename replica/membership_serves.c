@@ -1,5 +1,6 @@
 /* What the other members say to this node, over the server's connections. */
 #include "kvcore/base/error.h"
+#include "kvcore/base/host.h"
 #include "kvcore/base/log.h"
 #include "replica/membership_parts.h"
 
@@ -52,7 +53,7 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
                       "this is the same node: its own address, or that of a copy of its data directory");
         return;
     }
-    if (who.shard && (!membership->is_member || who.shard != membership->file.roster.shard)) {
+    if (who.shard && (!membership->member.in_shard || who.shard != membership->member.file.roster.shard)) {
         member_refuse(conn, message->id, -EEXIST,
                       "the replica belongs to another shard; there, `kv replicaof none` lets it go");
         return;
@@ -63,8 +64,12 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
         return;
     }
     member_address(membership, conn, own);
-    int rc = membership->is_member ? 0 : member_found(membership, own);
-    bool may_feed = member_leads(membership) || (who.is_sub && membership->seen_committed);
+    const struct member_log log = membership_log(membership);
+    int rc = membership->member.in_shard
+                 ? 0
+                 : member_bootstrap(&membership->member, member_id(membership), own, &log, member_now_ms());
+    membership_settle(membership);
+    bool may_feed = member_leads(&membership->member) || (who.is_sub && membership->seen_committed);
     if (rc == 0 && !may_feed) {
         member_refuse(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
@@ -84,7 +89,6 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
 static void on_ack(struct membership *membership, struct conn *conn, const struct message *message)
 {
     struct feeder *feeder = feeders_find(&membership->feeders, conn);
-    struct shard_todo todo = {0};
     struct ack ack;
     int64_t now_ms = member_now_ms();
     if (!feeder || ack_decode(message->request.value, &ack) < 0) {
@@ -92,47 +96,28 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
         return;
     }
     feeders_acked(feeder, &ack, now_ms);
-    const struct shard_peer peer = {.node = feeder->who.node,
-                                    .incarnation = feeder->who.incarnation,
-                                    .matched = ack.matched,
-                                    .beat_ms = ack.beat_ms};
     if (feeder->who.is_sub)
         return; /* nobody waits for it */
     member_call_back(membership, feeder, now_ms);
-    if (ack.promised > ack.epoch && member_is_watched(membership)) {
-        shard_refused(&membership->shard, ack.epoch, ack.promised, now_ms, &todo);
-    } else if (ack.promised > ack.epoch && ack.epoch == membership->shard.epoch) {
-        membership->refused = ack.promised;
-        member_ask(membership, ROUND_REMOVES, 0);
-    } else {
-        shard_acknowledged(&membership->shard, ack.epoch, &peer, now_ms, &todo);
-    }
-    member_act(membership, &todo);
-    member_hand_on(membership);
+    member_acknowledged(&membership->member, &feeder->who, &ack, now_ms);
+    membership_settle(membership);
 }
 
 static void on_question(struct membership *membership, struct conn *conn, const struct message *message)
 {
     struct question question;
     struct buf bytes = {0};
-    bool granted = false;
+    struct standing standing;
     conn->apart = true; /* the answer leaves although this node steps down */
     if (question_decode(message->request.value, &question) < 0) {
         member_refuse(conn, message->id, -EPROTO, "the question is of another version of kvfs");
         return;
     }
-    bool ours = membership->is_member && question.roster.shard == membership->file.roster.shard;
-    if (ours)
-        member_adopt(membership, &question.roster, false);
-    if (ours && question.leaves && question.leaves != membership->file.node && member_leads(membership))
-        roster_name_nowhere(&membership->file.roster, question.leaves);
-    if (membership->is_member)
-        member_offered(membership, &question.offer);
-    if (ours && question.epoch && question.roster.home.registers_id == membership->file.roster.home.registers_id)
-        granted = member_promise(membership, question.epoch);
+    member_status_request(&membership->member, &question, member_now_ms(), &standing);
+    membership_settle(membership);
     member_seek(membership);
-    struct standing standing = member_standing(membership);
-    standing.granted = granted;
+    standing.host = host_number();
+    standing.time_ms = clock_real_ns(clock_system()) / 1000000;
     int rc = standing_encode(&bytes, &standing);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
@@ -175,7 +160,7 @@ void member_on_conn_closed(struct service *service, struct conn *conn)
         log_info("%s has left", feeder->who.address);
         feeders_gone(feeder);
         if (!feeders_of_node(&membership->feeders, node))
-            shard_parted(&membership->shard, node, member_now_ms());
+            shard_parted(&membership->member.shard, node, member_now_ms());
     }
     if (membership->order.conn == conn)
         membership->order.conn = NULL;

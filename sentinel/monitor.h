@@ -21,7 +21,7 @@
  * them, or for a person.
  *
  * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
- * one roster that names these registers as its home, and that is put into the register (replica/membership_register.c).
+ * one roster that names these registers as its home, and that is put into the register (replica/member.h).
  * A vacant roster (kvcore/rpc/roster.h) counts as empty, but no earlier roster is taken any more.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
