@@ -1,9 +1,9 @@
 #include "sentinel/duty.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/rpc/packed.h"
+#include "kvcore/rpc/resolver.h"
 #include "sentinel/builtin.h"
 #include "sentinel/embedded.h"
 #include "sentinel/paxos_file.h"
@@ -108,16 +108,21 @@ static int remove_directory(const struct duty *duty)
 
 /* --- the sentinel ------------------------------------------------------------------------------------------------- */
 
+/* The sentinel starts on the node's loop, which a lookup would block. So a host name is replaced by the address that
+ * the node has bound. */
 static void listen_as_node(const struct duty_options *options, int port, struct settings *settings)
 {
-    for (unsigned i = 0; i < options->listen_count && settings->listen_count < SETTINGS_LISTEN_MAX; i++) {
+    struct resolver_result numeric;
+    for (unsigned i = 0; i < options->listen_count; i++) {
+        struct address *address = &settings->listen[settings->listen_count];
+        *address = options->listen[i];
+        address->port = port;
+        if (!resolver_parse_numeric(address->host, port, &numeric))
+            socket_address_host(&options->bound[i], address->host);
         unsigned same = 0;
-        while (same < i && strcmp(options->listen[same].host, options->listen[i].host) != 0)
+        while (strcmp(settings->listen[same].host, address->host) != 0)
             same++;
-        if (same < i)
-            continue;
-        settings->listen[settings->listen_count] = options->listen[i];
-        settings->listen[settings->listen_count++].port = port;
+        settings->listen_count += same == settings->listen_count;
     }
 }
 
@@ -153,21 +158,18 @@ static void on_retry(uv_timer_t *timer)
 }
 
 /* The port at which the host can be bound now; `port` 0: the system chooses. Negative: it cannot. */
-static int try_port(struct address address, int port)
+static int try_port(union socket_address address, int port)
 {
-    struct sockaddr_storage end;
-    socklen_t len = sizeof end;
-    char why[WHY_BYTES];
-    address.port = port;
-    if (port > UINT16_MAX || endpoint_resolve(&address, &end, why, sizeof why) < 0)
+    socklen_t len = socket_address_bytes(&address);
+    if (port > UINT16_MAX)
         return -EINVAL;
-    int fd = socket(end.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    socket_address_set_port(&address, port);
+    int fd = socket(address.any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return -errno;
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)); /* as the listener will */
-    int rc = bind(fd, (struct sockaddr *)&end, len) < 0 || getsockname(fd, (struct sockaddr *)&end, &len) < 0
-                 ? -errno
-                 : ntohs(((struct sockaddr_in *)&end)->sin_port); /* at the same place for IPv6 */
+    int rc = bind(fd, &address.any, len) < 0 || getsockname(fd, &address.any, &len) < 0 ? -errno
+                                                                                        : socket_address_port(&address);
     close(fd);
     return rc;
 }
@@ -179,7 +181,8 @@ static int take_post(struct duty *duty, struct post post, const char *host, char
     int rc = -EADDRINUSE;
     snprintf(why, WHY_BYTES, "no port is free for the sentinel");
     for (int tries = 0; rc == -EADDRINUSE && tries < PORT_TRIES; tries++) {
-        int port = try_port(duty->options.listen[0], tries ? 0 : duty->options.port + DUTY_PORT_OFFSET);
+        int port =
+            try_port(duty->options.bound[0], tries ? 0 : socket_address_port(duty->options.bound) + DUTY_PORT_OFFSET);
         if (port < 0)
             continue;
         snprintf(post.address, sizeof post.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,

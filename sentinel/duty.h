@@ -11,6 +11,7 @@
 #include "kvcore/access/door_settings.h"
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/service.h"
+#include "kvcore/rpc/socket_address.h"
 
 enum { DUTY_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 
@@ -23,9 +24,9 @@ struct duty_options {
     const struct door_settings *door;
     const struct address *listen; /* of the node */
     unsigned listen_count;
-    int port;              /* of the node */
-    bool votes_are_stale;  /* the directory is a copy: the remembered sentinel does not start */
-    struct service *other; /* gets all other operations */
+    const union socket_address *bound; /* for each of `listen` */
+    bool votes_are_stale;              /* the directory is a copy: the remembered sentinel does not start */
+    struct service *other;             /* gets all other operations */
 };
 
 /* Starts the sentinel that is configured or remembered. Negative with a sentence in `why`. A remembered one that cannot

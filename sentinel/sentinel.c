@@ -144,14 +144,11 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 static int listen_everywhere(struct sentinel *sentinel, char *why, size_t why_bytes)
 {
-    int rc = 0, port;
-    for (unsigned i = 0; rc == 0 && i < sentinel->settings->listen_count; i++) {
-        const struct address *address = &sentinel->settings->listen[i];
-        rc = listeners_add_tcp(&sentinel->listeners, address, &port, why, why_bytes);
-        if (rc == 0)
-            rc = buf_printf(&sentinel->addresses, strchr(address->host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
-                            door_settings_scheme(&sentinel->settings->door), address->host, port);
-    }
+    const struct settings *settings = sentinel->settings;
+    int rc = listeners_add_tcp(&sentinel->listeners, settings->listen, settings->listen_count, why, why_bytes);
+    if (rc == 0)
+        rc = listeners_print_tcp(&sentinel->listeners, settings->listen, settings->listen_count,
+                                 door_settings_scheme(&settings->door), &sentinel->addresses);
     return rc;
 }
 

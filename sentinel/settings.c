@@ -75,8 +75,8 @@ static int add_listen(struct settings *settings, const char *text, struct why wh
         return wrong(why, "listen takes HOST:PORT, and is empty");
     if (!text[strspn(text, "0123456789")])
         return wrong(why, "listen takes HOST:PORT, such as 0.0.0.0:%.16s", text);
-    if (settings->listen_count == SETTINGS_LISTEN_MAX)
-        return wrong(why, "more than %d addresses to listen on", SETTINGS_LISTEN_MAX);
+    if (settings->listen_count == LISTEN_MAX)
+        return wrong(why, "more than %d addresses to listen on", LISTEN_MAX);
     int rc = address_parse_with_port(text, KV_SENTINEL_PORT_DEFAULT, &settings->listen[settings->listen_count],
                                      why.text, why.bytes);
     settings->listen_count += rc == 0;

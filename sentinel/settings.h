@@ -18,7 +18,6 @@
 #include "kvcore/rpc/roster.h"
 
 enum {
-    SETTINGS_LISTEN_MAX = 16,
     SETTINGS_ETCD_MAX = 9,
     SETTINGS_URL_BYTES = 320,
     DOWN_AFTER_MS_MIN = 200,
@@ -37,7 +36,7 @@ struct monitor_settings {
 };
 
 struct settings {
-    struct address listen[SETTINGS_LISTEN_MAX];
+    struct address listen[LISTEN_MAX];
     unsigned listen_count;
     char dir[4096];                                   /* for the built-in registers; "": none */
     struct door_settings door;                        /* the password is that of the nodes, too */

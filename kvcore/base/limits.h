@@ -143,6 +143,7 @@
 
 /* Connections */
 #define ADDRESS_NODES_MAX          16   /* nodes that one address of a store names */
+#define LISTEN_MAX                 16   /* TCP addresses that one server listens on */
 #define RESOLVER_ADDRESSES_MAX     16   /* addresses of one host name that are used */
 #define RESOLVER_LOOKUPS_MAX       1024 /* host names that one process looks up at a time, each in a thread */
 #define CONNECTIONS_DEFAULT        16384

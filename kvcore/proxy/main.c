@@ -59,15 +59,10 @@ static int listen_everywhere(struct daemon *daemon, struct buf *ready, char *why
 {
     const struct proxy_settings *settings = &daemon->settings;
     char named[sizeof settings->unix_path];
-    int rc = 0;
-    for (unsigned i = 0; rc == 0 && i < settings->listen_count; i++) {
-        int port;
-        const char *host = settings->listen[i].host;
-        rc = listeners_add_tcp(&daemon->proxy.listeners, &settings->listen[i], &port, why, why_bytes);
-        if (rc == 0)
-            rc = buf_printf(ready, strchr(host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
-                            door_settings_scheme(&settings->door), host, port);
-    }
+    int rc = listeners_add_tcp(&daemon->proxy.listeners, settings->listen, settings->listen_count, why, why_bytes);
+    if (rc == 0)
+        rc = listeners_print_tcp(&daemon->proxy.listeners, settings->listen, settings->listen_count,
+                                 door_settings_scheme(&settings->door), ready);
     if (rc < 0 || !settings->unix_path[0])
         return rc;
     rc = listeners_add_unix(&daemon->proxy.listeners, settings->unix_path, why, why_bytes);

@@ -70,8 +70,8 @@ static int add_listen(struct proxy_settings *settings, const char *text, char *w
 {
     if (!text[0])
         return why_invalid(why, why_bytes, "listen takes HOST:PORT, and is empty");
-    if (settings->listen_count == PROXY_LISTEN_MAX)
-        return why_invalid(why, why_bytes, "more than %d addresses to listen on", PROXY_LISTEN_MAX);
+    if (settings->listen_count == LISTEN_MAX)
+        return why_invalid(why, why_bytes, "more than %d addresses to listen on", LISTEN_MAX);
     struct address *address = &settings->listen[settings->listen_count];
     int rc = address_parse_with_port(text, PROXY_PORT_DEFAULT, address, why, why_bytes);
     settings->listen_count += rc == 0;

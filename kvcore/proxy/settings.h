@@ -11,11 +11,9 @@
 
 #define PROXY_PORT_DEFAULT 7500
 
-enum { PROXY_LISTEN_MAX = 16 };
-
 struct proxy_settings {
     struct address store; /* with the store's password; main adds its TLS */
-    struct address listen[PROXY_LISTEN_MAX];
+    struct address listen[LISTEN_MAX];
     unsigned listen_count;
     char unix_path[4096];      /* "": none */
     struct door_settings door; /* towards clients; its authority and certificate also serve towards a kvs:// store */

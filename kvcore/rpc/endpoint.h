@@ -1,14 +1,8 @@
-/* Addresses that a node listens on: turns the user's text into what bind(2) takes. */
+/* Paths of the Unix sockets that a server listens on, and addresses of its clients as text. */
 #ifndef KV_RPC_ENDPOINT_H
 #define KV_RPC_ENDPOINT_H
 
-#include "kvcore/rpc/address.h"
-
-#include <sys/socket.h>
-
-/* Resolves a host and port to bind to. A host name is looked up, which may take time. -EINVAL with a sentence in
- * `why`. */
-int endpoint_resolve(const struct address *address, struct sockaddr_storage *ret_socket, char *why, size_t why_bytes);
+#include <stddef.h>
 
 /* Prepares `path` for a new Unix socket: removes a socket that nobody listens on, and nothing else. Negative with a
  * sentence in `why`: -EADDRINUSE: somebody listens there; -EEXIST: not a socket; -ENOENT: no such folder. */

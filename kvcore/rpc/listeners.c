@@ -1,12 +1,15 @@
 #include "kvcore/rpc/listeners.h"
 
+#include "kvcore/base/check.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/socket_path.h"
+#include "kvcore/base/why.h"
 #include "kvcore/rpc/endpoint.h"
+#include "kvcore/rpc/resolver.h"
 
-#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 
 enum { LISTEN_BACKLOG = 1024 };
@@ -138,35 +141,74 @@ static int listener_start(struct listener *listener, int rc)
     return 0;
 }
 
-static int port_of(const uv_tcp_t *tcp)
+static bool share_port(const union socket_address *a, const union socket_address *b)
 {
-    struct sockaddr_storage bound;
-    int len = sizeof bound;
-    if (uv_tcp_getsockname(tcp, (struct sockaddr *)&bound, &len) < 0)
-        return 0;
-    return ntohs(bound.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&bound)->sin6_port
-                                             : ((struct sockaddr_in *)&bound)->sin_port);
+    return socket_address_port(a) && socket_address_port(a) == socket_address_port(b);
 }
 
-int listeners_add_tcp(struct listeners *listeners, const struct address *address, int *ret_port, char *why,
-                      size_t why_bytes)
+/* Does the socket of another address accept the connections to this one? bind(2) would then fail. */
+static bool is_covered(const union socket_address *all, unsigned count, unsigned index)
 {
-    struct sockaddr_storage socket_address;
-    int rc = endpoint_resolve(address, &socket_address, why, why_bytes);
-    if (rc < 0)
-        return rc;
+    for (unsigned i = 0; i < count; i++)
+        if (share_port(&all[i], &all[index]) && all[i].any.sa_family == all[index].any.sa_family &&
+            (socket_address_equal(&all[i], &all[index]) ? i < index : socket_address_is_wildcard(&all[i])))
+            return true;
+    return false;
+}
+
+/* A dual-stack socket would conflict with an IPv4 socket on the same port. */
+static unsigned bind_flags(const union socket_address *all, unsigned count, unsigned index)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (share_port(&all[i], &all[index]) && all[i].any.sa_family == AF_INET && all[index].any.sa_family == AF_INET6)
+            return UV_TCP_IPV6ONLY;
+    return 0;
+}
+
+static int listen_tcp(struct listeners *listeners, const union socket_address *address, unsigned flags,
+                      union socket_address *ret_bound)
+{
     struct listener *listener = listener_new(listeners, false);
     if (!listener)
         return -ENOMEM;
-    rc = listener_start(listener, uv_tcp_bind(&listener->socket.tcp, (struct sockaddr *)&socket_address, 0));
-    if (rc < 0) {
-        snprintf(why, why_bytes, "cannot listen on %s:%d: %s%s", address->host, address->port, uv_strerror(rc),
-                 rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
-        return rc;
+    int rc = listener_start(listener, uv_tcp_bind(&listener->socket.tcp, &address->any, flags));
+    return rc < 0 ? rc : socket_address_of_local(&listener->socket.handle, ret_bound);
+}
+
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
+                      size_t why_bytes)
+{
+    union socket_address all[LISTEN_MAX];
+    struct resolver_result found;
+    CHECK(count <= LISTEN_MAX);
+    for (unsigned i = 0; i < count; i++) {
+        resolver_resolve_blocking(addresses[i].host, addresses[i].port, &found);
+        if (found.error)
+            return why_invalid(why, why_bytes, "cannot listen on '%s': %s", addresses[i].host, found.error);
+        all[i] = listeners->bound[i] = found.addresses[0];
     }
-    if (ret_port)
-        *ret_port = port_of(&listener->socket.tcp);
+    for (unsigned i = 0; i < count; i++) {
+        if (is_covered(all, count, i))
+            continue;
+        int rc = listen_tcp(listeners, &all[i], bind_flags(all, count, i), &listeners->bound[i]);
+        if (rc < 0) {
+            snprintf(why, why_bytes, "cannot listen on %s:%d: %s%s", addresses[i].host, addresses[i].port,
+                     uv_strerror(rc),
+                     rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
+            return rc;
+        }
+    }
     return 0;
+}
+
+int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
+                        const char *scheme, struct buf *out)
+{
+    int rc = 0;
+    for (unsigned i = 0; rc == 0 && i < count; i++)
+        rc = buf_printf(out, strchr(addresses[i].host, ':') ? " %s://[%s]:%d" : " %s://%s:%d", scheme,
+                        addresses[i].host, socket_address_port(&listeners->bound[i]));
+    return rc;
 }
 
 int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes)

@@ -6,7 +6,9 @@
 #ifndef KV_RPC_LISTENERS_H
 #define KV_RPC_LISTENERS_H
 
+#include "kvcore/base/buf.h"
 #include "kvcore/rpc/address.h"
+#include "kvcore/rpc/socket_address.h"
 
 #include <uv.h>
 
@@ -19,13 +21,21 @@ struct listeners {
     void (*on_closed)(struct listeners *listeners); /* one of them has closed */
     size_t open;                                    /* how many have not */
     struct listener *first;                         /* private */
+    /* Set by listeners_add_tcp, for each of its addresses. Port 0 is replaced by the port that the system chose. */
+    union socket_address bound[LISTEN_MAX];
 };
 
-/* Each begins to listen. *ret_port: the port, which the system has chosen if that of the address is 0. Negative with a
- * sentence in `why`. */
-int listeners_add_tcp(struct listeners *listeners, const struct address *address, int *ret_port, char *why,
+/* Listens on all TCP addresses of a server. Call it once, at start-up: it blocks while it resolves host names.
+ *
+ * [::] accepts IPv4 too, unless the list has an IPv4 address with the same port. An address that another one in the
+ * list already covers gets no socket of its own. Both functions return a negative code with a message in `why`. */
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
                       size_t why_bytes);
 int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes);
+
+/* Appends " SCHEME://HOST:PORT" for each of the addresses that listeners_add_tcp was given. -ENOMEM. */
+int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
+                        const char *scheme, struct buf *out);
 
 /* Closes all. */
 void listeners_close(struct listeners *listeners);

@@ -97,6 +97,12 @@ bool resolver_parse_numeric(const char *host, int port, struct resolver_result *
     return true;
 }
 
+void resolver_resolve_blocking(const char *host, int port, struct resolver_result *ret_result)
+{
+    get_addresses(host, 0, ret_result);
+    set_port(ret_result, port);
+}
+
 /* --- lookups; all but run_lookup are called with the mutex locked ------------------------------------------------- */
 
 static void stop_waiting(struct resolver_request *request)

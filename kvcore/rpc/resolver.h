@@ -33,6 +33,9 @@ typedef void resolver_on_result(void *user, const struct resolver_result *result
 /* Converts a numeric address without a thread or any I/O. False: `host` is a name. */
 bool resolver_parse_numeric(const char *host, int port, struct resolver_result *ret_result);
 
+/* Resolves in the calling thread. Only for start-up, before a program serves anything or handles signals. */
+void resolver_resolve_blocking(const char *host, int port, struct resolver_result *ret_result);
+
 /* Resolves a name or a numeric address. on_result fires once, after this call returns, unless the request is cancelled.
  * There is no timeout, and the request keeps the loop alive. -ENOMEM: on_result does not fire. */
 int resolver_start(uv_loop_t *loop, const char *host, int port, resolver_on_result *on_result, void *user,

@@ -55,6 +55,12 @@ bool socket_address_equal(const union socket_address *a, const union socket_addr
     return IN6_ARE_ADDR_EQUAL(&a->v6.sin6_addr, &b->v6.sin6_addr) && a->v6.sin6_scope_id == b->v6.sin6_scope_id;
 }
 
+bool socket_address_is_wildcard(const union socket_address *address)
+{
+    return address->any.sa_family == AF_INET ? address->v4.sin_addr.s_addr == INADDR_ANY
+                                             : IN6_IS_ADDR_UNSPECIFIED(&address->v6.sin6_addr);
+}
+
 void socket_address_host(const union socket_address *address, char ret_host[INET6_ADDRSTRLEN])
 {
     if (address->any.sa_family == AF_INET)

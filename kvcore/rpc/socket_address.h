@@ -26,6 +26,9 @@ int socket_address_of_local(const uv_handle_t *socket, union socket_address *ret
 /* Compares the IP address and the port. */
 bool socket_address_equal(const union socket_address *a, const union socket_address *b);
 
+/* Is it 0.0.0.0 or ::? */
+bool socket_address_is_wildcard(const union socket_address *address);
+
 /* The IP address as text, without brackets or zone. */
 void socket_address_host(const union socket_address *address, char ret_host[INET6_ADDRSTRLEN]);
 

@@ -18,8 +18,6 @@
 
 #include <stdint.h>
 
-#define LISTEN_MAX 16
-
 struct config {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;

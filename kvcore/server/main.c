@@ -92,16 +92,12 @@ static int listen_everywhere(struct daemon *daemon, const struct config *config,
                              size_t why_bytes)
 {
     char socket_path[sizeof config->dir + 16], named[sizeof config->unix_path];
-    int rc = 0;
-    for (unsigned i = 0; rc == 0 && i < config->listen_count; i++) {
-        int port;
-        const char *host = config->listen[i].host;
-        rc = server_listen_tcp(daemon->server, &config->listen[i], &port, why, why_bytes);
-        daemon->port = daemon->port ? daemon->port : port;
-        if (rc == 0)
-            rc = buf_printf(ready, strchr(host, ':') ? " %s://[%s]:%d" : " %s://%s:%d",
-                            door_settings_scheme(&config->door), host, port);
-    }
+    const struct listeners *listeners = server_listeners(daemon->server);
+    int rc = server_listen_tcp(daemon->server, config->listen, config->listen_count, why, why_bytes);
+    if (rc == 0)
+        rc = listeners_print_tcp(listeners, config->listen, config->listen_count, door_settings_scheme(&config->door),
+                                 ready);
+    daemon->port = socket_address_port(&listeners->bound[0]);
     if (rc == 0 && config->unix_path[0]) {
         rc = server_listen_unix(daemon->server, config->unix_path, why, why_bytes);
         if (rc == 0)
@@ -150,7 +146,7 @@ static int open_duty(struct daemon *daemon, const struct config *config, char *w
                                          .door = &config->door,
                                          .listen = config->listen,
                                          .listen_count = config->listen_count,
-                                         .port = daemon->port,
+                                         .bound = server_listeners(daemon->server)->bound,
                                          .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
                                          .other = &daemon->membership.service};
     int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);

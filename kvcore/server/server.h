@@ -9,8 +9,8 @@
 
 #include "kvcore/access/door_settings.h"
 #include "kvcore/engine/journal.h"
-#include "kvcore/rpc/address.h"
 #include "kvcore/rpc/conn.h"
+#include "kvcore/rpc/listeners.h"
 #include "kvcore/rpc/service.h"
 #include "kvcore/store/store.h"
 
@@ -45,11 +45,14 @@ void server_lease_back(struct server *server);
  * store then has no session with a connection. Those that the service has set apart stay. */
 void server_close_clients(struct server *server);
 
-/* Listens on HOST:PORT, or on a Unix socket that only this user may open. Port 0: the system chooses one; *ret_port
- * (may be NULL) is the port in use. Replaces a socket file that nobody listens on. Negative with a sentence in
- * `why`. */
-int server_listen_tcp(struct server *server, const struct address *address, int *ret_port, char *why, size_t why_bytes);
+/* Listens on all TCP addresses (listeners_add_tcp), or on a Unix socket that only this user may open. Replaces a stale
+ * socket file. Negative with a message in `why`. */
+int server_listen_tcp(struct server *server, const struct address *addresses, unsigned count, char *why,
+                      size_t why_bytes);
 int server_listen_unix(struct server *server, const char *path, char *why, size_t why_bytes);
+
+/* For the addresses that the server is bound to. */
+const struct listeners *server_listeners(const struct server *server);
 
 /* While the server rests, it reads no more requests of clients. Answers go on leaving. */
 void server_rest(struct server *server, bool rests);

@@ -102,8 +102,8 @@ static void open_door(void)
     char why[2 * PATH_MAX];
     assert_int_equal(door_new(&f.loop, &events, NULL, &f.door), 0);
     assert_int_equal(door_guard(f.door, &settings, why, sizeof why), 0);
-    assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, &f.port, why, sizeof why),
-                     0);
+    assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, 1, why, sizeof why), 0);
+    f.port = socket_address_port(&f.listeners.bound[0]);
 }
 
 static int setup(void **state)
