@@ -1,6 +1,7 @@
 /* The admin commands of a member: `kv replicas`, `replicaof`, `failover`, `forget` and `promote`. */
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/rpc/member_address.h"
 #include "replica/membership_parts.h"
 
 #include <stdarg.h>
@@ -175,7 +176,7 @@ bool member_is_at(const struct membership *membership, const char *address)
 {
     const struct roster *roster = &membership->member.file.roster;
     for (uint32_t i = 0; i < roster->config.count; i++)
-        if (strcmp(roster->addresses[i], address) == 0)
+        if (member_address_equal(roster->addresses[i], address))
             return true;
     return false;
 }
@@ -264,7 +265,7 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
         return;
     }
     member_address(membership, conn, own);
-    if (strcmp(host_port, own) == 0) {
+    if (member_address_equal(host_port, own)) {
         member_refuse(conn, message->id, -EINVAL, "replicaof: %s is this node itself", own);
         return;
     }
@@ -293,7 +294,9 @@ static bool is_named(struct bytes name, uint64_t node, const char *address)
 {
     char id[17];
     snprintf(id, sizeof id, "%016llx", (unsigned long long)node);
-    return bytes_equal(name, bytes_of(id)) || bytes_equal(name, bytes_of(address));
+    char given[MEMBER_ADDRESS_BYTES + 1]; /* a name that is too long is cut, and still equals no address */
+    snprintf(given, sizeof given, "%.*s", (int)name.len, name.len ? name.data : "");
+    return bytes_equal(name, bytes_of(id)) || member_address_equal(given, address);
 }
 
 /* To the replica with this id or address; without a name, to the best one. */

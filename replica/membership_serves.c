@@ -2,23 +2,19 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/host.h"
 #include "kvcore/base/log.h"
+#include "kvcore/rpc/socket_address.h"
 #include "replica/membership_parts.h"
 
-#include <arpa/inet.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 /* Writes HOST:PORT, with the host of this end of the connection or of the other. */
 static void address_by(const struct conn *conn, bool theirs, int port, char address[ROSTER_ADDRESS_BYTES])
 {
-    struct sockaddr_storage end;
-    int len = sizeof end;
+    union socket_address end;
     char host[INET6_ADDRSTRLEN] = "127.0.0.1"; /* a Unix socket leads to the same machine */
-    int rc = conn->handle.type != UV_TCP ? -EINVAL
-             : theirs                    ? uv_tcp_getpeername(&conn->tcp, (struct sockaddr *)&end, &len)
-                                         : uv_tcp_getsockname(&conn->tcp, (struct sockaddr *)&end, &len);
-    if (rc == 0)
-        uv_ip_name((struct sockaddr *)&end, host, sizeof host);
+    if ((theirs ? socket_address_of_peer(&conn->handle, &end) : socket_address_of_local(&conn->handle, &end)) == 0)
+        socket_address_host(&end, host);
     snprintf(address, ROSTER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
 }
 

@@ -1,5 +1,6 @@
 #include "replica/wire.h"
 
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/packed.h"
 
 enum { FIELDS_MAX = 12 };
@@ -24,6 +25,7 @@ int joining_decode(struct bytes bytes, struct joining *ret_joining)
     ret_joining->tail = shard_place_decode(&decode);
     ret_joining->is_sub = decode_varint_to(&decode, 1);
     packed_get_text(&decode, ret_joining->address, sizeof ret_joining->address);
+    member_address_normalize(ret_joining->address);
     ret_joining->priority =
         packed_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : SHARD_PRIORITY_DEFAULT;
     decode.bad |= !ret_joining->node || !ret_joining->incarnation;

@@ -5,6 +5,7 @@
  * monitor whose shard has left the map is retired, not freed: answers and hints of the registers may still come.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/member_address.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>
@@ -37,7 +38,7 @@ static bool covers(const struct watching *watching, const struct monitor_setting
 {
     for (uint32_t i = 0; i < watching->monitor.node_count; i++)
         for (uint32_t j = 0; j < shard->node_count; j++)
-            if (strcmp(watching->monitor.nodes[i].address, shard->nodes[j]) == 0)
+            if (member_address_equal(watching->monitor.nodes[i].address, shard->nodes[j]))
                 return true;
     return strcmp(watching->settings.name, shard->name) == 0;
 }

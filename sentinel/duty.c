@@ -240,8 +240,10 @@ static int begin(struct duty *duty, const struct kv_request *request, char why[W
     }
     snprintf(given, sizeof given, "%.*s", (int)request->name.len, request->name.data);
     int rc = member_address_parse(given, node, why, WHY_BYTES);
-    if (rc == 0)
-        rc = address_parse_host_port(node, &parsed, why, WHY_BYTES);
+    if (rc < 0)
+        return rc;
+    member_address_normalize(node);
+    rc = address_parse_host_port(node, &parsed, why, WHY_BYTES);
     if (rc == 0)
         rc = parse_sentinels(request->value, &post.sentinels, why);
     return rc < 0 ? rc : take_post(duty, post, parsed.host, why);

@@ -1,6 +1,7 @@
 #include "sentinel/paxos_members.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/rpc/member_address.h"
 
 #include <stdio.h>
 #include <xxhash.h>
@@ -16,7 +17,7 @@ int paxos_members_find(const struct paxos_members *members, uint64_t id)
 int paxos_address_find(const struct sentinel_list *list, const char *address)
 {
     for (unsigned i = 0; i < list->count; i++)
-        if (strcmp(list->addresses[i], address) == 0)
+        if (member_address_equal(list->addresses[i], address))
             return (int)i;
     return -1;
 }

@@ -1,6 +1,7 @@
 #include "kvcore/client/nodes.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/member_address.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -58,6 +59,7 @@ static bool parse(struct bytes host_port, struct address *ret_address)
         return false;
     memcpy(text, host_port.data, host_port.len);
     text[host_port.len] = 0;
+    member_address_normalize(text);
     return address_parse_host_port(text, ret_address, why, sizeof why) == 0 && ret_address->port;
 }
 

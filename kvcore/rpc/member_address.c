@@ -80,3 +80,31 @@ int member_address_with_port(const char *text, int default_port, char ret_addres
     int rc = address_parse_with_port(text, default_port, &address, why, why_bytes);
     return rc < 0 ? rc : write_address(text, &address, ret_address, why, why_bytes);
 }
+
+void member_address_normalize(char *address)
+{
+    char host[INET6_ADDRSTRLEN];
+    struct in6_addr v6;
+    const char *end = address[0] == '[' ? strstr(address, "]:") : NULL;
+    if (!end || (size_t)(end - address) > sizeof host)
+        return;
+    snprintf(host, sizeof host, "%.*s", (int)(end - address - 1), address + 1);
+    if (inet_pton(AF_INET6, host, &v6) != 1 || !IN6_IS_ADDR_V4MAPPED(&v6))
+        return;
+    /* The result fits: even ::ffff:6464:6464 is longer than 100.100.100.100. */
+    size_t len = strlen(inet_ntop(AF_INET, &v6.s6_addr[12], host, sizeof host));
+    memmove(address + len, end + 1, strlen(end + 1) + 1);
+    memcpy(address, host, len);
+}
+
+bool member_address_equal(const char *a, const char *b)
+{
+    char first[MEMBER_ADDRESS_BYTES], second[MEMBER_ADDRESS_BYTES];
+    if (a[0] != '[' && b[0] != '[')
+        return strcmp(a, b) == 0;
+    snprintf(first, sizeof first, "%s", a);
+    snprintf(second, sizeof second, "%s", b);
+    member_address_normalize(first);
+    member_address_normalize(second);
+    return strcmp(first, second) == 0;
+}

@@ -2,6 +2,7 @@
 #ifndef KV_RPC_MEMBER_ADDRESS_H
 #define KV_RPC_MEMBER_ADDRESS_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 enum { MEMBER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
@@ -13,5 +14,12 @@ int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES
 /* The same for a sentinel or another daemon: HOST[:PORT], with this default for the port. */
 int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES], char *why,
                              size_t why_bytes);
+
+/* Rewrites [::ffff:A.B.C.D]:PORT as A.B.C.D:PORT, in place, and leaves any other text alone. Earlier versions stored
+ * and sent the first form for the IPv4 peers of a socket on [::]. */
+void member_address_normalize(char *address);
+
+/* Compares two addresses as text, after normalizing both. Resolves no names. */
+bool member_address_equal(const char *a, const char *b);
 
 #endif

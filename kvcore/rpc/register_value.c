@@ -1,5 +1,6 @@
 #include "kvcore/rpc/register_value.h"
 
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/packed.h"
 
 static bool is_alphanumeric(char c)
@@ -65,6 +66,7 @@ int register_request_decode(struct bytes bytes, struct register_request *ret_req
     ret_request->address[0] = '\0';
     if (ret_request->node)
         packed_get_text(&decode, ret_request->address, sizeof ret_request->address);
+    member_address_normalize(ret_request->address);
     decode.bad |= !register_name_is_valid(bytes_of(ret_request->name));
     decode.bad |= ret_request->value.version && ret_request->value.version <= ret_request->expected;
     return packed_end(&decode);

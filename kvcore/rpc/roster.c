@@ -1,6 +1,7 @@
 #include "kvcore/rpc/roster.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/packed.h"
 
 #include <stdio.h>
@@ -142,6 +143,7 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
         config->members[i].incarnation = decode_varint(decode);
         config->members[i].in_sync = decode_varint_to(decode, 1);
         packed_get_text(decode, ret_roster->addresses[i], ROSTER_ADDRESS_BYTES);
+        member_address_normalize(ret_roster->addresses[i]);
         decode->bad |= !config->members[i].node || place_of(config, config->members[i].node) != i;
     }
     decode->bad |= config->version && !has_primary(config);

@@ -89,6 +89,8 @@ static int set_member(char into[MEMBER_ADDRESS_BYTES], const char *what, const c
     int rc = member_address_parse(text, into, reason, sizeof reason);
     if (rc < 0)
         snprintf(why, why_bytes, "%s: %s", what, reason);
+    else
+        member_address_normalize(into);
     return rc;
 }
 

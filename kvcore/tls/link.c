@@ -119,6 +119,8 @@ static bool expect_host(SSL *ssl, char *host)
     struct in6_addr address;
     size_t len = strcspn(host, "%"); /* without the zone of an IPv6 address, or the root's dot */
     host[len - (len > 1 && host[len - 1] == '.')] = '\0';
+    if (inet_pton(AF_INET6, host, &address) == 1 && IN6_IS_ADDR_V4MAPPED(&address)) /* the connection uses IPv4 */
+        return X509_VERIFY_PARAM_set1_ip(SSL_get0_param(ssl), &address.s6_addr[12], sizeof(struct in_addr));
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1)
         return X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);
     SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS | X509_CHECK_FLAG_NEVER_CHECK_SUBJECT);

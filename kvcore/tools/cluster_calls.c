@@ -2,6 +2,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/tools/cluster.h"
 
 #include <stdarg.h>
@@ -164,7 +165,7 @@ bool addresses_have(const char *addresses, const char *address)
 {
     char one[ROSTER_ADDRESS_BYTES];
     while (addresses_next(&addresses, one))
-        if (strcmp(one, address) == 0)
+        if (member_address_equal(one, address))
             return true;
     return false;
 }

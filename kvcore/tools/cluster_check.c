@@ -5,6 +5,7 @@
  * stand still for a lease term more, since its source waits out a mount that is silent.
  */
 #include "kvcore/base/check.h"
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/output.h"
 #include "kvcore/tools/rows.h"
@@ -151,7 +152,7 @@ static void check_members(struct inspection *inspection, const struct map_shard 
     char address[ROSTER_ADDRESS_BYTES];
     struct node_view view;
     for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
-        if (strcmp(address, primary->address) == 0 || cluster_look(inspection->cluster, address, &view) < 0)
+        if (member_address_equal(address, primary->address) || cluster_look(inspection->cluster, address, &view) < 0)
             continue;
         check_users(inspection, &view);
         if (!view.serves || view.node_id == primary->node_id || view.cluster != primary->cluster ||

@@ -7,6 +7,7 @@
  * read the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/rows.h"
 #include "kvcore/tools/sentinels.h"
@@ -43,9 +44,9 @@ static bool is_taken_over(const struct fence *fence, const char *address)
 {
     const struct roster *roster = &fence->heir->standing.roster;
     for (uint32_t i = 0; i < roster->config.count; i++)
-        if (strcmp(roster->addresses[i], address) == 0)
+        if (member_address_equal(roster->addresses[i], address))
             return true;
-    return strcmp(fence->heir->address, address) == 0;
+    return member_address_equal(fence->heir->address, address);
 }
 
 static int refuse_if_running(struct cluster *cluster, const struct fence *fence, const char *address)
