@@ -21,6 +21,7 @@ enum { RETRY_MS = 1000, PORT_TRIES = 8, WHY_BYTES = ERROR_TEXT_BYTES };
 struct post {
     char address[ROSTER_ADDRESS_BYTES]; /* of this sentinel; "": there is none */
     struct sentinel_list sentinels;     /* for its first start: itself if it founds the registers, else the others */
+    int listen_port;                    /* differs from the port in `address` if that one is forwarded */
 };
 
 struct duty {
@@ -35,6 +36,8 @@ struct duty {
 
 /* --- the file ----------------------------------------------------------------------------------------------------- */
 
+static int announced_port_of(const struct post *post) { return atoi(strrchr(post->address, ':') + 1); }
+
 static int save_post(const char *dir, const struct post *post)
 {
     struct buf bytes = {0};
@@ -44,6 +47,8 @@ static int save_post(const char *dir, const struct post *post)
         rc = packed_put_bytes(&bytes, bytes_of(post->sentinels.addresses[i]));
     if (rc == 0)
         rc = packed_put_bytes(&bytes, bytes_of(post->address));
+    if (rc == 0)
+        rc = PACKED_PUT(&bytes, (uint64_t)post->listen_port);
     if (rc == 0)
         rc = builtin_make_directory(dir);
     if (rc == 0)
@@ -62,8 +67,12 @@ static int decode_post(struct bytes bytes, struct post *ret_post)
     for (uint32_t i = 0; i < post.sentinels.count; i++)
         packed_get_text(&decode, post.sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
     packed_get_text(&decode, post.address, sizeof post.address);
+    if (packed_has_more(&decode))
+        post.listen_port = (int)decode_varint_to(&decode, UINT16_MAX);
     if (packed_end(&decode) < 0 || !strchr(post.address, ':'))
         return -EBADMSG;
+    if (!post.listen_port)
+        post.listen_port = announced_port_of(&post);
     *ret_post = post;
     return 0;
 }
@@ -134,7 +143,7 @@ static int run_sentinel(struct duty *duty, const struct post *post, char why[WHY
         return -ENOMEM;
     }
     settings_init(settings);
-    listen_as_node(&duty->options, atoi(strrchr(post->address, ':') + 1), settings);
+    listen_as_node(&duty->options, post->listen_port, settings);
     snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
     settings->door = *duty->options.door;
     settings->sentinels = post->sentinels;
@@ -174,19 +183,31 @@ static int try_port(union socket_address address, int port)
     return rc;
 }
 
+static bool has_fixed_port(const struct duty_options *options) { return options->port || options->announced_port; }
+
+/* May exceed 65535. */
+static int preferred_port(const struct duty_options *options)
+{
+    return options->port ? options->port : socket_address_port(&options->bound[0]) + DUTY_PORT_OFFSET;
+}
+
 /* The file comes first: votes without it would keep the node from founding registers at another port. */
 static int take_post(struct duty *duty, struct post post, const char *host, char why[WHY_BYTES])
 {
     bool founds = !post.sentinels.count;
     int rc = -EADDRINUSE;
     snprintf(why, WHY_BYTES, "no port is free for the sentinel");
-    for (int tries = 0; rc == -EADDRINUSE && tries < PORT_TRIES; tries++) {
-        int port =
-            try_port(duty->options.bound[0], tries ? 0 : socket_address_port(duty->options.bound) + DUTY_PORT_OFFSET);
+    const struct duty_options *options = &duty->options;
+    for (int tries = 0; rc == -EADDRINUSE && tries < (has_fixed_port(options) ? 1 : PORT_TRIES); tries++) {
+        int port = try_port(options->bound[0], tries ? 0 : preferred_port(options));
+        if (port < 0 && has_fixed_port(options))
+            snprintf(why, WHY_BYTES, "the sentinel cannot listen on port %d: %s; set sentinel-port to a free port",
+                     preferred_port(options), uv_strerror(port));
         if (port < 0)
             continue;
+        post.listen_port = port;
         snprintf(post.address, sizeof post.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,
-                 (uint16_t)port);
+                 (uint16_t)(options->announced_port ? options->announced_port : port));
         if (founds) {
             post.sentinels.count = 1;
             memcpy(post.sentinels.addresses[0], post.address, sizeof post.address);
@@ -327,9 +348,26 @@ static void on_close(struct service *service, struct conn *conn)
 
 /* --- start and end ------------------------------------------------------------------------------------------------ */
 
+/* The other sentinels know this one by its address, so the settings can change only the port that it listens on. */
+static void apply_port_settings(struct duty *duty)
+{
+    const struct duty_options *options = &duty->options;
+    if (!has_fixed_port(options))
+        return;
+    int port = preferred_port(options), announced_port = options->announced_port ? options->announced_port : port;
+    if (announced_port != announced_port_of(&duty->post))
+        log_warning("the sentinel of this node stays at %s, although the settings announce port %d. To move it, stop "
+                    "the node, remove '%s', start the node, and run `kv sentinel remove %s` and `kv cluster rebalance`",
+                    duty->post.address, announced_port, duty->dir, duty->post.address);
+    else if (port <= UINT16_MAX)
+        duty->post.listen_port = port;
+}
+
 static void recall_post(struct duty *duty)
 {
     int rc = duty->options.dir[0] ? load_post(duty->dir, &duty->post) : -ENOENT;
+    if (rc == 0)
+        apply_port_settings(duty);
     if (rc == 0)
         on_retry(&duty->retry);
     else if (rc != -ENOENT && rc != -ENOTDIR)

@@ -4,6 +4,8 @@
  * DUTY_PORT_OFFSET or else at one that the system chooses, and has the node's password, users and TLS. The file
  * `sentinel/duty` in the data directory has its address and the sentinels that it was to join, so that it starts again
  * with the node. That file lies beside the votes: a node that has lost those does not found registers anew by itself.
+ *
+ * If either port is configured, the system never chooses one: a port forwarder or a firewall would not know it.
  */
 #ifndef KV_SENTINEL_DUTY_H
 #define KV_SENTINEL_DUTY_H
@@ -25,6 +27,8 @@ struct duty_options {
     const struct address *listen; /* of the node */
     unsigned listen_count;
     const union socket_address *bound; /* for each of `listen` */
+    int port;                          /* on which the sentinel listens; 0: the default */
+    int announced_port;                /* at which other hosts reach it; 0: the port that it listens on */
     bool votes_are_stale;              /* the directory is a copy: the remembered sentinel does not start */
     struct service *other;             /* gets all other operations */
 };

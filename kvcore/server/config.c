@@ -4,6 +4,7 @@
 #include "kvcore/base/config_words.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/size.h"
+#include "kvcore/base/why.h"
 #include "kvcore/rpc/standing.h"
 
 #include <stdio.h>
@@ -145,6 +146,26 @@ static int set_sentinel(struct config *config, const char *text, char *why, size
     return config_words_path(config->sentinel, sizeof config->sentinel, "sentinel", text, why, why_bytes);
 }
 
+static int read_port(const char *setting, const char *text, int *ret_port, char *why, size_t why_bytes)
+{
+    char *end;
+    long number = strtol(text, &end, 10);
+    if (end == text || *end || number < 1 || number > UINT16_MAX)
+        return why_invalid(why, why_bytes, "%s takes a port from 1 to 65535, not '%s'", setting, text);
+    *ret_port = (int)number;
+    return 0;
+}
+
+static int set_sentinel_port(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return read_port("sentinel-port", text, &config->sentinel_port, why, why_bytes);
+}
+
+static int set_announce_sentinel_port(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return read_port("announce-sentinel-port", text, &config->announce_sentinel_port, why, why_bytes);
+}
+
 static int set_priority(struct config *config, const char *text, char *why, size_t why_bytes)
 {
     char *end;
@@ -226,6 +247,10 @@ const struct config_setting config_settings[] = {
     {"restored", 0, "yes|no",
      "serve a cluster's slots from a copied data directory, which is the only one (default no)", set_restored},
     {"sentinel", 0, "FILE", "run a sentinel inside this node, with the settings in FILE", set_sentinel},
+    {"sentinel-port", 0, "PORT",
+     "the port of the sentinel that kv cluster starts here (default: the node's plus 20000)", set_sentinel_port},
+    {"announce-sentinel-port", 0, "PORT", "the forwarded port at which other hosts reach that sentinel",
+     set_announce_sentinel_port},
     {"max-connections", 0, "N", "how many clients at once (default 16384)", set_connections},
     {"lease", 0, "TIME", "how long a mount that does not answer may keep others waiting (2s, 500ms; default 10s)",
      set_lease},

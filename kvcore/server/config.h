@@ -34,6 +34,8 @@ struct config {
     uint32_t min_in_sync;                  /* a primary takes no changes while fewer members are in sync */
     uint32_t priority;                     /* of this node as the next primary: the lowest first; 0: never */
     char sentinel[4096];                   /* the settings of a sentinel to run inside the node; "": none */
+    int sentinel_port;                     /* on which a sentinel that `kv cluster` starts listens; 0: the default */
+    int announce_sentinel_port;            /* at which other hosts reach that sentinel; 0: the port it listens on */
     bool restored;                         /* a copied directory may serve the slots of its cluster's shard */
     enum log_level log_level;
 };

@@ -147,6 +147,8 @@ static int open_duty(struct daemon *daemon, const struct config *config, char *w
                                          .listen = config->listen,
                                          .listen_count = config->listen_count,
                                          .bound = server_listeners(daemon->server)->bound,
+                                         .port = config->sentinel_port,
+                                         .announced_port = config->announce_sentinel_port,
                                          .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
                                          .other = &daemon->membership.service};
     int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);

@@ -329,10 +329,20 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
     assert_string_equal(config.replica_of, "");
     static const struct {
         const char *word, *value;
-    } wrong[] = {{"min-in-sync", "0"},          {"min-in-sync", "17"}, {"min-in-sync", "2x"},
-                 {"min-in-sync", ""},           {"replica-of", ""},    {"replica-of", "a:b"},
-                 {"replica-of", "kv+unix://a"}, {"announce", ":7400"}, {"announce", ""},
-                 {"announce", "0.0.0.0:7400"},  {"announce", "a:0"}};
+    } wrong[] = {{"min-in-sync", "0"},
+                 {"min-in-sync", "17"},
+                 {"min-in-sync", "2x"},
+                 {"min-in-sync", ""},
+                 {"replica-of", ""},
+                 {"replica-of", "a:b"},
+                 {"replica-of", "kv+unix://a"},
+                 {"announce", ":7400"},
+                 {"announce", ""},
+                 {"announce", "0.0.0.0:7400"},
+                 {"announce", "a:0"},
+                 {"sentinel-port", "0"},
+                 {"sentinel-port", "65536"},
+                 {"announce-sentinel-port", "a:1"}};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
         assert_int_equal(config_set(&config, wrong[i].word, wrong[i].value, why, sizeof why), -EINVAL);
         if (strncmp(why, wrong[i].word, strlen(wrong[i].word)) != 0)
