@@ -21,6 +21,8 @@ teardown() {
 
 LOST=lost1.test,lost2.test,lost3.test,lost4.test,lost5.test
 
+in_sync_count() { [ "$(on a replicas | grep -c ' yes ')" = "$1" ]; }
+
 # run_sentinel NAME LINE...: starts a kvsentinel with these settings.
 run_sentinel() {
     printf '%s\n' "dir = \"$T/$1\"" "${@:2}" >"$T/$1.conf"
@@ -116,4 +118,42 @@ run_sentinel() {
     kv --timeout 10 -s kv+sentinel://127.0.0.1/cache set key value
     [ "$(dns_queries lost1.test)" = 1 ]
     stop_node s
+}
+
+@test "all addresses of a name are tried in parallel" {
+    is_long
+    printf '127.0.0.%s both.test\n' 1 2 >>"$T/hosts"
+    inside nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }
+        add rule ip t c ip daddr 127.0.0.1 tcp dport 7400 drop'
+    start_node a --listen 127.0.0.2:7400
+    kv --timeout 5 -s kv://both.test bench -n 10 -c 2
+}
+
+@test "a client keeps its connection to a paused primary whose name does not resolve any more" {
+    is_long
+    dns_name a.test 127.0.0.1
+    NODE_PORT[a]=7400
+    start_node a --announce a.test:7400
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync_count 2
+    run_sentinel s 'sentinels = {127.0.0.1}' "monitor cache { nodes = {a.test}  down-after = 60s }"
+    wait_until grep -q 'watch this shard' "$T/b.log"
+    start_proxy p kv+sentinel://127.0.0.1/cache
+    on p set key value
+    dns_drop a.test
+    kill -STOP "${NODE_PID[a]}"
+    says 3 '' on p --timeout 4 get key # longer than an attempt to connect, which includes the lookup
+    kill -CONT "${NODE_PID[a]}"
+    is value on p --timeout 10 get key
+}
+
+@test "a node starts a cluster's sentinel without looking up the name that it listens on" {
+    is_long
+    export KV_PASSWORD=secret
+    echo secret >"$T/password"
+    dns_name a.test 127.0.0.2
+    start_node a --listen a.test:7400 --password-file "$T/password"
+    dns_drop a.test
+    timeout 10 kv cluster create --quiet 127.0.0.2:7400
+    [ "$(dns_queries a.test)" = 1 ]
 }
