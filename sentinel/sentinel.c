@@ -127,10 +127,12 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     sentinel->open++;
     sentinel->caller_count++;
     int rc = uv_accept(listener, &caller->conn.stream);
-    if (rc == 0)
+    if (rc == 0) {
         door_enter(sentinel->door, &caller->visitor, &caller->conn);
-    if (rc == 0 && sentinel->caller_count > CONNECTIONS_DEFAULT && !door_make_room(sentinel->door, &caller->visitor))
-        rc = KV_BUSY;
+        door_limit(&caller->visitor, sentinel->caller_count, CONNECTIONS_DEFAULT);
+    }
+    if (caller->conn.closing)
+        return 0;
     if (rc == 0)
         rc = conn_start(&caller->conn);
     if (rc == 0) /* a caller that was cut off makes a new connection, and never closes this one */

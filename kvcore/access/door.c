@@ -115,6 +115,7 @@ static void on_timer(uv_timer_t *timer)
     struct door *door = timer->data;
     struct visitor *first;
     trials_review(door);
+    limit_expire(door);
     while ((first = TAILQ_FIRST(&door->strangers)) && first->until_ms <= uv_now(door->loop)) {
         if (!door->password[0] && conn_is_secure(first->conn))
             door_admit(first, NULL, NULL);
@@ -126,10 +127,13 @@ static void on_timer(uv_timer_t *timer)
 
 void door_set_timer(struct door *door)
 {
-    const struct visitor *first = TAILQ_FIRST(&door->strangers);
-    if (!first)
+    const struct visitor *first = TAILQ_FIRST(&door->strangers), *pending = TAILQ_FIRST(&door->pending);
+    if (!first && !pending)
         return;
-    uint64_t now_ms = uv_now(door->loop), wait_ms = first->until_ms > now_ms ? first->until_ms - now_ms : 0;
+    uint64_t due_ms = first ? first->until_ms : UINT64_MAX;
+    if (pending && pending->pending_until_ms < due_ms)
+        due_ms = pending->pending_until_ms;
+    uint64_t now_ms = uv_now(door->loop), wait_ms = due_ms > now_ms ? due_ms - now_ms : 0;
     if (!TAILQ_EMPTY(&door->waiting) && wait_ms > REVIEW_MS)
         wait_ms = REVIEW_MS;
     if (!uv_is_active((uv_handle_t *)&door->timer) || wait_ms < uv_timer_get_due_in(&door->timer))
@@ -177,8 +181,8 @@ bool door_make_room(struct door *door, const struct visitor *newcomer)
 {
     struct visitor *stranger = TAILQ_FIRST(&door->strangers);
     for (int looks = 0; stranger && looks < ROOM_LOOKS_MAX; looks++, stranger = TAILQ_NEXT(stranger, list))
-        if (*crowd_of(stranger) > *crowd_of(newcomer) ||
-            (stranger != newcomer && stranger->address == newcomer->address)) {
+        if (stranger->class == CONN_REGULAR && (*crowd_of(stranger) > *crowd_of(newcomer) ||
+                                                (stranger != newcomer && stranger->address == newcomer->address))) {
             dismiss(stranger, "max-connections is reached, and its address has many that have not logged in");
             return true;
         }
@@ -199,6 +203,7 @@ void door_leave(struct visitor *visitor, int error)
     }
     if (visitor->trial)
         trial_abandon(visitor->trial);
+    limit_leave(visitor);
     unlist(visitor);
 }
 
@@ -229,7 +234,7 @@ static bool examine_hello(struct visitor *visitor, const struct message *message
     return false;
 }
 
-bool door_examine(struct visitor *visitor, const struct message *message)
+static bool authenticate(struct visitor *visitor, const struct message *message)
 {
     struct door *door = visitor->door;
     if (!visitor->is_admitted && visitor->needs_tls && !conn_is_secure(visitor->conn)) {
@@ -256,6 +261,11 @@ bool door_examine(struct visitor *visitor, const struct message *message)
         refuse_message(visitor, message, KV_NOAUTH, "this %s has a password: send it by hello first",
                        door->events->what);
     return false;
+}
+
+bool door_examine(struct visitor *visitor, const struct message *message)
+{
+    return authenticate(visitor, message) && limit_examine(visitor, message);
 }
 
 /* --- users --- */
@@ -303,6 +313,7 @@ const struct users *door_users(const struct door *door) { return users_file_tabl
 
 void door_add_info(const struct door *door, struct kv_fields *fields)
 {
+    fields_number(fields, "clients.reserved", door->reserve_used);
     fields_number(fields, "clients.strangers", door->stranger_count);
     fields_number(fields, "clients.dismissed", door->dismissed);
     fields_number(fields, "clients.wrong_passwords", door->wrong_passwords);
@@ -345,6 +356,8 @@ int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, str
     door->owner = owner;
     TAILQ_INIT(&door->strangers);
     TAILQ_INIT(&door->users);
+    TAILQ_INIT(&door->pending);
+    TAILQ_INIT(&door->operators);
     TAILQ_INIT(&door->waiting);
     TAILQ_INIT(&door->hashing);
     uv_timer_init(loop, &door->timer);

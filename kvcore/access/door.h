@@ -27,6 +27,9 @@
 
 struct door;
 
+/* Whether a connection is within the server's limit, and if not, why it may stay (door_limit.c). */
+enum conn_class { CONN_REGULAR, CONN_PENDING, CONN_OPERATOR, CONN_MEMBER, CONN_REJECTED };
+
 /* One connection. It is part of the server's own struct, zeroed. */
 struct visitor {
     bool is_admitted;
@@ -41,6 +44,10 @@ struct visitor {
     uint64_t address;          /* a keyed hash, without the port */
     uint64_t until_ms;
     struct trial *trial; /* its `hello` that waits; NULL: none does */
+    enum conn_class class;
+    bool exceeds_files;                /* the limit that it is beyond is that of open files */
+    TAILQ_ENTRY(visitor) reserve_list; /* while pending or an operator's */
+    uint64_t pending_until_ms;
 };
 
 struct door_events {
@@ -68,19 +75,29 @@ const struct users *door_users(const struct door *door);
 /* A connection has been accepted, and is yet to be started. */
 void door_enter(struct door *door, struct visitor *visitor, struct conn *conn);
 
-/* The server is full. Closes a stranger's connection in favour of this newcomer, if that is fair. False: it is not. */
-bool door_make_room(struct door *door, const struct visitor *newcomer);
+/* Applies the connection limit; call it after door_enter. `open_count` includes this connection. Beyond the limit, only
+ * members, sentinels and the operator are served, and clients get KV_BUSY. May close the connection. */
+void door_limit(struct visitor *visitor, uint64_t open_count, uint32_t clients_max);
+/* The number of connections that were closed at the limit so far. */
+uint64_t door_rejected(const struct door *door);
+/* Logs a warning if the limit of open files allows fewer clients. */
+void door_check_file_limit(uint32_t clients_max);
 
 /* The connection is closed, with this error. Also for one that has not entered. Call it in on_close. */
 void door_leave(struct visitor *visitor, int error);
 
 bool door_examine(struct visitor *visitor, const struct message *message);
 
+static inline bool door_is_limited(const struct visitor *visitor)
+{
+    return visitor->class != CONN_REGULAR && visitor->class != CONN_MEMBER;
+}
+
 /* Is the message for the server? If not, the door has answered it or will. Not for responses. */
 static inline bool door_passes(struct visitor *visitor, const struct message *message)
 {
     bool is_hello = !message->error && message->request.op == KV_OP_HELLO;
-    return (visitor->is_admitted && !is_hello) || door_examine(visitor, message);
+    return (visitor->is_admitted && !is_hello && !door_is_limited(visitor)) || door_examine(visitor, message);
 }
 
 /* May an admitted visitor do all that the password allows? */

@@ -1,4 +1,4 @@
-/* What door.c (strangers and users) and door_trials.c (passwords) share. */
+/* What door.c (strangers and users), door_trials.c (passwords) and door_limit.c (the connection limit) share. */
 #ifndef KV_ACCESS_DOOR_PARTS_H
 #define KV_ACCESS_DOOR_PARTS_H
 
@@ -33,6 +33,12 @@ struct door {
     struct trials waiting;       /* for their turn, the newest first; or with their refusal */
     struct trials hashing;       /* the first is in the pool */
     struct hash_set *hashing_addresses;
+    /* Of door_limit.c: */
+    struct visitors pending, operators; /* oldest first */
+    uint32_t clients_max;
+    uint32_t beyond_limit; /* open connections that are not regular */
+    uint32_t reserve_used; /* the same without the rejected ones, which are closing */
+    uint64_t rejected, rejected_logged, rejected_logged_ms;
     /* So far: */
     uint64_t wrong_passwords, tls_failures, dismissed;
     uint64_t unlogged, logged_ms; /* complaints since the last in the log, and when that was */
@@ -50,11 +56,25 @@ void door_refuse(struct visitor *visitor, uint32_t id, int code, const char *tex
 /* Logs what has happened with this visitor; but at most one line a second. */
 void door_complain(struct visitor *visitor, const char *text);
 
+/* The server is full. Closes a stranger's connection in favour of this newcomer, if that is fair. False: it is not. */
+bool door_make_room(struct door *door, const struct visitor *newcomer);
+
 /* Something may be due at another time now. */
 void door_set_timer(struct door *door);
 
 /* Frees a door that is closing, once the loop no longer uses it. */
 void door_finish(struct door *door);
+
+/* --- door_limit.c --- */
+
+/* May this authenticated connection send the message? If not, it is rejected and closed. */
+bool limit_examine(struct visitor *visitor, const struct message *message);
+
+/* Closes the pending connections that have timed out. */
+void limit_expire(struct door *door);
+
+/* The connection is closed. */
+void limit_leave(struct visitor *visitor);
 
 /* --- door_trials.c --- */
 

@@ -102,6 +102,13 @@
 #define STRANGER_MESSAGES_MAX 16
 #define STRANGER_BYTES_MAX    8192 /* one message */
 
+/* What a full server keeps in reserve (kvcore/access/door_limit.c), depending on its limit of open files. */
+#define RESERVE_CONNECTIONS_MIN 12 /* for members, sentinels and the operator */
+#define RESERVE_CONNECTIONS_MAX 256
+#define RESERVE_FILES_MIN       24 /* for the disk and outgoing connections */
+#define RESERVE_FILES_MAX       1024
+#define RESERVE_PENDING_MS      3000 /* for a connection to show that it may use the reserve */
+
 /* Locks (kvcore/base/locks.h) */
 #define LOCKS_MAX   (1u << 20) /* held by all sessions together */
 #define HOLDERS_MAX (1u << 16) /* open files and processes that have locks, on one mount */

@@ -34,14 +34,6 @@ static void stop(void *user)
     daemon->stopping = true;
 }
 
-static void raise_file_limit(uint32_t connections)
-{
-    uint64_t limit = daemon_raise_file_limit();
-    if (limit < connections + 64ull)
-        log_warning("only %llu files may be open, fewer than max-connections (%u) needs; raise `ulimit -n`",
-                    (unsigned long long)limit, connections);
-}
-
 /* A store that is away may come; one that refuses the proxy needs the operator. */
 static int meet_store(struct daemon *daemon, char *why, size_t why_bytes)
 {
@@ -105,7 +97,8 @@ int main(int argc, char **argv)
     standard_open();
     proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
-    raise_file_limit(daemon.settings.connections_max);
+    daemon_raise_file_limit();
+    door_check_file_limit(daemon.settings.connections_max);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, why, sizeof why);
     if (started < 0)

@@ -3,21 +3,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/guest.h"
 
-enum { REFUSED_LOG_MS = 10000, STOP_MS = 2000, STOP_LOOK_MS = 5 };
+enum { STOP_MS = 2000, STOP_LOOK_MS = 5 };
 
 #define PROXY_OF(pointer, member) ((struct proxy *)((char *)(pointer)-offsetof(struct proxy, member)))
-
-/* Refused clients try again and again, so one log line covers all refusals since the last. */
-static void log_refused(struct proxy *proxy)
-{
-    uint64_t now_ms = uv_now(proxy->loop);
-    if (proxy->refused_logged_ms && now_ms - proxy->refused_logged_ms < REFUSED_LOG_MS)
-        return;
-    log_warning("connections refused, as max-connections (%u) has been reached: %llu since the last line like this",
-                proxy->settings->connections_max, (unsigned long long)(proxy->refused - proxy->refused_logged));
-    proxy->refused_logged = proxy->refused;
-    proxy->refused_logged_ms = now_ms;
-}
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
@@ -26,15 +14,11 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     if (!guest)
         return -ENOMEM;
     int rc = uv_accept(listener, &guest->conn.stream);
-    if (rc == 0)
+    if (rc == 0) {
         door_enter(proxy->door, &guest->visitor, &guest->conn);
-    if (rc == 0 && proxy->connections + proxy->tunnels.count > proxy->settings->connections_max &&
-        !door_make_room(proxy->door, &guest->visitor)) {
-        proxy->refused++;
-        log_refused(proxy);
-        rc = KV_BUSY;
+        door_limit(&guest->visitor, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max);
     }
-    if (rc == 0)
+    if (rc == 0 && !guest->conn.closing)
         rc = guest_start(guest, ++proxy->accepted);
     if (rc < 0)
         conn_close(&guest->conn, rc);

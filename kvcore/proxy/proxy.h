@@ -47,11 +47,10 @@ struct proxy {
     uint32_t spare_count;
     uint32_t connections; /* of guests */
     uint32_t own_clients;
-    uint64_t passing;       /* requests under way that wait for nothing but the store */
-    uint64_t waiting;       /* the others */
-    uint64_t request_bytes; /* of both */
-    uint64_t requests, passed, unanswered, accepted, refused; /* so far */
-    uint64_t refused_logged, refused_logged_ms;
+    uint64_t passing;                                /* requests under way that wait for nothing but the store */
+    uint64_t waiting;                                /* the others */
+    uint64_t request_bytes;                          /* of both */
+    uint64_t requests, passed, unanswered, accepted; /* so far */
     uint64_t started_ms, stop_by_ms;
     bool closing;
     struct tunnels tunnels;

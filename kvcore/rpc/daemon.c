@@ -37,12 +37,11 @@ void end_signals_close(struct end_signals *signals)
         uv_close((uv_handle_t *)&signals->handles[i], NULL);
 }
 
-uint64_t daemon_raise_file_limit(void)
+void daemon_raise_file_limit(void)
 {
     struct rlimit limit;
     if (getrlimit(RLIMIT_NOFILE, &limit) < 0)
-        return UINT64_MAX;
+        return;
     limit.rlim_cur = limit.rlim_max;
     setrlimit(RLIMIT_NOFILE, &limit);
-    return limit.rlim_cur;
 }

@@ -20,7 +20,7 @@ int end_signals_start(struct end_signals *signals, uv_loop_t *loop, void (*on_en
 /* Accepts a zeroed struct. It must stay until the loop has ended. */
 void end_signals_close(struct end_signals *signals);
 
-/* Raises the limit of open files as far as it may be, and returns it. */
-uint64_t daemon_raise_file_limit(void);
+/* Raises the limit of open files as far as it may be. */
+void daemon_raise_file_limit(void);
 
 #endif

@@ -3,6 +3,7 @@
  *
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
+#include "kvcore/access/door.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/standard.h"
@@ -76,15 +77,6 @@ static void on_signal(void *user)
         return;
     daemon->stopping = true;
     membership_hand_over(&daemon->membership, on_handed, daemon);
-}
-
-/* Raises the limit of open files, since every connection needs one. */
-static void raise_file_limit(uint32_t connections)
-{
-    uint64_t limit = daemon_raise_file_limit();
-    if (limit < connections + 64ull)
-        log_warning("only %llu files may be open, fewer than max-connections (%u) needs; raise `ulimit -n`",
-                    (unsigned long long)limit, connections);
 }
 
 /* Listens on all addresses, and writes them to `ready` as a client would name them. */
@@ -257,7 +249,8 @@ int main(int argc, char **argv)
         fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(rc));
         return 1;
     }
-    raise_file_limit(config.connections_max);
+    daemon_raise_file_limit();
+    door_check_file_limit(config.connections_max);
     signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &config, why, sizeof why);

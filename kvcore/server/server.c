@@ -15,7 +15,6 @@
 #include <stdlib.h>
 
 enum {
-    REFUSED_LOG_MS = 10000,
     HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
     SESSION_LOOK_MS = 1000,  /* period of looking for lost sessions if no leases are granted */
 };
@@ -48,9 +47,7 @@ struct server {
     struct door *door;
     struct peer *peers;
     uint32_t peer_count;
-    uint64_t accepted, refused;
-    uint64_t refused_logged;    /* value of `refused` at the last log line about it, ... */
-    uint64_t refused_logged_ms; /* ... and when that was; 0: never */
+    uint64_t accepted;
     struct store_info_source info;
     struct kv_reply reply; /* scratch: each reply is encoded at once */
     uint32_t open_handles; /* number of peers and timers that have not closed yet */
@@ -68,7 +65,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.connections", server->peer_count);
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
-    fields_number(fields, "clients.refused", server->refused);
+    fields_number(fields, "clients.refused", door_rejected(server->door));
     door_add_info(server->door, fields);
     conn_hub_add_info(&server->hub, fields);
 }
@@ -745,18 +742,6 @@ static struct peer *peer_new(struct server *server, bool unix_socket)
     return peer;
 }
 
-/* Refused clients try again and again, so one log line covers all refusals since the last. */
-static void log_refused(struct server *server)
-{
-    uint64_t now_ms = uv_now(server->loop);
-    if (server->refused_logged_ms && now_ms - server->refused_logged_ms < REFUSED_LOG_MS)
-        return;
-    log_warning("connections refused, as max-connections (%u) has been reached: %llu since the last line like this",
-                server->options.connections_max, (unsigned long long)(server->refused - server->refused_logged));
-    server->refused_logged = server->refused;
-    server->refused_logged_ms = now_ms;
-}
-
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
     struct server *server = server_of(listeners);
@@ -764,16 +749,12 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     if (!peer)
         return -ENOMEM;
     int rc = uv_accept(listener, &peer->conn.stream);
-    if (rc == 0)
-        door_enter(server->door, &peer->visitor, &peer->conn);
-    if (rc == 0 && server->peer_count > server->options.connections_max &&
-        !door_make_room(server->door, &peer->visitor)) {
-        server->refused++;
-        log_refused(server);
-        rc = KV_BUSY;
-    }
     if (rc == 0) {
-        server->accepted++;
+        door_enter(server->door, &peer->visitor, &peer->conn);
+        door_limit(&peer->visitor, server->peer_count, server->options.connections_max);
+    }
+    if (rc == 0 && !peer->conn.closing) {
+        server->accepted += !door_is_limited(&peer->visitor);
         snprintf(peer->own.address, sizeof peer->own.address, "%.47s", peer->visitor.peer);
         conn_set_keepalive(&peer->conn);
         rc = conn_start(&peer->conn);

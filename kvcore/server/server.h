@@ -2,7 +2,7 @@
  * reply.
  *
  * Each connection has a session. A connection that violates the protocol is closed with a log line; any other mistake
- * of a client is answered with an error. Beyond connections_max, new connections are closed at once.
+ * of a client is answered with an error. Beyond connections_max, only members and the operator are served.
  */
 #ifndef KV_SERVER_SERVER_H
 #define KV_SERVER_SERVER_H

@@ -371,7 +371,8 @@ time.sleep(60)' "$T/s.sock" >"$T/out" 3>&- &
 held = [socket.socket(socket.AF_UNIX) for _ in range(20)]
 for s in held:
     s.connect(sys.argv[1])
-assert all(s.recv(1) == b"" for s in held[1:])' "$T/s.sock"
+    s.send(b"\x94\x00\x01\xa4ping\x90")
+assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held[1:])' "$T/s.sock"
     is 1 grep -c 'max-connections (1).*: 1 since' "$T/server.log"
     is 1 grep -c 'max-connections' "$T/server.log"
 }

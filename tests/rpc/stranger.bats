@@ -127,7 +127,7 @@ PY
 }
 
 @test "10,000 connections are served at once" {
-    [ "$(ulimit -Hn)" -ge 10100 ] || skip "only $(ulimit -Hn) files may be open here"
+    [ "$(ulimit -Hn)" -ge 11400 ] || skip "only $(ulimit -Hn) files may be open here"
     start_tcp_server
     stranger connections 10000
     is PONG kv ping

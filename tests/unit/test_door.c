@@ -76,8 +76,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     assert_int_equal(uv_accept(listener, &guest->conn.stream), 0);
     door_enter(f.door, &guest->visitor, &guest->conn);
     assert_int_equal(conn_start(&guest->conn), 0);
-    if (++f.open > f.open_max && !door_make_room(f.door, &guest->visitor))
-        conn_close(&guest->conn, KV_BUSY);
+    door_limit(&guest->visitor, ++f.open, f.open_max);
     return 0;
 }
 

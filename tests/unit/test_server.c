@@ -100,11 +100,12 @@ static void turn_loop(void)
 static bool is_served(int fd)
 {
     static const char request[] = "\x94\x00\x01\xa3get\x91\x01";
-    char byte;
+    char reply[512];
     if (send(fd, request, sizeof request - 1, MSG_NOSIGNAL) < 0)
         return false;
     turn_loop();
-    return recv(fd, &byte, 1, 0) == 1;
+    ssize_t len = recv(fd, reply, sizeof reply, 0);
+    return len > 0 && !memmem(reply, (size_t)len, "BUSY", 4);
 }
 
 static bool is_closed(int fd)
