@@ -1,0 +1,156 @@
+#!/usr/bin/env bats
+# Rolling upgrades from the last release, under load from old and new clients: no error, no lost or repeated write.
+
+load ../lib
+load ../expect
+load ../shard
+load ../sentinel
+load ../cluster
+
+RELEASE=8e19f6d
+
+# The test starts with the release's programs: KV_BIN for servers and the mount, PATH for the operator's kv.
+setup() {
+    local status=0
+    setup_sentinels
+    is_long
+    OLD_BIN=$("$BATS_TEST_DIRNAME/programs" $RELEASE 3>&-) || status=$?
+    [ $status -ne 77 ] || skip "$OLD_BIN"
+    [ $status -eq 0 ]
+    NEW_BIN=$KV_BIN
+    KV_BIN=$OLD_BIN PATH=$OLD_BIN:$PATH
+}
+
+teardown() {
+    local status=0
+    [ -z "${LOAD_PID:-}" ] || stop_load || status=1
+    umount_all || status=1
+    teardown_sentinels && return $status
+}
+
+# start_load STORE NAME...: see upgrade_load.py.
+start_load() {
+    mount_kvfs "$1" "$T/mnt"
+    echo 0 >"$T/rounds"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/upgrade_load.py" "$T" "$1" "$OLD_BIN/kv" "$NEW_BIN/kv" "$T/mnt" "${@:2}" 3>&- &
+    LOAD_PID=$!
+    load_continues
+}
+
+stop_load() {
+    local pid=$LOAD_PID
+    LOAD_PID=
+    touch "$T/stop"
+    wait "$pid"
+}
+
+load_has_reached() { [ "$(<"$T/rounds")" -ge "$1" ] || process_ended "$LOAD_PID"; }
+
+# Every writer completes a round that begins after this call.
+load_continues() {
+    wait_until load_has_reached $(($(<"$T/rounds") + 2))
+    [ ! -e "$T/stop" ]
+}
+
+runs_new_program() { [ "$(readlink "/proc/${NODE_PID[$1]}/exe")" = "$(realpath "$NEW_BIN/$2")" ]; }
+
+# upgrade_node NAME OTHER_MEMBER...: a primary switches over when it is stopped.
+upgrade_node() {
+    stop_node "$1"
+    KV_BIN=$NEW_BIN start_node "$1"
+    runs_new_program "$1" kvcored
+    wait_until all_in_sync "$@"
+    load_continues
+}
+
+upgrade_sentinel() {
+    stop_node "$1"
+    KV_BIN=$NEW_BIN start_sentinel "$1"
+    runs_new_program "$1" kvsentinel
+    wait_until are_at_work s1 s2 s3
+    load_continues
+}
+
+# all_in_sync MEMBER...: one of them is the primary, and the others follow it.
+all_in_sync() {
+    local primary name replicas
+    for primary; do
+        leads "$primary" || continue
+        replicas=()
+        for name; do [ "$name" = "$primary" ] || replicas+=("$name"); done
+        in_sync "$primary" "${replicas[@]}" && return
+    done
+    return 1
+}
+
+# switch_over PRIMARY TARGET OTHER_MEMBER...
+switch_over() {
+    on "$1" failover "$(address_of "$2")"
+    wait_until leads "$2"
+    wait_until all_in_sync "$@"
+    load_continues
+}
+
+@test "a cluster of the last release is upgraded node by node under load" {
+    start_cluster 3 1
+    wait_until cluster_is_sound
+    names=("$(key_of 1)" "$(key_of 2)" "$(key_of 3)")
+    start_load "$KV_STORE" "${names[@]}"
+
+    # A new replica of an old primary, then an old replica of a new primary.
+    upgrade_node n1b n1a
+    switch_over n1a n1b
+    # Slots migrate from a new primary to an old one, and back.
+    move_key "${names[0]}" 2
+    load_continues
+    move_key "${names[0]}" 1
+    for node in n1a n2b n2a n3b n3a; do
+        wait_until cluster_is_sound
+        upgrade_node $node "$(tr ab ba <<<$node)"
+    done
+
+    PATH=$NEW_BIN:$PATH
+    wait_until cluster_is_sound
+    move_key "${names[2]}" 1
+    kill_node "$(primary_of 2)"
+    load_continues
+    stop_load
+}
+
+@test "a shard and its sentinels of the last release are upgraded one by one under load" {
+    start_watched
+    start_load "$WATCHED" data
+
+    upgrade_sentinel s1
+    upgrade_node b a c
+    switch_over a b c
+    # Old and new sentinels together replace a new primary by an old replica.
+    kill_node b
+    load_continues
+    KV_BIN=$NEW_BIN start_node b
+    wait_until all_in_sync a b c
+    upgrade_sentinel s2
+    upgrade_node c a b
+    upgrade_node a b c
+    upgrade_sentinel s3
+
+    PATH=$NEW_BIN:$PATH
+    for node in a b c; do ! leads $node || primary=$node; done
+    kill_node "$primary"
+    load_continues
+    stop_load
+}
+
+@test "an upgraded member is downgraded by a full sync from the new primary" {
+    KV_BIN=$NEW_BIN start_node a
+    KV_BIN=$NEW_BIN start_node b --replica-of "$(address_of a)"
+    on a set key value
+    wait_until in_sync a b
+    stop_node b
+    says 1 'written by a newer kvfs' kvcored --dir "$T/b" --listen 127.0.0.1:0
+    mv "$T/b" "$T/b.aside"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover
+    is value on b get key
+}
