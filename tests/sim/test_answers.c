@@ -478,12 +478,14 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
     assert_int_equal(count_answers(&f.client), 1);
     client_sim_send_times(&f.client, &get, 100);
     assert_int_equal(count_answers(&f.client), 100);
-    assert_int_equal(asked, 2);
+    assert_in_range(asked, 2, 10); /* once for each batch, and by the session timer; not for each request */
     lease = false;
     client_sim_send_times(&f.client, &get, 100);
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
     assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_INFO}), 0);
+    assert_int_equal(f.node.engine.store.state.index, 1);
+    assert_int_equal(f.node.engine.store.op_counts[KV_OP_GET], 100);
     lease = true;
     server_lease_back(f.node.server);
     f.client.op = KV_OP_GET;
