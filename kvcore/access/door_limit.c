@@ -157,7 +157,7 @@ static bool is_named(const struct kv_request *hello, const char *name)
 /* The class that a pending or an operator's connection has after this request. */
 static enum conn_class classify(const struct visitor *visitor, const struct kv_request *request)
 {
-    if (!door_trusts(visitor) || request->options & KV_OPT_LEASE)
+    if (!door_trusts(visitor) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
         return CONN_REJECTED;
     if (request->op == KV_OP_HELLO && (is_named(request, "kvcored") || is_named(request, "kvsentinel")))
         return CONN_MEMBER;
