@@ -1,4 +1,5 @@
 /* Commands about the server's disk: snapshot, sync. */
+#include "kvcore/base/error.h"
 #include "kvcore/base/progress.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
@@ -9,7 +10,7 @@
 #include <stdio.h>
 #include <time.h>
 
-enum { LOOK_MS = 20 };
+enum { LOOK_MS = 20, IDLE_POLLS_MAX = 500 / LOOK_MS };
 
 /* A number in the reply of `info persistence`; 0: there is none of this name. */
 static uint64_t figure(const struct kv_reply *info, const char *name)
@@ -26,27 +27,43 @@ static void wait_a_little(void)
     nanosleep(&wait, NULL);
 }
 
-/* Waits until a snapshot contains `index`. If a snapshot fails meanwhile, that is reported. */
-static int await_snapshot(struct tool *tool, uint64_t index)
+/* A node forgets a requested snapshot when it restarts or reloads its store, and after a failover the client may be
+ * connected to another node. Lowers *index if the node has truncated its log. */
+static int request_again(struct tool *tool, uint64_t *index)
+{
+    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SNAPSHOT});
+    if (reply->error == KV_LOADING)
+        return EXIT_OK;
+    if (reply->error == 0 && reply->uint < *index)
+        *index = reply->uint;
+    return tool_check(tool, NULL, reply);
+}
+
+/* Waits until a snapshot contains *index. If a snapshot fails meanwhile, that is reported. */
+static int await_snapshot(struct tool *tool, uint64_t *index)
 {
     struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("persistence")};
     struct progress bar;
     uint64_t failed_before = 0;
+    unsigned idle_polls = 0;
     int exit_code = EXIT_OK;
     progress_begin(&bar, "snapshot", false);
-    for (bool first = true;; first = false) {
+    for (bool first = true; exit_code == EXIT_OK; first = false) {
         const struct kv_reply *info = tool_call(tool, &request);
         exit_code = tool_check(tool, NULL, info);
-        if (exit_code || figure(info, "persistence.snapshot_index") >= index)
+        if (exit_code || figure(info, "persistence.snapshot_index") >= *index)
             break;
         uint64_t failed = figure(info, "persistence.snapshots_failed");
-        failed_before = first ? failed : failed_before;
+        failed_before = first || failed < failed_before ? failed : failed_before;
         if (failed > failed_before) {
             progress_clear(&bar);
             tool_complain(tool, "the snapshot failed; the server's log and `kv info persistence` say why");
             return EXIT_FAILED;
         }
         progress_show_part(&bar, figure(info, "persistence.snapshot_done"), figure(info, "persistence.snapshot_total"));
+        idle_polls = figure(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
+        if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
+            exit_code = request_again(tool, index);
         wait_a_little();
     }
     progress_clear(&bar);
@@ -61,7 +78,7 @@ static int take_snapshot(struct tool *tool, bool wait, const char *address, json
     uint64_t index = reply->uint;
     int exit_code = tool_check(tool, NULL, reply);
     if (exit_code == EXIT_OK && wait)
-        exit_code = await_snapshot(tool, index);
+        exit_code = await_snapshot(tool, &index);
     if (exit_code == EXIT_OK && *address && tool->json)
         json_object_set_new(all, address, json_integer((json_int_t)index));
     else if (exit_code == EXIT_OK)

@@ -148,6 +148,20 @@ is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
     [ "$(member b a ROLE)" = replica ]
 }
 
+@test "snapshot --wait returns when the primary changes meanwhile" {
+    is_long
+    start_shard a b
+    for primary in a b a b; do
+        on $primary set key $RANDOM
+        timeout 15 kv -s "kv://$(address_of a),$(address_of b)" snapshot --wait 3>&- &
+        waiting=$!
+        wait_until eval "on $primary clients | grep -c ' kv ' | grep -qv '^1$' || process_ended $waiting"
+        on $primary failover
+        wait $waiting
+        wait_until eval 'in_sync a b || in_sync b a'
+    done
+}
+
 @test "with min-in-sync 2 every change is with two members, and a replica is promoted without --force" {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
