@@ -56,8 +56,7 @@ static int write_address(const char *text, const struct address *address, char r
         snprintf(why, why_bytes, "%s", fault);
         return -EINVAL;
     }
-    snprintf(ret_address, MEMBER_ADDRESS_BYTES, strchr(address->host, ':') ? "[%s]:%d" : "%s:%d", address->host,
-             address->port);
+    member_address_format(address->host, address->port, ret_address);
     return 0;
 }
 
@@ -107,4 +106,21 @@ bool member_address_equal(const char *a, const char *b)
     member_address_normalize(first);
     member_address_normalize(second);
     return strcmp(first, second) == 0;
+}
+
+void member_address_format(const char *host, int port, char ret_address[MEMBER_ADDRESS_BYTES])
+{
+    snprintf(ret_address, MEMBER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
+}
+
+static bool is_loopback_or_invalid(const char *text)
+{
+    struct address address;
+    char why[ERROR_TEXT_BYTES];
+    return address_parse_host_port(text, &address, why, sizeof why) < 0 || address_is_loopback(address.host);
+}
+
+bool member_address_may_replace(const char *found, const char *recorded)
+{
+    return !is_loopback_or_invalid(found) || is_loopback_or_invalid(recorded);
 }

@@ -22,4 +22,11 @@ void member_address_normalize(char *address);
 /* Compares two addresses as text, after normalizing both. Resolves no names. */
 bool member_address_equal(const char *a, const char *b);
 
+/* Writes HOST:PORT, with brackets around an IPv6 address. */
+void member_address_format(const char *host, int port, char ret_address[MEMBER_ADDRESS_BYTES]);
+
+/* May `found` replace `recorded` as a peer's address? A loopback address, which only works on one host, must not
+ * replace any other kind. */
+bool member_address_may_replace(const char *found, const char *recorded);
+
 #endif

@@ -7,7 +7,11 @@ int question_encode(struct buf *out, const struct question *question)
     int rc = PACKED_PUT(out, PACKED_VERSION, question->epoch, question->leaves);
     if (rc == 0)
         rc = roster_encode(out, &question->roster);
-    return rc < 0 ? rc : roster_home_encode(out, &question->offer);
+    if (rc == 0)
+        rc = roster_home_encode(out, &question->offer);
+    if (rc == 0)
+        rc = packed_put_bytes(out, bytes_of(question->sender_address));
+    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(question->target_address));
 }
 
 int question_decode(struct bytes bytes, struct question *ret_question)
@@ -19,6 +23,11 @@ int question_decode(struct bytes bytes, struct question *ret_question)
     memset(&ret_question->offer, 0, sizeof ret_question->offer);
     if (packed_has_more(&decode))
         roster_home_decode(&decode, &ret_question->offer);
+    ret_question->sender_address[0] = ret_question->target_address[0] = '\0';
+    if (packed_has_more(&decode)) {
+        packed_get_text(&decode, ret_question->sender_address, ROSTER_ADDRESS_BYTES);
+        packed_get_text(&decode, ret_question->target_address, ROSTER_ADDRESS_BYTES);
+    }
     return packed_end(&decode);
 }
 
@@ -28,9 +37,10 @@ int standing_encode(struct buf *out, const struct standing *standing)
                         standing->granted, standing->promised, standing->tail.epoch, standing->tail.index);
     if (rc == 0)
         rc = roster_encode(out, &standing->roster);
-    return rc < 0 ? rc
-                  : PACKED_PUT(out, standing->priority, standing->min_in_sync, standing->misses_register,
-                               standing->host, (uint64_t)standing->time_ms);
+    if (rc == 0)
+        rc = PACKED_PUT(out, standing->priority, standing->min_in_sync, standing->misses_register, standing->host,
+                        (uint64_t)standing->time_ms, standing->process, standing->is_loading);
+    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(standing->address));
 }
 
 int standing_decode(struct bytes bytes, struct standing *ret_standing)
@@ -52,5 +62,10 @@ int standing_decode(struct bytes bytes, struct standing *ret_standing)
     ret_standing->misses_register = decode_varint_to(&decode, 1);
     ret_standing->host = decode_varint(&decode);
     ret_standing->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    if (!packed_has_more(&decode))
+        return packed_end(&decode);
+    ret_standing->process = decode_varint(&decode);
+    ret_standing->is_loading = decode_varint_to(&decode, 1);
+    packed_get_text(&decode, ret_standing->address, ROSTER_ADDRESS_BYTES);
     return packed_end(&decode);
 }

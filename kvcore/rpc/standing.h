@@ -16,6 +16,9 @@ struct question {
     /* The sentinel that asks; zeroed: a member does. With `since` it invites a primary without a home to take this one,
      * in that version or a higher one. */
     struct roster_home offer;
+    /* For finding nodes that have moved (replica/peer_search.h); each may be "": */
+    char sender_address[ROSTER_ADDRESS_BYTES]; /* of the member that sends this: HOST:PORT, or ":PORT" */
+    char target_address[ROSTER_ADDRESS_BYTES]; /* to which a sentinel sends this */
 };
 
 /* What a member knows of itself. */
@@ -33,6 +36,10 @@ struct standing {
     bool misses_register; /* it has asked its sentinels in vain */
     uint64_t host;        /* the same for all programs on one kernel; 0: unknown */
     int64_t time_ms;      /* its wall clock */
+    /* For finding nodes that have moved: */
+    uint64_t process;                   /* random for each start, so a node can tell itself from a clone; 0: unknown */
+    bool is_loading;                    /* so it cannot tell yet whether it belongs to a shard */
+    char address[ROSTER_ADDRESS_BYTES]; /* at which the sender of the request can reach it; "": unknown */
 };
 
 /* Each appends to `out`. -ENOMEM. */

@@ -82,8 +82,9 @@ static void records_and_acknowledgements_come_back(void **state)
 static void questions_and_standings_come_back(void **state)
 {
     (void)state;
-    struct question question = {9, 8, some_roster(), some_roster().home}, question_to;
-    struct standing standing = {1, 10, SHARD_LEADS, true, false, 4, {2, 3}, some_roster(), 7, 2, true, 11, 12},
+    struct question question = {9, 8, some_roster(), some_roster().home, ":1", "t:2"}, question_to;
+    struct standing standing = {1, 10, SHARD_LEADS, true, false, 4,  {2, 3}, some_roster(),
+                                7, 2,  true,        11,   12,    13, true,   "a:3"},
                     standing_to;
     struct buf buf = {0};
     assert_int_equal(question_encode(&buf, &question), 0);
@@ -91,14 +92,18 @@ static void questions_and_standings_come_back(void **state)
     assert_int_equal(question_to.epoch, 9);
     assert_int_equal(question_to.leaves, 8);
     assert_string_equal(question_to.offer.sentinels.addresses[1], "t:27400");
-    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 2);
+    assert_string_equal(question_to.sender_address, ":1");
+    assert_string_equal(question_to.target_address, "t:2");
+    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 3);
     assert_int_equal(standing_encode(&buf, &standing), 0);
     assert_int_equal(standing_decode(buf_bytes(&buf), &standing_to), 0);
     assert_true(standing_to.serves && !standing_to.granted && standing_to.role == SHARD_LEADS);
     assert_int_equal(standing_to.tail.index, 3);
     assert_string_equal(standing_to.roster.home.name, "cache");
     assert_true(standing_to.priority == 7 && standing_to.misses_register && standing_to.time_ms == 12);
-    ASSERT_ONLY_WHOLE(standing_decode, buf, standing_to, 2);
+    assert_true(standing_to.process == 13 && standing_to.is_loading);
+    assert_string_equal(standing_to.address, "a:3");
+    ASSERT_ONLY_WHOLE(standing_decode, buf, standing_to, 3);
 }
 
 static void a_roster_that_cannot_be_is_refused(void **state)
