@@ -67,7 +67,7 @@ static void wake(struct courier *courier)
 /* Tells the mover the members' addresses, this node's first. */
 static void locate(struct courier *courier)
 {
-    const struct membership *membership = courier->membership;
+    struct membership *membership = courier->membership;
     const struct roster *roster = &membership->member.file.roster;
     const char *own = membership->member.in_shard && member_serves(&membership->member, member_now_ms())
                           ? roster_address(roster, membership->member.file.node)
@@ -77,7 +77,7 @@ static void locate(struct courier *courier)
     for (uint32_t i = 0; own[0] && i < roster->config.count; i++)
         if (roster->addresses[i] != own && roster->addresses[i][0])
             len += (size_t)snprintf(all + len, sizeof all - len, " %s", roster->addresses[i]);
-    mover_locate(courier->mover, own[0] ? all : NULL);
+    mover_locate(courier->mover, own[0] ? all : member_moved_in_cluster(membership));
 }
 
 static void tell_log(struct courier *courier)
@@ -202,6 +202,9 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
                              *own = &courier->membership->member.file.roster.home;
     if (member_is_watched(&courier->membership->member) && own->registers_id == home->registers_id)
         home = own;
+    else if (!courier->membership->member.in_shard &&
+             courier->membership->offered_home.registers_id == home->registers_id)
+        home = &courier->membership->offered_home;
     struct register_request asked = {.registers_id = home->registers_id,
                                      .name = CLUSTER_REGISTER,
                                      .expected = value ? expected : 0,

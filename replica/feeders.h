@@ -44,8 +44,11 @@ struct feeder {
     uint64_t sent;    /* bytes of records and of the copy */
     uint64_t copy_bytes;
     bool told;                      /* it knows the roster */
-    char refusal[ERROR_TEXT_BYTES]; /* why its certificate is refused by who calls it; "": it is not */
-    int64_t call_back_ms;           /* when that is looked at next */
+    char refusal[ERROR_TEXT_BYTES]; /* why it is unreachable at its address; "": it is not known to be */
+    int64_t call_back_ms;           /* when that is checked next */
+    int64_t called_ms;              /* when the last check was sent */
+    int64_t reached_ms;             /* when the last successful check was sent; 0: none has succeeded */
+    bool call_back_was_reset;       /* the last check ended with a closed connection */
     /* The fields below are private. */
     uint32_t id; /* of the request `follow`, while it has no answer */
     struct feed *feed;

@@ -274,7 +274,7 @@ static bool roster_is_stale(const struct member *member)
                 ? strcmp(replica.address, roster->addresses[i]) != 0
                 : is_gone(member, roster, i))
             return true;
-    return false;
+    return member->corrected_in == roster->config.version;
 }
 
 static void log_home(struct member *member)

@@ -4,6 +4,7 @@
  *   member.c              the roster, and the actions of shard.h
  *   member_poll.c         polls of the other members: at a start, before a removal, for a promotion
  *   member_switchover.c   a planned change of primary
+ *   member_moves.c        corrects the addresses of members that have moved
  *   register_client.h     the sentinels' register
  *
  * Effects go through struct member_host, as in sentinel/paxos.h, and not into a list of actions: the next decision
@@ -23,6 +24,7 @@
 
 #include "kvcore/base/log.h"
 #include "replica/convene.h"
+#include "replica/peer_search.h"
 #include "replica/register_client.h"
 #include "replica/shard.h"
 #include "replica/shard_file.h"
@@ -32,6 +34,8 @@
 struct member_replica {
     const char *address;
     const char *obstacle; /* why it cannot take over; "": it can */
+    bool
+        is_unconfirmed; /* it is the target of a switchover, and has not been reached at its address since that began */
     uint32_t priority;
     struct ack ack; /* the last one */
 };
@@ -131,9 +135,10 @@ struct member {
     int64_t wall_offset_ms; /* the wall clock at the start, minus now_ms then */
     uint64_t random;
     unsigned ticks;
-    bool lost;        /* the next epoch begins without some acknowledged writes */
-    bool lead_failed; /* the epoch's first record could not be written yet */
-    int64_t short_ms; /* since when fewer than min_in_sync members are in sync; 0: enough are */
+    uint64_t corrected_in; /* the version of the roster in which this node last corrected an address */
+    bool lost;             /* the next epoch begins without some acknowledged writes */
+    bool lead_failed;      /* the epoch's first record could not be written yet */
+    int64_t short_ms;      /* since when fewer than min_in_sync members are in sync; 0: enough are */
 };
 
 /* Times are by the clock that shard.h requires. `wall_ms`: since 1970. `seed`: a random number. */
@@ -160,6 +165,8 @@ int member_save(struct member *member);
 
 /* Call every SHARD_TICK_MS. `log_fails`: the log has rejected a write since the last tick. */
 void member_tick(struct member *member, bool log_fails, int64_t now_ms);
+/* Call every SHARD_TICK_MS, and then send the search's probes. */
+void member_find_moved(struct member *member, struct peer_search *search, int64_t now_ms);
 /* More of a primary's log is written or synced. */
 void member_log_grew(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms);
 /* A full sync is about to replace the log. */
@@ -215,6 +222,8 @@ static inline bool member_is_promoting(const struct member *member)
 bool member_may_read(const struct member *member, int64_t now_ms);
 /* Does this node lead an epoch that has begun, and may it reply now? */
 bool member_serves(const struct member *member, int64_t now_ms);
+/* Does this node serve as the primary, or follow one? */
+bool member_has_primary(const struct member *member, int64_t now_ms);
 /* The members that are in sync by both the current and the proposed configuration. */
 uint32_t member_count_in_sync(const struct member *member);
 /* The index up to which a primary may release replies; 0: none. `minor_end`: store_minor_end. */

@@ -89,6 +89,7 @@ static void step_down_if_drained(struct member *member, const struct member_repl
     struct shard_todo todo = {0};
     bool was_drained = switchover->is_drained;
     switchover->is_drained = shard->committed == shard->tail.index && target->ack.beat_ms >= switchover->start_ms &&
+                             !target->is_unconfirmed &&
                              (!member_is_watched(member) || member->register_client.reply_ms >= switchover->start_ms);
     if (!switchover->is_drained || !was_drained || !shard_hand_over(shard, switchover->target, member->now_ms, &todo))
         return;

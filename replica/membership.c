@@ -143,6 +143,7 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
     if (feeder)
         *ret_replica = (struct member_replica){.address = feeder->who.address,
                                                .obstacle = feeder->refusal,
+                                               .is_unconfirmed = member_awaits_call_back(membership_of(host), feeder),
                                                .priority = feeder->who.priority,
                                                .ack = feeder->ack};
     return feeder;
@@ -242,6 +243,8 @@ static void on_tick(uv_timer_t *timer)
 {
     struct membership *membership = timer->data;
     member_end_handed(membership);
+    member_identify_expire(membership, member_now_ms());
+    member_search_tick(membership);
     member_tell_joining(membership);
     if (!membership->member.in_shard || engine_is_loading(membership->engine))
         return;
@@ -332,6 +335,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     }
     membership->member.options.port = membership->options.port;
     membership->engine->store.node_id = member_id(membership);
+    member_search_start(membership, rc == 0);
     engine_watch_log(membership->engine, on_log, membership);
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     if (rc == 0 && file->node != member_id(membership)) {
@@ -341,19 +345,13 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     if (rc == -ENOENT && membership->engine->store.follows && !(replica_of && replica_of[0]))
         return start_alone(membership, why, why_bytes); /* its first save was not finished, so no replica was let in */
     if (rc == 0) {
-        if (replica_of && replica_of[0] && !member_is_at(membership, replica_of))
-            log_warning("this node belongs to a shard without %s: replica-of does not count; `kv replicas` shows the "
-                        "members, `kv replicaof none` leaves them",
-                        replica_of);
         struct member_log log = membership_log(membership);
         log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
         member_start(&membership->member, &log, member_now_ms());
         membership_settle(membership);
         return 0;
     }
-    return replica_of && replica_of[0]
-               ? membership_join(membership, replica_of, false, membership->options.is_sub, why, why_bytes)
-               : 0;
+    return replica_of && replica_of[0] ? member_join_seeds(membership, why, why_bytes) : 0;
 }
 
 static void on_tick_closed(uv_handle_t *handle) { member_part_closed(handle->data); }
@@ -363,6 +361,7 @@ void membership_close(struct membership *membership, void (*on_closed)(void *use
     membership->on_closed = on_closed;
     membership->user = user;
     membership->closing += 3;
+    member_identify_expire(membership, INT64_MAX);
     engine_watch_log(membership->engine, NULL, NULL);
     store_remove_info_source(&membership->engine->store, &membership->info);
     member_stop_following(membership);

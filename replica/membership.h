@@ -19,7 +19,9 @@
 #include "kvcore/engine/follow.h"
 #include "kvcore/rpc/service.h"
 #include "replica/feeders.h"
+#include "replica/listen_address.h"
 #include "replica/member.h"
+#include "replica/peer_search.h"
 #include "replica/upstream.h"
 
 /* What the node's server does for its membership. */
@@ -32,11 +34,12 @@ struct membership_server {
 };
 
 struct membership_options {
-    const char *replica_of; /* HOST:PORT; NULL or "": none. Counts until the node belongs to a shard */
+    const char *replica_of; /* HOST:PORT of members, separated by commas; NULL or "": none */
     bool is_sub;            /* as a sub-replica (wire.h) */
     const char *announce;   /* HOST:PORT by which others reach this node; NULL or "": as they see it */
     struct login login;     /* at other members, and at sentinels */
     int port;               /* on which the server listens; 0: on none */
+    struct listen_addresses listens;
     uint32_t min_in_sync;
     uint32_t priority; /* as in struct standing */
     struct shard_times times;
@@ -88,6 +91,16 @@ struct membership {
     void (*on_handed)(void *user);
     void *handed_user;
     struct pending_order order;
+    /* Addresses (membership_search.c, membership_identify.c): */
+    struct peer_search search;
+    bool joins_by_seeds;             /* it joins because of `replica-of`, not because of a command */
+    int64_t seed_check_ms;           /* when to check whether the next seed is a member; 0: never */
+    unsigned seeds_checked;          /* seeds that were found not to be members */
+    int64_t scan_ms;                 /* when to probe more addresses of the slot map */
+    unsigned scan_cursor;            /* for peer_search_scan */
+    struct roster_home offered_home; /* of a cluster node without replicas: as its sentinels last listed themselves */
+    LIST_HEAD(, identification) identifications;
+    LIST_HEAD(, named_command) named_commands;
     struct buf rows, text; /* for answers */
     int closing;           /* parts that are still to be closed */
     void (*on_closed)(void *user);

@@ -63,7 +63,7 @@ bool membership_call_register(struct member_host *host, uint32_t sentinel, uint6
     struct register_request request = {.registers_id = home->registers_id, .node = file->node, .expected = expected};
     struct buf value_bytes = {0}, bytes = {0};
     *call = (struct register_call){membership, sentinel, value != NULL};
-    member_announce(membership, request.address);
+    member_announce(membership, NULL, request.address);
     memcpy(request.name, home->name, sizeof request.name);
     int rc = value ? roster_to_value(value, file->node, &value_bytes, &request.value) : 0;
     if (rc == 0)

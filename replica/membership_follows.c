@@ -23,12 +23,14 @@ void member_stop_following(struct membership *membership)
     upstream_close(upstream, on_upstream_closed);
 }
 
-void member_announce(const struct membership *membership, char address[ROSTER_ADDRESS_BYTES])
+void member_announce(const struct membership *membership, const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
 {
+    union socket_address source;
+    bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
     if (membership->options.announce && membership->options.announce[0])
         snprintf(address, ROSTER_ADDRESS_BYTES, "%s", membership->options.announce);
     else
-        snprintf(address, ROSTER_ADDRESS_BYTES, ":%d", membership->options.port);
+        listen_address_choose(&membership->options.listens, has_source ? &source : NULL, address);
 }
 
 static void introduce(struct upstream *upstream, struct joining *ret_joining)
@@ -41,7 +43,7 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
                                     .tail = member_tail(membership),
                                     .is_sub = membership->member.file.is_sub,
                                     .priority = membership->options.priority};
-    member_announce(membership, ret_joining->address);
+    member_announce(membership, uplink_conn(&upstream->uplink), ret_joining->address);
 }
 
 static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
@@ -197,6 +199,7 @@ int membership_join(struct membership *membership, const char *address, bool giv
     if (rc < 0)
         membership->member.file = before;
     membership->joins = rc == 0;
+    membership->joins_by_seeds = false;
     return rc;
 }
 

@@ -50,8 +50,9 @@ int membership_leave(struct membership *membership);
 
 /* --- membership_follows.c --- */
 
-/* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees. */
-void member_announce(const struct membership *membership, char address[ROSTER_ADDRESS_BYTES]);
+/* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees. `conn`: the
+ * outgoing connection on which that is sent; NULL: not known. */
+void member_announce(const struct membership *membership, const struct conn *conn, char address[ROSTER_ADDRESS_BYTES]);
 /* Looks for the primary among the other members, unless that is being done. */
 void member_seek(struct membership *membership);
 void member_stop_following(struct membership *membership);
@@ -71,11 +72,43 @@ bool membership_call_register(struct member_host *host, uint32_t sentinel, uint6
 /* What the server passes on to its service. */
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);
+/* If `address` is ":PORT", adds the host from which this connection comes. */
+void member_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES]);
+
+/* --- membership_search.c --- */
+
+/* Sends a `member` request without a roster, as peers_call does. `sends_address`: the request has this node's address. */
+int member_probe(struct membership *membership, const char *address, bool sends_address, uint32_t timeout_ms,
+                 peers_on_reply *on_reply, void *user);
+/* Call this once, when the engine has loaded. `is_member`: the node has a shard.conf. */
+void member_search_start(struct membership *membership, bool is_member);
+void member_search_tick(struct membership *membership);
+/* Takes the addresses in an incoming `member` request as hints. */
+void member_search_request(struct membership *membership, const struct conn *conn, const struct question *question);
+/* Starts to join the shard that `replica-of` leads to. Errors are those of membership_join. */
+int member_join_seeds(struct membership *membership, char *why, size_t why_bytes);
+/* For a cluster node without replicas: the address that the slot map should list, borrowed; NULL: no other is known. */
+const char *member_moved_in_cluster(struct membership *membership);
+
+/* --- membership_identify.c --- */
+
+/* `node`: the id of the member, or of this node; 0: neither is there. `has_replied`: some other node runs there. */
+typedef void member_on_identified(void *user, uint64_t node, bool has_replied);
+/* Finds the member at this address. on_identified fires once, after this returns, unless this returns an error. */
+int member_identify(struct membership *membership, const char *address, member_on_identified *on_identified,
+                    void *user);
+/* Ends the identifications whose name lookups have timed out by then. */
+void member_identify_expire(struct membership *membership, int64_t now_ms);
+/* Passes an admin command to member_ordered, after identifying the member that it names. */
+void member_admin_request(struct membership *membership, struct conn *conn, const struct message *message);
+void member_admin_conn_closed(struct membership *membership, const struct conn *conn);
 
 /* --- membership_calls_back.c --- */
 
-/* Finds out whether this replica's certificate is right for its address, if that is due: feeder->refusal. */
+/* If a check is due, checks that this replica is reachable at its address. The result is feeder->refusal. */
 void member_call_back(struct membership *membership, struct feeder *feeder, int64_t now_ms);
+/* Is this replica the target of a switchover, and not yet reached since that began? */
+bool member_awaits_call_back(const struct membership *membership, const struct feeder *feeder);
 
 /* --- membership_sight.c --- */
 

@@ -26,6 +26,12 @@ void member_address(const struct membership *membership, const struct conn *conn
         address_by(conn, false, membership->options.port, address);
 }
 
+void member_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
+{
+    if (address[0] == ':')
+        address_by(conn, true, atoi(address + 1), address);
+}
+
 static void on_follow(struct membership *membership, struct conn *conn, const struct message *message)
 {
     struct joining who;
@@ -70,8 +76,9 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
         member_refuse(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
-    if (who.address[0] == ':')
-        address_by(conn, true, atoi(who.address + 1), who.address);
+    member_complete_address(conn, who.address);
+    if (strcmp(own, roster_address(&membership->member.file.roster, membership->member.file.node)) != 0)
+        peer_search_hint(&membership->search, own, member_now_ms());
     conn->apart = true;
     member_push(membership, false);
     const struct journal *journal = member_journal(membership);
@@ -111,9 +118,13 @@ static void on_question(struct membership *membership, struct conn *conn, const 
     }
     member_status_request(&membership->member, &question, member_now_ms(), &standing);
     membership_settle(membership);
+    member_search_request(membership, conn, &question);
     member_seek(membership);
     standing.host = host_number();
     standing.time_ms = clock_real_ns(clock_system()) / 1000000;
+    standing.process = membership->search.process;
+    standing.is_loading = engine_is_loading(membership->engine);
+    member_address(membership, conn, standing.address);
     int rc = standing_encode(&bytes, &standing);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
@@ -143,7 +154,7 @@ void member_on_message(struct service *service, struct conn *conn, const struct 
         on_question(membership, conn, message);
         break;
     default:
-        member_ordered(membership, conn, message);
+        member_admin_request(membership, conn, message);
     }
 }
 
@@ -158,6 +169,7 @@ void member_on_conn_closed(struct service *service, struct conn *conn)
         if (!feeders_of_node(&membership->feeders, node))
             shard_parted(&membership->member.shard, node, member_now_ms());
     }
+    member_admin_conn_closed(membership, conn);
     if (membership->order.conn == conn)
         membership->order.conn = NULL;
 }

@@ -95,12 +95,28 @@ static int set_member(char into[MEMBER_ADDRESS_BYTES], const char *what, const c
     return rc;
 }
 
-/* "none" takes back what the configuration file says. */
+/* A list with commas. "none" takes back what the configuration file says. */
 static int set_replica_of(struct config *config, const char *text, char *why, size_t why_bytes)
 {
-    if (strcmp(text, "none") != 0)
-        return set_member(config->replica_of, "replica-of", text, why, why_bytes);
-    config->replica_of[0] = '\0';
+    char list[sizeof config->replica_of] = "", given[2 * MEMBER_ADDRESS_BYTES], address[MEMBER_ADDRESS_BYTES];
+    size_t list_len = 0;
+    bool has_more = strcmp(text, "none") != 0;
+    for (unsigned count = 0; has_more; count++) {
+        size_t len = strcspn(text, ",");
+        if (count == ADDRESS_NODES_MAX) {
+            snprintf(why, why_bytes, "replica-of takes at most %d addresses", ADDRESS_NODES_MAX);
+            return -EINVAL;
+        }
+        snprintf(given, sizeof given, "%.*s", (int)len, text);
+        int rc = set_member(address, "replica-of", given, why, why_bytes);
+        if (rc < 0)
+            return rc;
+        list_len += (size_t)snprintf(list + list_len, sizeof list - list_len, "%s%s", count ? "," : "", address);
+        has_more = text[len] == ',';
+        text += len + has_more;
+        text += strspn(text, " ");
+    }
+    memcpy(config->replica_of, list, sizeof list);
     return 0;
 }
 
@@ -233,7 +249,7 @@ const struct config_setting config_settings[] = {
     {"keep-snapshots", 0, "N", "how many are kept (default 2)", set_keep_snapshots},
     {"snapshot-at-exit", 0, "yes|no", "take a last one when told to stop (default no; yes with snapshots alone)",
      set_snapshot_at_exit},
-    {"replica-of", 0, "HOST:PORT", "be a replica of that node, unless this one belongs to a shard already",
+    {"replica-of", 0, "HOST:PORT,...", "join the shard of these nodes, unless this one belongs to a shard already",
      set_replica_of},
     {"sub-replica", 0, "yes|no",
      "follow that very node, even a replica, and take no part in the shard: to read from (default no)",
@@ -339,7 +355,9 @@ static bool is_only_here(const struct config *config)
 static int check_reachable(const struct config *config, char *why, size_t why_bytes)
 {
     struct address primary;
-    int rc = address_parse_host_port(config->replica_of, &primary, why, why_bytes);
+    char first[MEMBER_ADDRESS_BYTES];
+    snprintf(first, sizeof first, "%.*s", (int)strcspn(config->replica_of, ","), config->replica_of);
+    int rc = address_parse_host_port(first, &primary, why, why_bytes);
     if (rc < 0 || config->announce[0])
         return rc;
     if (!config->listen_count)
@@ -367,5 +385,9 @@ int config_check(const struct config *config, char *why, size_t why_bytes)
         rc = check_log(config, "replica-of", why, why_bytes);
     if (rc == 0 && config->replica_of[0])
         rc = check_reachable(config, why, why_bytes);
+    if (rc == 0 && config->sub_replica && strchr(config->replica_of, ',')) {
+        snprintf(why, why_bytes, "a sub-replica follows one node: give replica-of a single address");
+        rc = -EINVAL;
+    }
     return rc;
 }

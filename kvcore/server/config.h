@@ -18,6 +18,8 @@
 
 #include <stdint.h>
 
+enum { REPLICA_OF_BYTES = ADDRESS_NODES_MAX * MEMBER_ADDRESS_BYTES };
+
 struct config {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
@@ -27,16 +29,16 @@ struct config {
     uint32_t connections_max;
     struct keeping keeping;
     uint32_t lease_ms;
-    uint64_t history_bytes;                /* 0: no history is kept */
-    char replica_of[MEMBER_ADDRESS_BYTES]; /* HOST:PORT of the primary, or of any member of its shard; "": none */
-    bool sub_replica;                      /* follow that very node, and take no part in the shard */
-    char announce[MEMBER_ADDRESS_BYTES];   /* HOST:PORT by which others reach this node; "": as they see it */
-    uint32_t min_in_sync;                  /* a primary takes no changes while fewer members are in sync */
-    uint32_t priority;                     /* of this node as the next primary: the lowest first; 0: never */
-    char sentinel[4096];                   /* the settings of a sentinel to run inside the node; "": none */
-    int sentinel_port;                     /* on which a sentinel that `kv cluster` starts listens; 0: the default */
-    int announce_sentinel_port;            /* at which other hosts reach that sentinel; 0: the port it listens on */
-    bool restored;                         /* a copied directory may serve the slots of its cluster's shard */
+    uint64_t history_bytes;              /* 0: no history is kept */
+    char replica_of[REPLICA_OF_BYTES];   /* HOST:PORT of members of a shard, separated by commas; "": none */
+    bool sub_replica;                    /* follow that very node, and take no part in the shard */
+    char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT by which others reach this node; "": as they see it */
+    uint32_t min_in_sync;                /* a primary takes no changes while fewer members are in sync */
+    uint32_t priority;                   /* of this node as the next primary: the lowest first; 0: never */
+    char sentinel[4096];                 /* the settings of a sentinel to run inside the node; "": none */
+    int sentinel_port;                   /* on which a sentinel that `kv cluster` starts listens; 0: the default */
+    int announce_sentinel_port;          /* at which other hosts reach that sentinel; 0: the port it listens on */
+    bool restored;                       /* a copied directory may serve the slots of its cluster's shard */
     enum log_level log_level;
 };
 

@@ -154,6 +154,8 @@ static int serve(struct daemon *daemon, const struct config *config, char *why, 
 {
     int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
     daemon->membership.options.port = daemon->port;
+    daemon->membership.options.listens =
+        (struct listen_addresses){server_listeners(daemon->server)->bound, config->listen_count};
     if (rc == 0)
         rc = open_duty(daemon, config, why, why_bytes);
     if (rc == 0)

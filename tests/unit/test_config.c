@@ -325,6 +325,10 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
     assert_string_equal(config.replica_of, "10.0.0.1:7400");
     assert_string_equal(config.announce, "b:7500");
     assert_int_equal(config.min_in_sync, 16);
+    assert_int_equal(config_set(&config, "replica-of", "a, b:1,[::1]", why, sizeof why), 0);
+    assert_string_equal(config.replica_of, "a:7400,b:1,[::1]:7400");
+    assert_int_equal(config_set(&config, "replica-of", "a,,b", why, sizeof why), -EINVAL);
+    assert_int_equal(config_set(&config, "replica-of", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", why, sizeof why), -EINVAL);
     assert_int_equal(config_set(&config, "replica-of", "none", why, sizeof why), 0);
     assert_string_equal(config.replica_of, "");
     static const struct {
@@ -368,6 +372,8 @@ static void what_cannot_be_a_replica_is_refused_with_the_option(void **state)
         {"dir = d\npersistence = snapshots\nlisten = 127.0.0.1\nmin-in-sync = 2",
          "min-in-sync needs a log, and persistence is snapshots"},
         {"unix = s\nmin-in-sync = 2", "min-in-sync needs a data directory"},
+        {"dir = d\nlisten = 127.0.0.1\nreplica-of = \"localhost:1,localhost:2\"\nsub-replica = yes",
+         "follows one node"},
         {"dir = d\nunix = s\nreplica-of = 127.0.0.1:1", "give --listen, or --announce"},
         {"dir = d\nlisten = 127.0.0.1\nreplica-of = a:1", "which listens on 127.0.0.1"},
     };
