@@ -133,8 +133,7 @@ static void take_reply(struct builtin *builtin, const char *address, const struc
     const char *why = reply->error && reply->text[0] ? reply->text : error_text(rc);
     if (strncmp(why, "acceptor: ", 10) == 0) /* the operation's name tells people nothing */
         why += 10;
-    paxos_refused(builtin->paxos, address, why);
-    if (uv_now(builtin->peers.loop) < builtin->complaint_ms)
+    if (!paxos_refused(builtin->paxos, address, why) || uv_now(builtin->peers.loop) < builtin->complaint_ms)
         return;
     builtin->complaint_ms = uv_now(builtin->peers.loop) + COMPLAINT_MS;
     if (rc == KV_TLS)

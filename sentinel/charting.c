@@ -38,7 +38,8 @@ static bool covers(const struct watching *watching, const struct monitor_setting
 {
     for (uint32_t i = 0; i < watching->monitor.node_count; i++)
         for (uint32_t j = 0; j < shard->node_count; j++)
-            if (member_address_equal(watching->monitor.nodes[i].address, shard->nodes[j]))
+            if (!watching->monitor.nodes[i].reported_ms &&
+                member_address_equal(watching->monitor.nodes[i].address, shard->nodes[j]))
                 return true;
     return strcmp(watching->settings.name, shard->name) == 0;
 }

@@ -17,6 +17,7 @@ enum {
     ROUND_MS = 1500,     /* then a failover begins anew */
     READ_MS = 5000,      /* period of reading the register, beside hints */
     READ_AGAIN_MS = 200, /* after a failure */
+    CANDIDATE_MS = 200,  /* period of probing an address at which a member may be */
     LATE_MS = 50,        /* a step that comes later than this shows that the sentinel itself has stood still */
 };
 
@@ -73,11 +74,15 @@ uint32_t monitor_quorum(const struct monitor *monitor)
     return monitor->settings->quorum ? monitor->settings->quorum : monitor->home.sentinels.count / 2 + 1;
 }
 
+bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms)
+{
+    return node->heard_ms && !node->failure[0] && now_ms - node->heard_ms < SLOW_MS + MONITOR_PATIENCE_MS;
+}
+
 bool monitor_hears(const struct monitor *monitor, uint32_t i, int64_t now_ms)
 {
     const struct monitor_node *node = &monitor->nodes[i];
-    return node->heard_ms && !node->failure[0] && now_ms - node->heard_ms < SLOW_MS + MONITOR_PATIENCE_MS &&
-           node->last.node == monitor->roster.config.members[i].node;
+    return monitor_has_replied(node, now_ms) && node->last.node == monitor->roster.config.members[i].node;
 }
 
 static int64_t probe_ms(const struct monitor *monitor)
@@ -103,7 +108,7 @@ static uint32_t count_votes(const struct monitor *monitor, int64_t now_ms)
 
 /* --- reports ------------------------------------------------------------------------------------------------------ */
 
-static struct monitor_node *find_node(struct monitor *monitor, const char *address)
+struct monitor_node *monitor_find_node(struct monitor *monitor, const char *address)
 {
     for (uint32_t i = 0; i < monitor->node_count; i++)
         if (strcmp(monitor->nodes[i].address, address) == 0)
@@ -117,7 +122,7 @@ static struct monitor_node *find_answerer(struct monitor *monitor, const char *a
     const struct shard_config *config = &monitor->roster.config;
     const struct shard_member *member = shard_config_find(config, id);
     struct monitor_node *node = member ? &monitor->nodes[member - config->members] : NULL;
-    return node && strcmp(node->address, address) == 0 ? node : find_node(monitor, address);
+    return node && strcmp(node->address, address) == 0 ? node : monitor_find_node(monitor, address);
 }
 
 static struct sighting sighting_of(const struct monitor *monitor, const struct standing *standing)
@@ -139,8 +144,7 @@ static struct sighting sighting_of(const struct monitor *monitor, const struct s
                              .host = standing->host};
 }
 
-/* Is it a member of the roster's shard that these sentinels watch? */
-static bool is_ours(const struct monitor *monitor, const struct sighting *sighting)
+bool monitor_is_ours(const struct monitor *monitor, const struct sighting *sighting)
 {
     return sighting->shard == monitor->roster.shard && !sighting->is_free && !sighting->is_foreign &&
            shard_config_find(&monitor->roster.config, sighting->node);
@@ -164,13 +168,14 @@ struct monitor_node *monitor_heard(struct monitor *monitor, const char *address,
     struct monitor_node *node = find_answerer(monitor, address, standing->node);
     if (!node)
         return NULL;
+    if (node->last.node != standing->node || !monitor_has_replied(node, now_ms))
+        node->same_since_ms = now_ms;
     node->heard_ms = now_ms;
     node->failure[0] = '\0';
     node->last = sighting_of(monitor, standing);
     uint32_t at = (uint32_t)(node - monitor->nodes);
-    if (at >= config->count && is_ours(monitor, &node->last))
-        monitor_follow_move(monitor, node, now_ms);
-    if (at >= config->count || config->members[at].node != standing->node || !is_ours(monitor, &node->last))
+    monitor_take_addresses(monitor, standing, now_ms);
+    if (at >= config->count || config->members[at].node != standing->node || !monitor_is_ours(monitor, &node->last))
         return node;
     if (standing->serves && standing->node == config->primary && node->last.epoch == config->epoch)
         note_serving(monitor, now_ms);
@@ -204,7 +209,7 @@ static void begin_gathering(struct monitor *monitor, int64_t now_ms)
     monitor->promised_ms = 0;
     for (uint32_t i = 0; i < monitor->node_count; i++) {
         struct monitor_node *node = &monitor->nodes[i];
-        if (is_ours(monitor, &node->last) && node->last.promised > monitor->epoch)
+        if (monitor_is_ours(monitor, &node->last) && node->last.promised > monitor->epoch)
             monitor->epoch = node->last.promised;
         node->promise = (struct promise){0};
         node->asked_ms = 0;
@@ -253,7 +258,8 @@ static void watch(struct monitor *monitor, int64_t now_ms, struct monitor_todo *
 {
     int64_t limit_ms = monitor->settings->down_after_ms + (monitor->has_served ? 0 : SETTLING_MS);
     if (!is_due(todo, monitor->served_ms + limit_ms, now_ms)) {
-        monitor_relist(monitor, now_ms);
+        if (monitor->has_served)
+            monitor_relist(monitor, now_ms);
         return;
     }
     monitor->suspected_ms = now_ms;
@@ -297,6 +303,8 @@ static void gather(struct monitor *monitor, int64_t now_ms, struct monitor_todo 
 
 static int64_t period_of(const struct monitor *monitor, uint32_t i, int64_t now_ms)
 {
+    if (monitor->nodes[i].reported_ms)
+        return CANDIDATE_MS;
     if (monitor->phase == MONITOR_GATHERS && !monitor->nodes[i].promise.is_given)
         return haste_ms(monitor, now_ms);
     if (!monitor_has_roster(monitor))
@@ -382,6 +390,7 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
         suspect(monitor, now_ms);
     if (monitor->phase != MONITOR_WATCHES)
         poll_sentinels(monitor, now_ms, ret_todo);
+    monitor_follow_moves(monitor, now_ms);
     call_register(monitor, now_ms, ret_todo);
     if (registers_id)
         ask_nodes(monitor, now_ms, ret_todo);
@@ -391,9 +400,13 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
 
 void monitor_question(const struct monitor *monitor, uint32_t node, struct question *ret_question)
 {
-    *ret_question = (struct question){.epoch = monitor->phase == MONITOR_GATHERS ? monitor->epoch : 0,
-                                      .roster = monitor->roster,
-                                      .offer = monitor->home};
+    *ret_question = (struct question){.offer = monitor->home};
+    memcpy(ret_question->target_address, monitor->nodes[node].address, sizeof ret_question->target_address);
+    /* A candidate address may lead to any node. */
+    if (!monitor->nodes[node].reported_ms || monitor_is_ours(monitor, &monitor->nodes[node].last)) {
+        ret_question->epoch = monitor->phase == MONITOR_GATHERS ? monitor->epoch : 0;
+        ret_question->roster = monitor->roster;
+    }
     if (monitor_invites(monitor, node))
         ret_question->offer.since = monitor_version(monitor) + 1;
 }

@@ -25,7 +25,7 @@
  * A vacant roster (kvcore/rpc/roster.h) counts as empty, but no earlier roster is taken any more.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
- * has moved itself, a sentinel does: if a member says that it is elsewhere, answers there, and does not where it was.
+ * has moved itself, a sentinel does (monitor_moves.c).
  */
 #ifndef KV_SENTINEL_MONITOR_H
 #define KV_SENTINEL_MONITOR_H
@@ -34,7 +34,7 @@
 #include "sentinel/settings.h"
 
 enum {
-    MONITOR_NODES_MAX = SHARD_MEMBERS_MAX + 1, /* the members, and one more address that is tried */
+    MONITOR_NODES_MAX = 2 * SHARD_MEMBERS_MAX, /* the members, and other addresses that are tried */
     MONITOR_PATIENCE_MS = 1000,                /* of the owner with a node or another sentinel */
 };
 
@@ -67,6 +67,9 @@ struct monitor_node {
     char failure[192];          /* why the last question had no answer; "": it had one */
     int64_t clock_ahead_ms;     /* of its wall clock against this sentinel's; the owner's to set */
     struct promise promise;
+    int64_t same_since_ms; /* since when the node of `last` has been the one that replies here */
+    int64_t reported_ms;   /* of a candidate address (monitor_moves.c): when it was last reported; else 0 */
+    bool is_seed;          /* a candidate that is only in the settings, where it may be a name for any member */
 };
 
 struct monitor_vote {
@@ -97,7 +100,7 @@ struct monitor {
     bool told_quorum;
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
-    int64_t located_ms;  /* when a member has named the address that is tried */
+    int64_t moved_ms;    /* when a swap was last wanted for members that have moved */
     uint64_t epoch;      /* that is being gathered */
     int64_t promised_ms; /* when the first member promised it that could be named; 0: none has */
     /* The register: */
@@ -144,7 +147,7 @@ void monitor_question(const struct monitor *monitor, uint32_t node, struct quest
 struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
                                    const struct standing *standing, int64_t now_ms);
 void monitor_missed(struct monitor *monitor, const char *address, const char *why);
-/* The member of this id says that it is at this address. */
+/* The member of this id may be at this address. */
 void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Another sentinel, of this id, misses the primary of `epoch`. */
 void monitor_voted(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms);

@@ -19,14 +19,30 @@ static inline uint32_t monitor_primary_at(const struct monitor *monitor)
     return (uint32_t)(shard_config_find(config, config->primary) - config->members);
 }
 
+/* --- monitor.c --- */
+
+/* NULL: no node has this address. */
+struct monitor_node *monitor_find_node(struct monitor *monitor, const char *address);
+/* Has any node replied at this address lately? */
+bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms);
+/* Is it a member of the roster's shard that these sentinels watch? */
+bool monitor_is_ours(const struct monitor *monitor, const struct sighting *sighting);
+
+/* --- monitor_moves.c --- */
+
+/* Takes a member's own address as a candidate, and those in its copy of the roster, which it may have corrected. */
+void monitor_take_addresses(struct monitor *monitor, const struct standing *standing, int64_t now_ms);
+/* Updates the candidates, and wants a swap if members have moved. */
+void monitor_follow_moves(struct monitor *monitor, int64_t now_ms);
+
 /* --- monitor_roster.c: which roster holds, and which nodes there are --- */
 
 /* Takes over a roster that the register has held, if it is a later one. */
 void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
 /* A node has told its roster. */
 void monitor_consider(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
-/* This node, which is not at the address of any member, has just answered: wants a swap if it is one that has moved. */
-void monitor_follow_move(struct monitor *monitor, const struct monitor_node *node, int64_t now_ms);
+/* Appends a node, for which there must be room. */
+struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address);
 /* Is nodes[i] the primary to invite? */
 bool monitor_invites(const struct monitor *monitor, uint32_t i);
 /* Wants a swap if the roster names other sentinels than there are. */

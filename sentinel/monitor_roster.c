@@ -3,23 +3,27 @@
 
 #include <stdio.h>
 
-enum {
-    RELIST_MS = 2000, /* other sentinels may not have heard of a new list yet, and write the old one again */
-    MOVED_MS = 1100,  /* a member gets so long to answer at its old address, ... */
-    TRIAL_MS = 3000,  /* ... and so long at the new one, before another member has its turn */
-};
+enum { RELIST_MS = 2000 }; /* other sentinels may not have heard of a new list yet, and write the old one again */
 
 /* --- the nodes ---------------------------------------------------------------------------------------------------- */
 
-static void add_node(struct monitor *monitor, const char *address, const struct monitor_node *before, uint32_t count)
+struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address)
 {
     struct monitor_node *node = &monitor->nodes[monitor->node_count++];
     *node = (struct monitor_node){0};
     snprintf(node->address, sizeof node->address, "%s", address);
+    return node;
+}
+
+static void add_node(struct monitor *monitor, const char *address, const struct monitor_node *before, uint32_t count)
+{
+    struct monitor_node *node = monitor_add_node(monitor, address);
     for (uint32_t i = 0; i < count; i++)
         if (strcmp(before[i].address, address) == 0)
             *node = before[i];
     node->promise = (struct promise){0};
+    node->reported_ms = 0;
+    node->is_seed = false;
     node->asked_ms = 0; /* it is told the roster at once */
 }
 
@@ -37,53 +41,19 @@ void monitor_list_nodes(struct monitor *monitor)
     for (uint32_t i = 0; i < count_listed(monitor); i++)
         add_node(monitor, monitor_has_roster(monitor) ? monitor->roster.addresses[i] : monitor->settings->nodes[i],
                  before, count);
+    for (uint32_t i = 0; monitor_has_roster(monitor) && i < count && monitor->node_count < MONITOR_NODES_MAX; i++)
+        if (before[i].reported_ms && !monitor_find_node(monitor, before[i].address))
+            monitor->nodes[monitor->node_count++] = before[i];
 }
 
 /* Has the primary of a shard without a home asked as well, in the one place for that. */
 static void add_primary(struct monitor *monitor, const struct roster *roster)
 {
     const char *address = roster_address(roster, roster->config.primary);
-    for (uint32_t i = 0; i < monitor->node_count; i++)
-        if (strcmp(monitor->nodes[i].address, address) == 0)
-            return;
+    if (monitor_find_node(monitor, address))
+        return;
     monitor->node_count = count_listed(monitor);
-    add_node(monitor, address, NULL, 0);
-}
-
-/* A member on this sentinel's host may come from a loopback address, at which nobody else would find it. */
-static bool is_loopback(const char *address)
-{
-    struct address parsed;
-    char why[ERROR_TEXT_BYTES];
-    return address_parse_host_port(address, &parsed, why, sizeof why) < 0 || address_is_loopback(parsed.host);
-}
-
-void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms)
-{
-    const struct shard_config *config = &monitor->roster.config;
-    const struct shard_member *member = shard_config_find(config, node);
-    if (!member || monitor->phase == MONITOR_WATCHES ||
-        monitor_hears(monitor, (uint32_t)(member - config->members), now_ms))
-        return;
-    const char *before = roster_address(&monitor->roster, node);
-    bool is_busy = monitor->node_count > config->count && now_ms - monitor->located_ms < TRIAL_MS;
-    if (is_busy || strcmp(before, address) == 0 || (is_loopback(address) && !is_loopback(before)))
-        return;
-    monitor->node_count = config->count;
-    monitor->located_ms = now_ms;
-    add_node(monitor, address, NULL, 0);
-}
-
-void monitor_follow_move(struct monitor *monitor, const struct monitor_node *node, int64_t now_ms)
-{
-    const struct shard_config *config = &monitor->roster.config;
-    const struct shard_member *member = shard_config_find(config, node->last.node);
-    if (monitor->phase == MONITOR_WATCHES || monitor->phase == MONITOR_NAMES ||
-        now_ms - monitor->located_ms < MOVED_MS || monitor_hears(monitor, (uint32_t)(member - config->members), now_ms))
-        return;
-    monitor->wanted = monitor->roster;
-    (void)roster_name(&monitor->wanted, member->node, member->incarnation, node->address);
-    monitor->expected = monitor->wanted.config.version++;
+    monitor_add_node(monitor, address);
 }
 
 /* --- the roster --------------------------------------------------------------------------------------------------- */
@@ -158,7 +128,7 @@ bool monitor_invites(const struct monitor *monitor, uint32_t i)
 
 void monitor_relist(struct monitor *monitor, int64_t now_ms)
 {
-    if (!monitor->has_served || monitor->calls || monitor->refusal[0] || now_ms - monitor->relisted_ms < RELIST_MS ||
+    if (monitor->calls || monitor->refusal[0] || now_ms - monitor->relisted_ms < RELIST_MS ||
         sentinel_list_is_same(&monitor->roster.home.sentinels, &monitor->home.sentinels))
         return;
     monitor->relisted_ms = now_ms;

@@ -116,8 +116,10 @@ static void take_answer(struct paxos *paxos, const struct paxos_message *answer)
     if (paxos->members->registers_id || answer->kind == PAXOS_HELLO)
         paxos_learn(paxos, &answer->members);
     note_contact(paxos, answer);
-    if (answer->kind == PAXOS_HELLO)
+    if (answer->kind == PAXOS_HELLO) {
         paxos_founding_take(paxos, answer);
+        paxos_locate_take(paxos, answer);
+    }
     if (answer->kind == PAXOS_HELLO || answer->kind == PAXOS_NAMES)
         paxos_change_take(paxos, answer);
     else
@@ -134,12 +136,13 @@ int paxos_deliver(struct paxos *paxos, struct bytes bytes)
     return rc;
 }
 
-void paxos_refused(struct paxos *paxos, const char *address, const char *why)
+bool paxos_refused(struct paxos *paxos, const char *address, const char *why)
 {
     int place = paxos_address_find(&paxos->configured, address);
     if (place >= 0)
         snprintf(paxos->founding.refusals[place], PAXOS_REFUSAL_BYTES, "%s", why);
     paxos_change_refused(paxos, address, why);
+    return place >= 0 || paxos->change || paxos_address_find(&paxos->members->list, address) >= 0;
 }
 
 static void answer_own_requests(struct paxos *paxos)
@@ -162,6 +165,7 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
     answer_own_requests(paxos);
     paxos->wake_ms = INT64_MAX;
     paxos_founding_tick(paxos);
+    paxos_locate_tick(paxos);
     paxos_change_tick(paxos);
     paxos_proposer_tick(paxos);
     refresh(paxos);
@@ -223,6 +227,11 @@ static int op_serve(struct registers *registers, struct bytes request, struct bu
     return rc < 0 ? rc : paxos_message_encode(out, &answer);
 }
 
+static void op_try_host(struct registers *registers, struct bytes host)
+{
+    paxos_locate_try_host(paxos_of(registers), host);
+}
+
 static void op_free(struct registers *registers, void (*on_closed)(void *user), void *user)
 {
     struct paxos *paxos = paxos_of(registers);
@@ -236,6 +245,7 @@ static const struct registers_ops ops = {.get = op_get,
                                          .add = op_add,
                                          .remove = op_remove,
                                          .serve = op_serve,
+                                         .try_host = op_try_host,
                                          .free = op_free};
 
 struct registers *paxos_registers(struct paxos *paxos) { return &paxos->registers; }

@@ -13,6 +13,7 @@
  *   paxos_acceptor.c   votes, and keeps them on disk       paxos_founding.c   the first list, and news of later ones
  *   paxos_proposer.c   get and swap                        paxos_change.c     add and remove
  *   paxos_poll.c       asks the members, and counts        paxos_words.c      what is wrong, for people
+ *   paxos_locate.c     finds members that have moved
  */
 #ifndef KV_SENTINEL_PAXOS_H
 #define KV_SENTINEL_PAXOS_H
@@ -48,8 +49,9 @@ struct registers *paxos_registers(struct paxos *paxos);
 /* Takes the answer to a request that was sent. -EPROTO. */
 int paxos_deliver(struct paxos *paxos, struct bytes answer);
 
-/* What runs at this address has refused a request, for this reason. That is kept for messages to people only. */
-void paxos_refused(struct paxos *paxos, const char *address, const char *why);
+/* What runs at this address has refused a request, for this reason. That is kept for messages to people only.
+ * Returns false if the address was only a guess at where a member has moved. */
+bool paxos_refused(struct paxos *paxos, const char *address, const char *why);
 
 /* Does what is due. Returns when the next tick is due, which may be `now_ms`. */
 int64_t paxos_tick(struct paxos *paxos, int64_t now_ms);

@@ -1,4 +1,4 @@
-/* Adds and removes members, one at a time, while the registers are in use.
+/* Adds and removes members, one at a time, or changes their addresses, while the registers are in use.
  *
  *   SURVEYING ──> COLLECTING ──> REWRITING ──> SWAPPING ──┐     whenever the list changes: SURVEYING
  *       │ refused                    │ no step is left    │
@@ -25,7 +25,7 @@ enum stage { NEW, SURVEYING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
 
 struct paxos_change {
     bool adds;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[ROSTER_ADDRESS_BYTES]; /* "": only the addresses of members change */
     registers_on_done *on_done;
     void *user;
     enum stage stage;
@@ -42,14 +42,12 @@ struct paxos_change {
     bool is_calling;
 };
 
-int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
+static int begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
 {
     if (paxos->is_closing)
         return -ECANCELED;
     if (paxos->change)
         return KV_BUSY;
-    if (!address[0] || strlen(address) >= ROSTER_ADDRESS_BYTES)
-        return -EINVAL;
     struct paxos_change *change = malloc(sizeof *change);
     if (!change)
         return -ENOMEM;
@@ -60,11 +58,21 @@ int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, regi
     return 0;
 }
 
+int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
+{
+    return address[0] && strlen(address) < ROSTER_ADDRESS_BYTES ? begin(paxos, adds, address, on_done, user) : -EINVAL;
+}
+
+int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user)
+{
+    return begin(paxos, false, "", on_done, user);
+}
+
 const char *paxos_change_route(const struct paxos *paxos, unsigned place)
 {
     const struct paxos_change *change = paxos->change;
     return change && change->newcomer == paxos->members->ids[place] ? change->address
-                                                                    : paxos->members->list.addresses[place];
+                                                                    : paxos_locate_routes(paxos)->addresses[place];
 }
 
 /* --- the end ------------------------------------------------------------------------------------------------------ */
@@ -197,6 +205,11 @@ static int plan(const struct paxos *paxos, struct paxos_members *ret_next, char 
     if (!paxos_members_are_majority(paxos->members, change->poll.granted))
         return paxos_words_failure(paxos, change->serial, why);
     *ret_next = *paxos->members;
+    if (!change->address[0]) {
+        ret_next->list = *paxos_locate_routes(paxos);
+        ret_next->version++;
+        return 0;
+    }
     int rc = change->adds ? plan_addition(change, ret_next, why) : plan_removal(change, ret_next, why);
     return rc < 0 ? rc : check_majority(paxos, ret_next, why);
 }
@@ -242,7 +255,7 @@ static void survey(struct paxos *paxos)
     if (rc == 0 && awaits_members(paxos)) {
         paxos_poll_send(paxos, &change->poll, &hello);
     } else if (rc == 0) {
-        if (!change->adds && change->has_planned_step) /* the members greet only each other */
+        if (!change->adds && change->address[0] && change->has_planned_step) /* the members greet only each other */
             paxos_send(paxos, change->address, 0, &hello);
         change->has_planned_step |= change->next.version != paxos->members->version;
         change->names.len = 0;
@@ -327,7 +340,10 @@ void paxos_change_tick(struct paxos *paxos)
         change->end_ms = paxos->now_ms + CHANGE_MS;
     if (change->stage == NEW || change->poll.version != paxos->members->version)
         enter(paxos, SURVEYING);
-    if (paxos_is_due(paxos, change->end_ms))
+    if (!change->address[0] && change->stage == SURVEYING &&
+        sentinel_list_is_same(paxos_locate_routes(paxos), &paxos->members->list))
+        end(paxos, 0, "no member has moved");
+    else if (paxos_is_due(paxos, change->end_ms))
         give_up(paxos);
     else if (change->stage == SURVEYING)
         survey(paxos);

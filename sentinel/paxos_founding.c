@@ -92,6 +92,7 @@ static void begin_greeting(struct paxos *paxos)
     memset(founding->ids, 0, sizeof founding->ids);
     memset(founding->refusals, 0, sizeof founding->refusals);
     paxos_acceptor_retry(&paxos->acceptor);
+    paxos_locate_greeting(paxos);
     greet_all(paxos);
 }
 

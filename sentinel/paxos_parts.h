@@ -3,6 +3,7 @@
 #define KV_SENTINEL_PAXOS_PARTS_H
 
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/locator.h"
 #include "sentinel/paxos.h"
 #include "sentinel/paxos_acceptor.h"
 
@@ -32,6 +33,16 @@ struct paxos_founding {
     char own_address[ROSTER_ADDRESS_BYTES];            /* "": not known */
 };
 
+/* The search for members that have moved. */
+struct paxos_locating {
+    struct locator locator;
+    uint64_t version;            /* of the list that the next three fields refer to */
+    unsigned awaited, missing;   /* a bit for each place: no reply to this greeting yet; none to the previous one */
+    struct sentinel_list routes; /* the list with the addresses that were found */
+    unsigned next_shard;         /* of the slot map, whose hosts are tried next */
+    int64_t tick_ms, retry_ms;   /* of the next probes, and of the next attempt to change the list */
+};
+
 struct paxos_watch {
     LIST_ENTRY(paxos_watch) list;
     char name[REGISTER_NAME_BYTES];
@@ -50,6 +61,7 @@ struct paxos {
     struct paxos_members shown;          /* the list that `registers` and `contacts` are about */
     struct paxos_contact contacts[SENTINELS_MAX];
     struct paxos_founding founding;
+    struct paxos_locating locating;
     struct paxos_change *change; /* NULL: none is under way */
     TAILQ_HEAD(, paxos_round) rounds;
     LIST_HEAD(, paxos_watch) watches;
@@ -93,7 +105,20 @@ void paxos_proposer_close(struct paxos *paxos);
 void paxos_founding_take(struct paxos *paxos, const struct paxos_message *answer);
 void paxos_founding_tick(struct paxos *paxos);
 
+/* paxos_locate.c */
+/* Where the members are reached: the list, with the new addresses of those that have moved. */
+const struct sentinel_list *paxos_locate_routes(const struct paxos *paxos);
+/* Missing members may be on this host; an IPv6 address is in brackets. */
+void paxos_locate_try_host(struct paxos *paxos, struct bytes host);
+/* A new greeting begins. */
+void paxos_locate_greeting(struct paxos *paxos);
+/* Takes a reply to PAXOS_HELLO. */
+void paxos_locate_take(struct paxos *paxos, const struct paxos_message *reply);
+void paxos_locate_tick(struct paxos *paxos);
+
 /* paxos_change.c */
+/* Starts to write paxos_locate_routes into the list. */
+int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user);
 int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user);
 /* Where the member at this place is reached: while it is being moved, at its new address. */
 const char *paxos_change_route(const struct paxos *paxos, unsigned place);

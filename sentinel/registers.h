@@ -45,6 +45,8 @@ struct registers_ops {
     /* Answers the operation `acceptor` of another sentinel: appends the answer to `out`. -EPROTO, -ENOMEM. NULL where
      * the sentinels keep no state. */
     int (*serve)(struct registers *registers, struct bytes request, struct buf *out);
+    /* Another sentinel has connected from this host, so a member may have moved there. Only with `seeks_members`. */
+    void (*try_host)(struct registers *registers, struct bytes host);
     /* Ends all calls with -ECANCELED, and frees the registers. on_closed fires when the loop no longer uses them,
      * perhaps before this returns. */
     void (*free)(struct registers *registers, void (*on_closed)(void *user), void *user);
@@ -60,6 +62,7 @@ struct registers {
     /* Why this sentinel is no help in keeping the registers, and what to do: they wait to be founded, it is no member,
      * its disk is full. "": it is well. */
     char trouble[ERROR_TEXT_BYTES];
+    bool seeks_members; /* a member does not reply at its address */
 };
 
 #endif

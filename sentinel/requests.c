@@ -3,6 +3,7 @@
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/endpoint.h"
 #include "kvcore/rpc/member_address.h"
+#include "kvcore/rpc/socket_address.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>
@@ -235,10 +236,23 @@ static void on_change_members(struct caller *caller, const struct message *messa
         on_changed(pending, rc, rc == KV_BUSY ? "another change of the sentinels is under way; try again" : NULL);
 }
 
+static void try_peer_host(const struct caller *caller)
+{
+    struct registers *registers = caller->sentinel->registers;
+    union socket_address peer;
+    char host[INET6_ADDRSTRLEN], address[MEMBER_ADDRESS_BYTES];
+    if (!registers->seeks_members || socket_address_of_peer(&caller->conn.handle, &peer) < 0)
+        return;
+    socket_address_host(&peer, host);
+    member_address_format(host, 0, address);
+    registers->ops->try_host(registers, bytes_make(address, (size_t)(strrchr(address, ':') - address)));
+}
+
 static void on_acceptor(struct caller *caller, const struct message *message)
 {
     struct registers *registers = caller->sentinel->registers;
     struct buf bytes = {0};
+    try_peer_host(caller);
     if (registers->ops->serve)
         send_bytes(caller, message->id, registers->ops->serve(registers, message->request.value, &bytes), &bytes);
     else

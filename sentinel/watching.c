@@ -22,6 +22,17 @@ void watching_wake(struct watching *watching)
 
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
+/* After addresses were swapped, a member of one shard replies to the monitor of another. */
+static void report_to_own_monitor(const struct probe *probe, const struct standing *standing)
+{
+    const struct roster_home *home = &standing->roster.home;
+    if (!home->registers_id || strcmp(home->name, probe->watching->settings.name) == 0)
+        return;
+    struct watching *own = sentinel_find(probe->watching->sentinel, bytes_of(home->name));
+    if (own)
+        monitor_located(&own->monitor, standing->node, probe->address, sentinel_now_ms());
+}
+
 static void on_standing(void *user, const struct kv_reply *reply)
 {
     struct probe *probe = user;
@@ -32,8 +43,10 @@ static void on_standing(void *user, const struct kv_reply *reply)
         monitor_missed(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
     else if (standing_decode(kv_reply_bytes(reply), &standing) < 0)
         monitor_missed(monitor, probe->address, "its answer is of another version of kvfs");
-    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, sentinel_now_ms())))
+    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, sentinel_now_ms()))) {
         node->clock_ahead_ms = standing.time_ms ? standing.time_ms - sentinel_wall_ms() : 0;
+        report_to_own_monitor(probe, &standing);
+    }
     watching_wake(probe->watching);
     free(probe);
 }

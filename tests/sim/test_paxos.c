@@ -395,6 +395,47 @@ static void a_member_that_has_moved_gets_its_new_address(void **state)
     assert_int_equal(swap(A, "r", 1).version, 2);
 }
 
+/* Restarts A, B and C with the disk of the next one, so that each has the address of the one before. */
+static void members_that_rotate_their_addresses_correct_the_list(void **state)
+{
+    (void)state;
+    found(3);
+    swap(A, "r", 0);
+    const struct sentinel_list before = at(A)->sentinels;
+    struct disk *first = world.machines[A].disk;
+    for (unsigned i = A; i <= C; i++)
+        stop(i);
+    for (unsigned i = A; i <= C; i++) {
+        world.machines[i].disk = i == C ? first : world.machines[i + 1].disk;
+        start(i);
+    }
+    paxos_world_run(&world, 5000);
+    assert_same_list(A, B, 3);
+    assert_same_list(A, C, 3);
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "a:1"));
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "a:1"), paxos_address_find(&before, "b:1"));
+    stop(B);
+    assert_int_equal(swap(A, "r", 1).version, 2);
+}
+
+static void a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address(void **state)
+{
+    (void)state;
+    found(3);
+    const struct sentinel_list before = at(A)->sentinels;
+    struct disk *of_c = world.machines[C].disk;
+    stop(B);
+    stop(C);
+    world.machines[C].disk = world.machines[B].disk;
+    world.machines[B].disk = of_c;
+    start(C);
+    paxos_world_run(&world, 8000);
+    assert_same_list(A, C, 3);
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "b:1"));
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "b:1"), paxos_address_find(&before, "c:1"));
+    assert_int_equal(swap(A, "r", 0).version, 1);
+}
+
 static void a_change_rewrites_a_register_that_has_only_promises(void **state)
 {
     (void)state;
@@ -592,6 +633,8 @@ int main(void)
         STORY(all_members_can_be_exchanged),
         STORY(a_lost_disk_is_replaced_by_add),
         STORY(a_member_that_has_moved_gets_its_new_address),
+        STORY(members_that_rotate_their_addresses_correct_the_list),
+        STORY(a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address),
         STORY(a_change_rewrites_a_register_that_has_only_promises),
         STORY(a_change_that_loses_its_majority_ends_and_can_be_repeated),
         STORY(a_change_ends_if_the_stored_list_has_vanished),

@@ -156,6 +156,42 @@ static void a_primary_that_serves_another_epoch_is_missed(void **state)
     assert_true(monitor_misses(&w.monitor, EPOCH));
 }
 
+static void members_that_have_swapped_addresses_are_corrected_in_one_swap(void **state)
+{
+    (void)state;
+    w.nodes[A].serves = false;
+    monitor_heard(&w.monitor, "a:1", 0, &w.nodes[B], w.now_ms);
+    monitor_heard(&w.monitor, "b:1", 0, &w.nodes[A], w.now_ms);
+    pass(settings.down_after_ms);
+    assert_non_null(w.todo.swap);
+    assert_int_equal(w.todo.swap->config.epoch, EPOCH);
+    assert_string_equal(w.todo.swap->addresses[A], "b:1");
+    assert_string_equal(w.todo.swap->addresses[B], "a:1");
+    assert_string_equal(w.todo.swap->addresses[C], "c:1");
+}
+
+static void a_reported_address_counts_only_if_the_member_replies_there(void **state)
+{
+    struct question question;
+    (void)state;
+    w.nodes[A].serves = false;
+    monitor_missed(&w.monitor, "a:1", "connection refused");
+    pass(settings.down_after_ms);
+    monitor_located(&w.monitor, A + 1, "wrong:1", w.now_ms);
+    monitor_located(&w.monitor, A + 1, "right:1", w.now_ms);
+    monitor_question(&w.monitor, NODES, &question);
+    assert_true(strcmp(question.target_address, "wrong:1") == 0 && !question.roster.shard);
+    for (int i = 0; i < 10 && !w.todo.swap; i++) {
+        monitor_heard(&w.monitor, "wrong:1", 0, &(struct standing){.node = A + 1}, w.now_ms);
+        monitor_heard(&w.monitor, "right:1", 0, &w.nodes[A], w.now_ms);
+        if (w.monitor.calls)
+            monitor_answered(&w.monitor, &w.roster, w.now_ms);
+        pass(200);
+    }
+    assert_non_null(w.todo.swap);
+    assert_string_equal(w.todo.swap->addresses[A], "right:1");
+}
+
 /* Containers that come back may have each other's addresses. */
 static void another_primary_at_the_same_address_is_not_named_to_clients(void **state)
 {
@@ -405,6 +441,8 @@ int main(void)
         TEST(a_primary_is_missed_after_down_after_and_no_sooner),
         TEST(a_sentinel_that_stood_still_does_not_blame_the_primary),
         TEST(a_primary_that_serves_another_epoch_is_missed),
+        TEST(members_that_have_swapped_addresses_are_corrected_in_one_swap),
+        TEST(a_reported_address_counts_only_if_the_member_replies_there),
         TEST(another_primary_at_the_same_address_is_not_named_to_clients),
         TEST(only_fresh_votes_about_this_epoch_make_a_quorum),
         TEST(nobody_is_asked_to_promise_without_the_register),
