@@ -92,6 +92,8 @@ const char *reply_text(const struct kv_reply *reply, const char *name, char *roo
 /* Takes the next of the addresses that have spaces between them. False: there is none. */
 bool addresses_next(const char **addresses, char ret_address[ROSTER_ADDRESS_BYTES]);
 bool addresses_have(const char *addresses, const char *address);
+/* The same, but the address may be spelled differently (address_match.h). */
+bool cluster_addresses_match(const struct cluster *cluster, const char *addresses, const char *address);
 
 int cluster_look(struct cluster *cluster, const char *address, struct node_view *ret_view);
 /* Whether a node that has answered asks for a password. */

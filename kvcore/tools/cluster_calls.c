@@ -3,6 +3,7 @@
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/member_address.h"
+#include "kvcore/tools/address_match.h"
 #include "kvcore/tools/cluster.h"
 
 #include <stdarg.h>
@@ -166,6 +167,15 @@ bool addresses_have(const char *addresses, const char *address)
     char one[ROSTER_ADDRESS_BYTES];
     while (addresses_next(&addresses, one))
         if (member_address_equal(one, address))
+            return true;
+    return false;
+}
+
+bool cluster_addresses_match(const struct cluster *cluster, const char *addresses, const char *address)
+{
+    char one[ROSTER_ADDRESS_BYTES];
+    while (addresses_next(&addresses, one))
+        if (address_match(cluster->tool->loop, one, address))
             return true;
     return false;
 }

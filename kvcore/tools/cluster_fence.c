@@ -7,7 +7,7 @@
  * read the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/rpc/member_address.h"
+#include "kvcore/tools/address_match.h"
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/rows.h"
 #include "kvcore/tools/sentinels.h"
@@ -15,6 +15,7 @@
 #include <stdio.h>
 
 struct fence {
+    uv_loop_t *loop;
     const struct map_shard *shard;
     const struct node_view *heir; /* the empty node */
     char name[REGISTER_NAME_BYTES];
@@ -44,9 +45,9 @@ static bool is_taken_over(const struct fence *fence, const char *address)
 {
     const struct roster *roster = &fence->heir->standing.roster;
     for (uint32_t i = 0; i < roster->config.count; i++)
-        if (member_address_equal(roster->addresses[i], address))
+        if (address_match(fence->loop, roster->addresses[i], address))
             return true;
-    return member_address_equal(fence->heir->address, address);
+    return address_match(fence->loop, fence->heir->address, address);
 }
 
 static int refuse_if_running(struct cluster *cluster, const struct fence *fence, const char *address)
@@ -116,7 +117,7 @@ static void tell(struct cluster *cluster, const struct fence *fence)
 
 int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir)
 {
-    struct fence fence = {.shard = slot_map_shard(cluster->map, shard), .heir = heir};
+    struct fence fence = {.loop = cluster->tool->loop, .shard = slot_map_shard(cluster->map, shard), .heir = heir};
     struct roster held = {0};
     int rc = find_name(cluster, &fence);
     if (rc == 0)

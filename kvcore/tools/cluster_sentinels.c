@@ -8,6 +8,7 @@
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/rows.h"
 #include "kvcore/tools/sentinels.h"
+#include "sentinel/opinion.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -47,6 +48,38 @@ static bool is_listed(const struct sentinel_list *list, const char *address)
         if (strcmp(list->addresses[i], address) == 0)
             return true;
     return false;
+}
+
+/* The id of the sentinel process at this address; 0: none replies. */
+static uint64_t sentinel_at(struct cluster *cluster, const char *address)
+{
+    struct buf bytes = {0};
+    struct opinion opinion;
+    CHECK(inquiry_encode(&bytes, &(struct inquiry){0}) == 0);
+    const struct kv_request request = {.op = KV_OP_OPINION, .value = buf_bytes(&bytes)};
+    const struct kv_reply *reply = cluster_call(cluster, address, &request, CLUSTER_ASK_MS);
+    buf_close(&bytes);
+    return !reply->error && opinion_decode(kv_reply_bytes(reply), &opinion) == 0 ? opinion.sentinel : 0;
+}
+
+/* A node reports the address with which its sentinel was started. If the node has moved since, that address may even
+ * belong to another sentinel, so this finds the sentinel in the list by its id. */
+static void update_address(struct cluster *cluster, struct duty_view *duty)
+{
+    const struct sentinel_list *list = &cluster->home.sentinels;
+    char address[ROSTER_ADDRESS_BYTES];
+    const char *port = strrchr(duty->sentinel, ':');
+    if (!port)
+        return;
+    snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(duty->node, ':') - duty->node), duty->node, port);
+    uint64_t id = strcmp(address, duty->sentinel) == 0 && is_listed(list, address) ? 0 : sentinel_at(cluster, address);
+    if (!id || (is_listed(list, duty->sentinel) && sentinel_at(cluster, duty->sentinel) == id))
+        return;
+    for (uint32_t i = 0; !is_listed(list, address) && i < list->count; i++)
+        if (sentinel_at(cluster, list->addresses[i]) == id)
+            memcpy(address, list->addresses[i], sizeof address);
+    if (is_listed(list, address) || sentinel_at(cluster, duty->sentinel) != id)
+        memcpy(duty->sentinel, address, sizeof address);
 }
 
 /* --- finding them ------------------------------------------------------------------------------------------------- */
@@ -141,8 +174,10 @@ static int enlist(struct cluster *cluster, struct duty_view *duty)
     others.data[others.len - 1] = '\0';
     int rc = call_duty(cluster, duty->node, duty->node, others.data, duty);
     buf_close(&others);
-    if (rc == 0)
+    if (rc == 0) {
+        update_address(cluster, duty);
         rc = change_list(cluster, KV_OP_ENROLL, duty->sentinel);
+    }
     if (rc == 0)
         cluster_say(cluster, "%s runs a sentinel, at %s", duty->node, duty->sentinel);
     return rc;
@@ -187,6 +222,7 @@ static void muster_node(struct cluster *cluster, struct muster *muster, const ch
     struct node_view view;
     if (call_duty(cluster, address, "", "", &duty) < 0 || cluster_look(cluster, address, &view) < 0)
         return;
+    update_address(cluster, &duty);
     bool is_sentinel = is_listed(&cluster->home.sentinels, duty.sentinel);
     muster->listed += is_sentinel;
     muster->duties[muster->count++] = duty;

@@ -309,7 +309,7 @@ static uint32_t number_by_address(const struct cluster *cluster, const struct no
     list_members(primary, members);
     for (uint32_t i = 0; cluster->map && i < cluster->map->shard_count; i++)
         for (const char *rest = members; cluster->map->shards[i].number > after && addresses_next(&rest, address);)
-            if (addresses_have(cluster->map->shards[i].addresses, address))
+            if (cluster_addresses_match(cluster, cluster->map->shards[i].addresses, address))
                 return cluster->map->shards[i].number;
     return 0;
 }
@@ -401,7 +401,7 @@ static int join_shard(struct cluster *cluster, uint32_t shard, bool is_first)
 
 static int admit(struct cluster *cluster, const struct map_shard *shard, bool is_first, uint32_t *ret_number)
 {
-    struct node_view primary;
+    struct node_view primary, listed;
     uint32_t number = 0;
     int rc = find_named(cluster, shard, &primary);
     if (rc == 0 && !is_in_map(cluster, &primary) && !number_in_map(cluster, &primary))
@@ -409,6 +409,8 @@ static int admit(struct cluster *cluster, const struct map_shard *shard, bool is
     while (rc == 0 && !(number = number_in_map(cluster, &primary)))
         if ((rc = vet_primary(cluster, &primary, is_first && !cluster->map)) == 0)
             rc = put_into_map(cluster, &primary);
+    if (rc == 0 && is_in_map(cluster, &primary) && cluster_primary(cluster, number, 0, &listed) < 0)
+        rc = readdress(cluster, number, &primary); /* the shard has moved */
     if (rc == 0)
         rc = join_shard(cluster, number, is_first && cluster->map->shard_count == 1);
     if (rc == 0 && primary.standing.roster.shard) /* the primary would, but other shards would hear of it late */

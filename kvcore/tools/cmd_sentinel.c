@@ -1,6 +1,7 @@
 /* kv sentinel: chooses the verb, and carries out status, check, failover, add and remove. */
 #include "kvcore/base/check.h"
 #include "kvcore/rpc/member_address.h"
+#include "kvcore/tools/address_match.h"
 #include "kvcore/tools/args.h"
 #include "kvcore/tools/commands.h"
 #include "kvcore/tools/rows.h"
@@ -158,6 +159,26 @@ static int run_hand_over(struct tool *tool, int argc, char **argv)
     return run_failover(tool, words[1] ? 2 : 1, words);
 }
 
+/* Replaces the address by its spelling in the list of sentinels, if exactly one entry matches it. */
+static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BYTES])
+{
+    const struct kv_reply *reply = sentinels_call(tool, KV_OP_SENTINELS, 0);
+    json_t *rows = reply->error ? NULL : rows_json(reply);
+    const char *match = NULL;
+    unsigned matches = 0;
+    tool_disconnect(tool);
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const char *listed = sentinels_text(json_array_get(rows, i), "address");
+        if (address_match(tool->loop, listed, address)) {
+            match = listed;
+            matches++;
+        }
+    }
+    if (matches == 1)
+        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", match);
+    json_decref(rows);
+}
+
 /* The sentinel in question is not the one to ask: it has no say yet, or soon none any more. */
 static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op op)
 {
@@ -171,6 +192,8 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     int exit_code = sentinels_find(tool, NULL, SENTINELS_ITS_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
+    if (op == KV_OP_DISMISS)
+        use_listed_address(tool, address);
     CHECK(address_parse_host_port(address, &parsed, why, sizeof why) == 0);
     memcpy(node.host, parsed.host, sizeof node.host);
     node.port = parsed.port;

@@ -1,0 +1,253 @@
+#!/usr/bin/env bats
+# Members and sentinels that come back at other IP addresses. Host hN has the address 10.77.0.N. A node keeps its data
+# directory and its name on whichever host it runs, and listens on all addresses of that host.
+
+load ../lib
+load ../expect
+load ../crash/hosts
+
+setup() {
+    is_long
+    setup_kvfs
+    declare -gA PIDS=() HOST_OF=()
+    export KV_PASSWORD=sesame
+    echo "$KV_PASSWORD" >"$T/password"
+    start_network h1 h2 h3 h4 h5 h6
+    cp "$T/hosts" "$T/hosts.base"
+    # `on NAMES COMMAND...` is kv on the clients' host. It is a program, so that `is` and `says` can run it.
+    mkdir "$T/bin"
+    printf '#!/bin/sh\nat=$1 && shift && exec nsenter --net=/proc/%s/ns/net kv --timeout 20 -s "kv://$at" "$@"\n' \
+        "${HOSTS[clients]}" >"$T/bin/on"
+    chmod +x "$T/bin/on"
+    PATH=$T/bin:$PATH
+}
+
+teardown() {
+    [ -n "${T:-}" ] || return 0
+    kill_all
+    tail -n 25 "$T"/*.log || true
+    stop_network
+    teardown_kvfs
+}
+
+kill_one() {
+    { kill -KILL "${PIDS[$1]}" && wait "${PIDS[$1]}"; } 2>/dev/null || true
+    unset "PIDS[$1]"
+}
+
+kill_all() {
+    local name
+    for name in "${!PIDS[@]}"; do kill -STOP "${PIDS[$name]}" 2>/dev/null || true; done
+    for name in "${!PIDS[@]}"; do kill_one "$name"; done
+}
+
+# place NAME=HOST_NUMBER...: where the next start runs each, and what its name resolves to.
+place() {
+    local one
+    for one; do HOST_OF[${one%=*}]=${one#*=}; done
+    {
+        cat "$T/hosts.base"
+        for one in "${!HOST_OF[@]}"; do echo "10.77.0.${HOST_OF[$one]} $one"; done
+    } >"$T/hosts"
+}
+
+ip_of() { echo "10.77.0.${HOST_OF[$1]}"; }
+
+# launch NAME PROCESS COMMAND...: on the host of NAME; ready when this returns.
+launch() {
+    : >"$T/$2.out"
+    begin_at "h${HOST_OF[$1]}" "${@:3}" >"$T/$2.out" 2>>"$T/$2.log"
+    PIDS[$2]=$BEGUN
+    wait_until grep -q ' ready: ' "$T/$2.out"
+}
+
+start_node() { launch "$1" "$1" kvcored --listen 0.0.0.0:7400 --dir "$T/$1" --password-file "$T/password" "${@:2}"; }
+
+# start_nodes NAME...: only b and c have `replica-of`, and it names a.
+start_nodes() {
+    local name
+    for name; do
+        if [[ $name == [bc] ]]; then start_node "$name" --replica-of a; else start_node "$name"; fi
+    done
+}
+
+# start_sentinels SENTINELS NODES: one beside each of a, b and c, with these two settings.
+start_sentinels() {
+    local name
+    for name in a b c; do
+        printf '%s\n' 'listen = {"0.0.0.0:27400"}' "dir = \"$T/s$name\"" "password = $KV_PASSWORD" "sentinels = {$1}" \
+            "monitor cache { nodes = {$2} }" >"$T/s$name.conf"
+        launch $name s$name kvsentinel -c "$T/s$name.conf"
+    done
+}
+
+quickly() { at clients kv --timeout 1 -s "kv://$1" "${@:2}" 2>/dev/null; }
+
+# is_whole PRIMARY_OR_ANY NAME...: the primary lists exactly these in sync, each at its present IP address.
+is_whole() {
+    local name asked
+    asked=$(quickly "$1" replicas | awk '$3 == "primary" { print $2 }')
+    [ -n "$asked" ] || return 1
+    [ "$(quickly "$asked" replicas | awk '$4 ~ /serving|following/ && $5 == "yes" { print $2 }' | sort)" = \
+        "$(for name in "${@:2}"; do echo "$(ip_of "$name"):7400"; done | sort)" ]
+}
+
+# sentinels_are_at NAME...: the sentinels list themselves at the present IP addresses of these, and all reply.
+sentinels_are_at() {
+    local name
+    [ "$(quickly "$1" sentinel status --json | jq -r '.sentinels[] | select(.state == "up" or .state == "this") | .address' |
+        sort)" = "$(for name; do echo "$(ip_of "$name"):27400"; done | sort)" ]
+}
+
+start_shard() {
+    place a=1 b=2 c=3
+    start_nodes a b c
+    wait_until is_whole a a b c
+    on a set key value
+}
+
+is_watched() { quickly a sentinel status | grep -qE '^cache +ok'; }
+
+survives_failure_of_primary() {
+    local name primary
+    primary=$(on a replicas | awk '$3 == "primary" { print $2 }')
+    for name in a b c; do
+        [ "$(ip_of $name):7400" != "$primary" ] || { kill_one $name && kill_one s$name; }
+    done
+    is value on a,b,c get key
+}
+
+# --- a shard ---
+
+@test "members without sentinels rotate their addresses, and then all get new ones" {
+    start_shard
+    on a failover b
+    kill_all
+    place a=2 b=3 c=1
+    for name in a b c; do start_node $name; done
+    is value on c get key
+    wait_until is_whole a a b c
+    kill_all
+    place a=4 b=5 c=6
+    start_nodes a b c
+    is value on c get key
+    wait_until is_whole a a b c
+    is "$(ip_of c):7400" on a failover c
+    is value on a get key
+    [ "$(cat "$T"/[abc].log | grep -c 'shard without')" = 0 ]
+}
+
+@test "members and sentinels that are listed by IP address rotate, and then move by changed settings" {
+    start_shard
+    start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' 10.77.0.1
+    wait_until is_watched
+    kill_all
+    place a=2 b=3 c=1
+    for name in a b c; do start_node $name; done
+    start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' 10.77.0.1
+    is value on a get key
+    wait_until is_whole a a b c
+    kill_all
+    place a=4 b=5 c=6
+    for name in a b c; do start_node $name; done
+    start_sentinels '10.77.0.4, 10.77.0.5, 10.77.0.6' 'a, b, c'
+    is value on a get key
+    wait_until is_whole a a b c
+    wait_until sentinels_are_at a b c
+    survives_failure_of_primary
+}
+
+@test "all members and sentinels get new addresses, and find each other by their names" {
+    start_shard
+    start_sentinels 'a, b, c' a
+    wait_until is_watched
+    kill_all
+    place a=4 b=5 c=6
+    for name in a b c; do start_node $name; done
+    start_sentinels 'a, b, c' a
+    [ "$(at clients kv --timeout 20 -s kv+sentinel://a,b,c/cache get key)" = value ]
+    wait_until is_whole a a b c
+    survives_failure_of_primary
+}
+
+@test "one sentinel that is listed by IP address moves, and is found by its connections" {
+    start_shard
+    start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' a
+    wait_until is_watched
+    kill_one c
+    kill_one sc
+    place c=6
+    start_node c
+    launch c sc kvsentinel -c "$T/sc.conf"
+    wait_until sentinels_are_at a b c
+    says 0 'no member any more' on a sentinel remove c
+}
+
+@test "a replica behind a firewall is not chosen for a switchover" {
+    start_shard
+    at h2 nft 'add table inet wall; add chain inet wall input { type filter hook input priority 0; };
+        add rule inet wall input ip saddr 10.77.0.1 tcp dport 7400 drop'
+    says 4 'unreachable at that address' on a failover "$(ip_of b)"
+    is value on a get key
+    is "$(ip_of c):7400" on a failover
+}
+
+# --- a cluster ---
+
+fill() { for number in {1..12}; do on "$1" set "key$number" "value$number" >/dev/null; done; }
+
+# A client gets an error while the slot map still lists a shard at the address of another.
+is_filled() {
+    local number
+    for number in {1..12}; do [ "$(quickly "$1" get "key$number")" = "value$number" ] || return 1; done
+}
+
+is_sound() { quickly "$1" cluster check >"$T/check.log"; }
+
+@test "the nodes of a cluster rotate their addresses across shards, and the sentinels land on other hosts" {
+    place a=1 b=2 c=3 d=4 e=5 f=6
+    for name in a b c d e f; do start_node $name; done
+    on a cluster create --quiet 10.77.0.1,10.77.0.4 10.77.0.2,10.77.0.5 10.77.0.3,10.77.0.6
+    fill a
+    kill_all
+    place a=5 b=6 c=4 d=2 e=3 f=1
+    for name in a b c d e f; do start_node $name; done
+    wait_until is_filled f
+    wait_until is_sound a
+    wait_until is_whole a a d
+    wait_until sentinels_are_at a b c
+    on a cluster rebalance
+    sentinels_are_at a b c
+    kill_one b
+    wait_until is_filled a
+}
+
+@test "shards without replicas rotate their addresses, and one moves to a new address" {
+    place a=1 b=2 c=3
+    for name in a b c; do start_node $name; done
+    on a cluster create --quiet 10.77.0.1 10.77.0.2 10.77.0.3
+    fill a
+    kill_all
+    place a=2 b=3 c=1
+    for name in a b c; do start_node $name; done
+    wait_until is_filled a
+    wait_until is_sound a
+    kill_one c
+    place c=6
+    start_node c
+    wait_until sentinels_are_at a b c
+    on a cluster add --quiet c
+    wait_until is_filled b
+}
+
+@test "all nodes of a cluster that was created by name get new addresses" {
+    place a=1 b=2 c=3
+    for name in a b c; do start_node $name; done
+    on a cluster create --quiet a,b c
+    fill a
+    kill_all
+    place a=4 b=5 c=6
+    for name in a b c; do start_node $name; done
+    wait_until is_filled c
+    wait_until is_sound a
+}
