@@ -89,8 +89,8 @@ static void on_late_answers(uv_idle_t *idle)
     struct server *server = idle->data;
     struct deferred *deferred;
     uv_idle_stop(idle);
-    store_end_postponed(server->store);
     resume_requests(server);
+    store_end_postponed(server->store);
     while ((deferred = deferred_queue_next(&server->store->deferred))) {
         deferred_answer(deferred, &server->reply);
         deferred->on_answer(deferred, &server->reply);
@@ -205,6 +205,7 @@ static void finish_if_closed(struct server *server)
     parked_close(&server->parked);
     lease_queue_close(&server->lease_queue);
     store_use_users(server->store, NULL);
+    server->store->may_log = NULL;
     door_free(server->door);
     conn_hub_close(&server->hub);
     free(server);
@@ -249,10 +250,19 @@ void server_use_journal(struct server *server, struct journal *journal) { server
 
 void server_use_service(struct server *server, struct service *service) { server->service = service; }
 
+/* Queued requests run before postponed work: one may be the claim of a session that would time out otherwise. */
+static bool may_log(void *user)
+{
+    const struct server *server = user;
+    return server->outboxes.holds(server->outboxes.user) && !server->lease_queue.requests.count;
+}
+
 void server_use_lease(struct server *server, bool (*holds)(void *user), void *user)
 {
-    server->outboxes.holds = server->store->holds_lease = holds;
-    server->outboxes.user = server->store->lease_user = user;
+    server->outboxes.holds = holds;
+    server->outboxes.user = user;
+    server->store->may_log = holds ? may_log : NULL;
+    server->store->may_log_user = server;
     server_lease_back(server);
 }
 

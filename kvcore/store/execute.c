@@ -286,7 +286,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
     if (store->coherence && store->coherence->grants.any)
         store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
-    if (store->has_unlogged_revocations && store_may_log(store))
+    if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
 }

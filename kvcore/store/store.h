@@ -141,8 +141,8 @@ struct store {
     uint64_t shard_id;    /* counts while there are `members` */
     uint64_t shard_epoch; /* likewise: by the newest roster that the node knows */
     uint64_t node_id;     /* of the data directory; 0: there is none, or it is not known yet */
-    bool (*holds_lease)(void *user); /* the lease of a shard's primary (store_may_log); NULL: the node needs none */
-    void *lease_user;
+    bool (*may_log)(void *user); /* see store_may_log; NULL: the node needs no lease */
+    void *may_log_user;
     bool has_postponed_ends;     /* lasting sessions have said bye and disconnected while store_may_log was false */
     struct buf ended_holds;      /* likewise: `held` of each connection-bound session that has ended, as struct radix */
     struct coherence *coherence; /* NULL: no leases are granted; borrowed */
@@ -211,7 +211,7 @@ static inline bool store_reads_wait(const struct store *store, enum durability l
  * store starts by itself is postponed; the owner postpones each request for which store_needs_lease is true. */
 static inline bool store_may_log(const struct store *store)
 {
-    return !store->holds_lease || store->holds_lease(store->lease_user);
+    return !store->may_log || store->may_log(store->may_log_user);
 }
 /* Must the request wait while store_may_log is false? Not if it logs nothing and reads no data, or is rejected. */
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
