@@ -157,3 +157,21 @@ run_sentinel() {
     timeout 10 kv cluster create --quiet 127.0.0.2:7400
     [ "$(dns_queries a.test)" = 1 ]
 }
+
+@test "a cluster fails a shard over, also through a proxy, when its primary's name is lost with it" {
+    is_long
+    local i
+    for i in 1 2 3 4; do
+        dns_name n$i.test 127.0.0.1
+        NODE_PORT[n$i]=740$i
+        start_node n$i --announce n$i.test:740$i
+    done
+    kv cluster create --quiet --empty n1.test:7401,n2.test:7402 n3.test:7403,n4.test:7404
+    start_proxy p kv://n1.test:7401,n3.test:7403
+    on p set key value
+    dns_drop n1.test
+    kill_node n1
+    is value on p --timeout 10 get key
+    timeout 10 kv -s kv://n1.test:7401,n3.test:7403 set key other
+    for i in p n4 n3 n2; do stop_node $i; done
+}
