@@ -2,13 +2,18 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-enum { BUF_FIRST_BYTES = 256, READ_PIECE_BYTES = 65536 };
+enum {
+    BUF_FIRST_BYTES = 256,
+    READ_PIECE_BYTES = 65536,
+    MOVE_IN_STEPS_BYTES = 8 << 20, /* realloc would copy a larger buffer without reporting liveness */
+};
 
 void buf_close(struct buf *buf)
 {
@@ -25,9 +30,14 @@ int buf_reserve(struct buf *buf, size_t more)
     size_t need = buf->len + more, capacity = buf->capacity ? buf->capacity : BUF_FIRST_BYTES;
     while (capacity < need)
         capacity += capacity / 2;
-    char *data = realloc(buf->data, capacity);
+    bool is_large = buf->len > MOVE_IN_STEPS_BYTES;
+    char *data = is_large ? malloc(capacity) : realloc(buf->data, capacity);
     if (!data)
         return -ENOMEM;
+    if (is_large) {
+        liveness_copy(data, buf->data, buf->len);
+        free(buf->data);
+    }
     buf->data = data;
     buf->capacity = capacity;
     return 0;
@@ -39,7 +49,7 @@ int buf_append(struct buf *buf, const void *data, size_t len)
     if (rc < 0)
         return rc;
     if (len)
-        memcpy(buf->data + buf->len, data, len);
+        liveness_copy(buf->data + buf->len, data, len);
     buf->len += len;
     return 0;
 }

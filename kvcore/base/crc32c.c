@@ -1,6 +1,6 @@
 #include "kvcore/base/crc32c.h"
 
-#include <limits.h>
+#include "kvcore/base/liveness.h"
 
 #include <isa-l/crc.h>
 
@@ -9,10 +9,12 @@ uint32_t crc32c(uint32_t crc, const void *bytes, size_t length)
 {
     uint32_t state = ~crc;
     for (const unsigned char *at = bytes; length > 0;) {
-        int piece = length > INT_MAX ? INT_MAX : (int)length;
+        int piece = length > LIVENESS_STEP_BYTES ? LIVENESS_STEP_BYTES : (int)length;
         state = crc32_iscsi((unsigned char *)at, piece, state);
         at += piece;
         length -= (size_t)piece;
+        if (length)
+            liveness_report((size_t)piece);
     }
     return ~state;
 }

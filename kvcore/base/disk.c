@@ -6,6 +6,8 @@
  */
 #include "kvcore/base/disk.h"
 
+#include "kvcore/base/liveness.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -92,7 +94,9 @@ static int system_write(struct disk_file *file, uint64_t offset, const void *byt
 {
     size_t done = 0;
     while (done < length) {
-        ssize_t put = pwrite(file_fd(file), (const char *)bytes + done, length - done, (off_t)(offset + done));
+        bool is_sliced = !file_of(file)->stream && length - done > LIVENESS_STEP_BYTES;
+        size_t step = is_sliced ? LIVENESS_STEP_BYTES : length - done;
+        ssize_t put = pwrite(file_fd(file), (const char *)bytes + done, step, (off_t)(offset + done));
         if (put < 0 && (errno == EINTR || (errno == EINVAL && leave_direct(file_of(file)))))
             continue;
         if (put < 0)
@@ -100,6 +104,7 @@ static int system_write(struct disk_file *file, uint64_t offset, const void *byt
         if (put == 0)
             return -EIO;
         done += (size_t)put;
+        liveness_report((size_t)put);
     }
     if (file_of(file)->stream) /* does nothing if no page is dirty; disk_sync will report an error */
         sync_file_range(file_fd(file), (off_t)offset, (off_t)length, SYNC_FILE_RANGE_WRITE);

@@ -3,6 +3,7 @@
  * A value's pieces are written straight to the end of `out`, so its bytes are copied once on their way to the socket.
  * Most answers are one number: a reservation and a few stores.
  */
+#include "kvcore/base/liveness.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/rpc/writer.h"
 
@@ -102,6 +103,8 @@ static int encode_pieces(struct buf *out, uint32_t id, const struct kv_reply *re
         CHECK(reply->pieces[i].len <= left);
         left -= reply->pieces[i].len;
         writer_bytes(&writer, reply->pieces[i]);
+        if (left)
+            liveness_report(reply->pieces[i].len);
     }
     CHECK(left == 0);
     writer_end(&writer, out);
@@ -141,6 +144,7 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
             writer_value(&writer, reply->entries[i].name);
         else
             writer_nil(&writer);
+        liveness_report(reply->entries[i].name.len);
     }
     writer_end(&writer, out);
     return 0;

@@ -11,6 +11,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/utf8.h"
 
 #include <msgpack/pack_define.h>
@@ -58,8 +59,7 @@ static inline void writer_end(struct writer *writer, struct buf *out)
 
 static inline void writer_bytes(struct writer *writer, struct bytes bytes)
 {
-    if (bytes.len)
-        memcpy(writer->at, bytes.data, bytes.len);
+    liveness_copy(writer->at, bytes.data, bytes.len);
     writer->at += bytes.len;
 }
 

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/tree/step.h"
 
 #include <malloc.h>
@@ -23,6 +24,7 @@ static struct chunk *new_whole(struct mem *mem)
         return NULL;
     }
     mem_touch(bytes, CHUNK_BYTES);
+    liveness_report(CHUNK_BYTES);
     *chunk = (struct chunk){.references = 1, .capacity = CHUNK_BYTES, .bytes = bytes};
     return chunk;
 }
@@ -105,6 +107,7 @@ void chunk_write(struct chunk *chunk, size_t from, struct bytes data)
     if (from > chunk->length)
         memset(chunk->bytes + chunk->length, 0, from - chunk->length);
     memcpy(chunk->bytes + from, data.data, data.len);
+    liveness_report(data.len);
     if (from + data.len > chunk->length)
         chunk->length = (uint32_t)(from + data.len);
 }

@@ -16,6 +16,7 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/tree/key.h"
 #include "kvcore/tree/tree.h"
 
@@ -80,8 +81,7 @@ static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id
 static char *put_bytes(char *at, struct bytes bytes)
 {
     at = put_varint(at, bytes.len);
-    if (bytes.len)
-        memcpy(at, bytes.data, bytes.len);
+    liveness_copy(at, bytes.data, bytes.len);
     return at + bytes.len;
 }
 

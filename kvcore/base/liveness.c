@@ -1,0 +1,36 @@
+#include "kvcore/base/liveness.h"
+
+#include "kvcore/base/mem.h"
+
+static _Thread_local struct liveness_observer current;
+static _Thread_local size_t unreported_bytes;
+
+struct liveness_observer liveness_observe(struct liveness_observer observer)
+{
+    struct liveness_observer previous = current;
+    current = observer;
+    return previous;
+}
+
+void liveness_report(size_t bytes)
+{
+    unreported_bytes += bytes;
+    if (unreported_bytes < LIVENESS_STEP_BYTES)
+        return;
+    unreported_bytes = 0;
+    struct liveness_observer observer = liveness_observe((struct liveness_observer){0});
+    if (observer.on_progress)
+        observer.on_progress(observer.user);
+    current = observer;
+}
+
+/* A large destination is usually newly allocated, and page faults would take most of the time. */
+void liveness_copy_large(void *to, const void *from, size_t bytes)
+{
+    for (size_t at = 0; at < bytes; at += LIVENESS_STEP_BYTES) {
+        size_t step = bytes - at < LIVENESS_STEP_BYTES ? bytes - at : LIVENESS_STEP_BYTES;
+        mem_touch((char *)to + at, step);
+        memcpy((char *)to + at, (const char *)from + at, step);
+        liveness_report(step);
+    }
+}
