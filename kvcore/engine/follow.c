@@ -2,7 +2,9 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
+#include "kvcore/base/mem.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/engine_parts.h"
 #include "kvcore/log/epoch.h"
@@ -19,14 +21,22 @@ struct waiting_records {
     char bytes[];
 };
 
-static struct waiting_records *records_copy(struct bytes records)
+/* Allocates room for `len` bytes. NULL: out of memory, or too many records wait to be applied. */
+static struct waiting_records *records_new(const struct follower *follower, size_t len)
 {
-    struct waiting_records *copy = malloc(sizeof *copy + records.len);
-    if (!copy)
+    if (follower->waiting_bytes && follower->waiting_bytes + len > FOLLOW_BYTES_MAX)
         return NULL;
-    *copy = (struct waiting_records){.len = records.len};
-    memcpy(copy->bytes, records.data, records.len);
-    return copy;
+    struct waiting_records *records = malloc(sizeof *records + len);
+    if (records)
+        *records = (struct waiting_records){.len = len};
+    return records;
+}
+
+static void drop_partial(struct follower *follower)
+{
+    free(follower->partial);
+    follower->partial = NULL;
+    follower->partial_bytes = 0;
 }
 
 static void push(struct follower *follower, struct waiting_records *records)
@@ -42,7 +52,7 @@ static bool peek(const struct follower *follower, struct record *ret_record)
     const struct waiting_records *first = follower->first;
     if (!first)
         return false;
-    CHECK(record_read(bytes_make(first->bytes + first->at, first->len - first->at), ret_record) == 0);
+    CHECK(record_read_checked(bytes_make(first->bytes + first->at, first->len - first->at), ret_record) == 0);
     return true;
 }
 
@@ -60,6 +70,7 @@ static void pop(struct follower *follower, size_t length)
 
 void follower_drop(struct follower *follower)
 {
+    drop_partial(follower);
     while (follower->first)
         pop(follower, follower->first->len - follower->first->at);
 }
@@ -80,29 +91,66 @@ static int check(struct bytes records, struct log_end *end)
     return 0;
 }
 
-int engine_append(struct engine *engine, struct bytes records)
+/* Takes ownership of `records`. */
+static int append_records(struct engine *engine, struct waiting_records *records)
 {
     struct follower *follower = &engine->follower;
     struct log_end end = follower->end;
+    struct bytes bytes = bytes_make(records->bytes, records->len);
+    int rc = check(bytes, &end);
+    if (rc == 0)
+        rc = journal_take(&engine->journal, &end, bytes);
+    if (rc < 0) {
+        free(records);
+        return rc;
+    }
+    push(follower, records);
+    follower->end = end;
+    return 0;
+}
+
+int engine_append(struct engine *engine, struct bytes records)
+{
+    struct follower *follower = &engine->follower;
     if (engine->store.loading)
         return follower->error ? follower->error : KV_LOADING;
     CHECK(engine->store.follows);
-    int rc = check(records, &end);
-    if (rc < 0 || records.len == 0)
-        return rc;
-    if (follower->waiting_bytes && follower->waiting_bytes + records.len > FOLLOW_BYTES_MAX)
-        return -ENOMEM;
-    struct waiting_records *copy = records_copy(records);
+    if (records.len == 0)
+        return 0;
+    drop_partial(follower);
+    struct waiting_records *copy = records_new(follower, records.len);
     if (!copy)
         return -ENOMEM;
-    rc = journal_take(&engine->journal, &end, records);
-    if (rc < 0) {
-        free(copy);
-        return rc;
+    liveness_copy(copy->bytes, records.data, records.len);
+    return append_records(engine, copy);
+}
+
+int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part)
+{
+    struct follower *follower = &engine->follower;
+    struct log_end place;
+    size_t len;
+    if (engine->store.loading)
+        return follower->error ? follower->error : KV_LOADING;
+    CHECK(engine->store.follows && part.len);
+    if (offset == 0) {
+        drop_partial(follower);
+        if (record_peek(part, &place, &len) < 0)
+            return -EBADMSG;
+        if (!(follower->partial = records_new(follower, len)))
+            return -ENOMEM;
     }
-    push(follower, copy);
-    follower->end = end;
-    return 0;
+    struct waiting_records *record = follower->partial;
+    if (!record || offset != follower->partial_bytes || part.len > record->len - offset)
+        return -EBADMSG;
+    mem_touch(record->bytes + offset, part.len);
+    memcpy(record->bytes + offset, part.data, part.len);
+    follower->partial_bytes += part.len;
+    if (follower->partial_bytes < record->len)
+        return 0;
+    follower->partial = NULL;
+    follower->partial_bytes = 0;
+    return append_records(engine, record);
 }
 
 struct log_end engine_log_end(const struct engine *engine)
@@ -292,6 +340,7 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     if (rc < 0)
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
+    drop_partial(&engine->follower);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
     bool has_covers = !lost && (store->follows || store->shared);
     unsigned flags = (store->follows ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_COVERS : 0);

@@ -36,6 +36,8 @@ struct follower {
     /* Records that the log has and the store has not applied, and how many bytes they are. */
     struct waiting_records *first, *last;
     uint64_t waiting_bytes;
+    struct waiting_records *partial; /* a large record, of which partial_bytes have arrived; NULL: none */
+    size_t partial_bytes;
     void (*on_log)(void *user);
     void *on_log_user;
     uv_prepare_t news; /* runs while on_log is to be called */
@@ -46,10 +48,13 @@ struct follower {
  * clients' connections are closed: what their ends would change is recorded otherwise. */
 void engine_follow(struct engine *engine, const char *primary);
 
-/* Puts whole records of the primary into this log, by one write(2), and applies none. -EBADMSG: a record is damaged, or
+/* Puts whole records of the primary into this log, and applies none. -EBADMSG: a record is damaged, or
  * does not follow the one before; -ENOSPC, -EIO; -ENOMEM: also if too many records wait to be applied
  * (FOLLOW_BYTES_MAX); KV_LOADING. After an error none of these records is in the log. */
 int engine_append(struct engine *engine, struct bytes records);
+/* The same for one large record that arrives in parts. `offset` is the position of the part in the record; 0 starts a
+ * new record and discards an incomplete one. The last part writes the record to the log. `part` must not be empty. */
+int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part);
 /* Records up to this index are committed: applies what the log has of them. A store that has led, or was started, may
  * have changes that were never committed; it lets nobody read before it is told that they were. -EBADMSG, -ENOMEM: the
  * store is useless until engine_reload, and says LOADING to clients. */

@@ -365,12 +365,15 @@ int aof_take(struct aof *aof, const struct log_end *last, struct bytes records)
     int rc = aof_room(aof, records.len);
     if (rc == 0)
         rc = aof_write_pending(aof);
-    if (rc == 0)
+    bool is_direct = records.len >= DIRECT_BYTES;
+    if (rc == 0 && !is_direct)
         rc = buf_append(&aof->pending, records.data, records.len);
     if (rc < 0)
         return is_no_room(rc) ? -ENOSPC : rc;
     atomic_store(&aof->appended, last->index);
-    rc = aof_write_pending(aof);
+    rc = is_direct ? write_bytes(aof, records) : aof_write_pending(aof);
+    if (rc == 0 && is_direct)
+        note_hint(aof, records);
     if (rc < 0) {
         atomic_store(&aof->appended, before);
         empty_pending(aof);

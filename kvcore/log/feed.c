@@ -17,6 +17,10 @@ struct feed {
     uint64_t offset;        /* of the next frame in it */
     struct log_end end;     /* the last record that was read */
     struct log_hint hint;   /* for feed_open */
+    /* For feed_read_parts: */
+    bool splits;
+    struct log_end large;            /* the large record at `offset` */
+    size_t large_bytes, large_taken; /* its length, 0 if there is none; how much of it has been read */
 };
 
 uint64_t feed_index(const struct feed *feed) { return feed->end.index; }
@@ -44,6 +48,7 @@ enum found {
     FOUND_MARK,
     FOUND_PART,   /* the piece ends within the frame */
     FOUND_LATER,  /* a record that is not wanted yet */
+    FOUND_LARGE,  /* a record that will be read in parts */
     FOUND_NOTHING /* no frame that could follow */
 };
 
@@ -80,6 +85,11 @@ static enum found take_frame(struct feed *feed, struct piece *piece, uint64_t un
         return FOUND_NOTHING;
     if (place.index > until)
         return FOUND_LATER;
+    if (feed->splits && length > FEED_WHOLE_BYTES_MAX) {
+        feed->large = place;
+        feed->large_bytes = length;
+        return FOUND_LARGE;
+    }
     piece->needed = length;
     if (left < length)
         return FOUND_PART;
@@ -153,7 +163,7 @@ int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *o
             rc = read_piece(feed, until, (size_t)bytes, wanted, out, &needed);
         else
             rc = bytes < 0 ? (int)bytes : FOUND_NOTHING;
-        if (rc == FOUND_LATER)
+        if (rc == FOUND_LATER || rc == FOUND_LARGE)
             break;
         is_next = is_next && out->len == had;
         if (rc == FOUND_NOTHING) {
@@ -166,6 +176,37 @@ int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *o
         return rc;
     *ret_index = out->len > start ? feed->end.index : 0;
     return 0;
+}
+
+static int read_part(struct feed *feed, size_t max_bytes, struct buf *out)
+{
+    size_t left = feed->large_bytes - feed->large_taken, bytes = left < max_bytes ? left : max_bytes;
+    int rc = buf_reserve(out, bytes);
+    int64_t got = rc < 0 ? rc : disk_read(feed->file, feed->offset + feed->large_taken, out->data + out->len, bytes);
+    if (got < 0 || (size_t)got < bytes)
+        return got < 0 ? (int)got : -ENODATA;
+    out->len += bytes;
+    feed->large_taken += bytes;
+    if (feed->large_taken == feed->large_bytes) {
+        feed->offset += feed->large_bytes;
+        feed->end = feed->large;
+        feed->large_bytes = feed->large_taken = 0;
+    }
+    return 0;
+}
+
+int feed_read_parts(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, int64_t *ret_offset)
+{
+    uint64_t index = 0;
+    feed->splits = true;
+    int rc = feed->large_bytes ? 0 : feed_read(feed, until, max_bytes, out, &index);
+    bool is_part = rc == 0 && index == 0 && feed->large_bytes;
+    int64_t offset = is_part ? (int64_t)feed->large_taken : FEED_WHOLE;
+    if (is_part)
+        rc = read_part(feed, max_bytes, out);
+    if (rc == 0)
+        *ret_offset = offset;
+    return rc;
 }
 
 /* --- where to begin ----------------------------------------------------------------------------------------------- */

@@ -21,6 +21,7 @@
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/log/frame.h"
 #include "kvcore/tree/effect_code.h"
 
@@ -68,6 +69,7 @@ int record_add(struct buf *out, size_t start, const struct effect *effect)
         return rc;
     char *count = out->data + start + AT_EFFECT_COUNT;
     put_u32(count, get_u32(count) + 1);
+    liveness_report(LIVENESS_ITEM_BYTES);
     return 0;
 }
 
@@ -91,6 +93,12 @@ int record_read(struct bytes bytes, struct record *ret_record)
     int rc = frame_check(bytes, 0, &length);
     if (rc != FRAME_RECORD)
         return rc < 0 ? rc : -EBADMSG;
+    return record_read_checked(bytes, ret_record);
+}
+
+int record_read_checked(struct bytes bytes, struct record *ret_record)
+{
+    size_t length = get_u32(bytes.data + 4);
     if (length < AT_VARINTS)
         return -EBADMSG;
     struct record record = {.length = length, .effect_count = get_u32(bytes.data + AT_EFFECT_COUNT)};
@@ -136,5 +144,6 @@ int record_next(const struct record *record, size_t *at, struct effect *ret_effe
         return 0;
     const struct effect_base base = {record->head.index, record->head.time_ns};
     int rc = effect_decode(record->effects, at, &base, ret_effect);
+    liveness_report(LIVENESS_ITEM_BYTES);
     return rc < 0 ? rc : 1;
 }

@@ -44,6 +44,8 @@ int record_end(struct buf *out, size_t start, struct bytes result);
 /* Reads the record at the front of `bytes`. 0; -ENODATA: the record is incomplete; -EBADMSG: the record or its checksum
  * is invalid. Never reads beyond the bytes, whatever they are. */
 int record_read(struct bytes bytes, struct record *ret_record);
+/* The same for bytes that record_read has already accepted: does not compute the checksum again. */
+int record_read_checked(struct bytes bytes, struct record *ret_record);
 
 /* Reads only the head of the record at the front of `bytes`: its place in the log, and its length, which may be more
  * than there is. The checksum is not looked at. -ENODATA: the head is incomplete; -EBADMSG: this cannot be a record. */

@@ -77,6 +77,29 @@ static void records_are_taken_whole_and_in_order(void **state)
     expect_same();
 }
 
+static void a_record_in_parts_is_logged_only_when_it_is_complete_and_valid(void **state)
+{
+    (void)state;
+    struct record first;
+    assert_int_equal(record_read(buf_bytes(&records), &first), 0);
+    const struct bytes head = bytes_make(records.data, first.length - 2);
+    const struct bytes rest = bytes_make(records.data + head.len, 2);
+    uint64_t end = engine_log_end(replica()).index;
+    assert_int_equal(engine_append_part(replica(), head.len, rest), -EBADMSG);
+    assert_int_equal(engine_append_part(replica(), 0, head), 0);
+    assert_int_equal(engine_append_part(replica(), head.len - 1, rest), -EBADMSG);
+    assert_int_equal(engine_append_part(replica(), head.len, bytes_make(rest.data, rest.len + 1)), -EBADMSG);
+    records.data[first.length - 1] ^= 1;
+    assert_int_equal(engine_append_part(replica(), head.len, rest), -EBADMSG);
+    records.data[first.length - 1] ^= 1;
+    assert_int_equal(engine_append_part(replica(), 0, head), 0);
+    assert_int_equal(engine_append_part(replica(), 0, head), 0); /* after a reconnection */
+    assert_int_equal(engine_log_end(replica()).index, end);
+    assert_int_equal(engine_append_part(replica(), head.len, rest), 0);
+    assert_int_equal(engine_log_end(replica()).index, first.head.index);
+    expect_same();
+}
+
 static void a_full_disk_takes_nothing_until_there_is_room(void **state)
 {
     (void)state;
@@ -205,6 +228,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(records_are_taken_whole_and_in_order, begin, end),
+        cmocka_unit_test_setup_teardown(a_record_in_parts_is_logged_only_when_it_is_complete_and_valid, begin, end),
         cmocka_unit_test_setup_teardown(a_full_disk_takes_nothing_until_there_is_room, begin, end),
         cmocka_unit_test_setup_teardown(what_waits_to_be_applied_is_bounded, begin, end),
         cmocka_unit_test_setup_teardown(a_failed_write_leaves_nothing, begin, end),

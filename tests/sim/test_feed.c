@@ -307,6 +307,41 @@ static void a_value_that_looks_like_the_log_is_not_fed(void **state)
     disk_free(disk);
 }
 
+static void large_records_come_in_parts_and_small_ones_whole(void **state)
+{
+    (void)state;
+    static const char padding[300000];
+    const size_t lengths[] = {10, 10, sizeof padding, 70000, 10, 10, 100000};
+    enum { COUNT = sizeof lengths / sizeof *lengths, PART_BYTES = 30000 };
+    struct disk *disk = disk_sim_new(1);
+    struct aof *aof = open_log(disk);
+    struct buf expected = {0}, out = {0};
+    for (uint64_t i = 1; i <= COUNT; i++) {
+        expected.len = i <= 2 ? 0 : expected.len; /* the replica has the first record */
+        size_t start = expected.len;
+        put_record(&expected, i, bytes_make(padding, lengths[i - 1]));
+        assert_int_equal(aof_append(aof, i, bytes_make(expected.data + start, expected.len - start)), 0);
+        assert_int_equal(aof_write(aof), 0);
+    }
+    struct feed *feed = go_on(disk, NULL, at(1), at(COUNT));
+    for (size_t record_start = 0; feed_index(feed) < COUNT;) {
+        uint64_t next = feed_index(feed) + 1;
+        size_t before = out.len;
+        int64_t offset;
+        assert_int_equal(feed_read_parts(feed, COUNT, PART_BYTES, &out, &offset), 0);
+        assert_in_range(out.len - before, 1, PART_BYTES);
+        assert_int_equal(offset,
+                         lengths[next - 1] > FEED_WHOLE_BYTES_MAX ? (int64_t)(before - record_start) : FEED_WHOLE);
+        record_start = feed_index(feed) >= next ? out.len : record_start;
+    }
+    assert_true(bytes_equal(buf_bytes(&out), buf_bytes(&expected)));
+    feed_close(feed);
+    buf_close(&expected);
+    buf_close(&out);
+    aof_close(aof);
+    disk_free(disk);
+}
+
 /* Longer than what is read at once. */
 static void long_records_come_whole(void **state)
 {
@@ -722,6 +757,7 @@ int main(void)
         cmocka_unit_test(a_log_that_was_loaded_again_costs_as_few_reads),
         cmocka_unit_test(a_replica_goes_on_anywhere_in_a_long_segment),
         cmocka_unit_test(a_value_that_looks_like_the_log_is_not_fed),
+        cmocka_unit_test(large_records_come_in_parts_and_small_ones_whole),
         cmocka_unit_test(long_records_come_whole),
         cmocka_unit_test(each_call_that_fails_is_reported_and_leaves_the_feed_whole),
         cmocka_unit_test(segments_that_a_replica_needs_stay_unless_there_is_no_room),
