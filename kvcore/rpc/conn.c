@@ -7,6 +7,7 @@
 
 #include <fcntl.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -252,6 +253,12 @@ void conn_recycle(struct buf *spare, struct buf *buf)
 
 bool conn_has_output(const struct conn *conn) { return conn->writing || conn_output_bytes(conn); }
 
+bool conn_is_writable(const struct conn *conn)
+{
+    struct pollfd query = {.events = POLLOUT};
+    return !conn->writing && uv_fileno(&conn->handle, &query.fd) == 0 && poll(&query, 1, 0) != 0;
+}
+
 static void on_written(uv_write_t *write, int status)
 {
     struct conn *conn = write->data;
@@ -310,6 +317,25 @@ static int send_out(struct conn *conn)
     if (rc == 0 && !conn->writing)
         conn_recycle(&conn->hub->spare, &conn->out);
     return rc;
+}
+
+void conn_notify_if_idle(struct conn *conn, const struct kv_request *request)
+{
+    struct buf message = {0};
+    if (!conn->started || conn->closing || conn->writing || conn->out.len || conn->sealing.len ||
+        (conn->link && !conn->link->established) || encode_notification(&message, request) < 0)
+        return;
+    int rc;
+    if (conn->link) {
+        buf_close(&conn->sealing);
+        conn->sealing = message;
+        rc = conn_tls_send(conn);
+    } else {
+        rc = conn_send(conn, &message);
+        buf_close(&message);
+    }
+    if (rc < 0)
+        conn_close(conn, rc);
 }
 
 /* Sends what may leave now. */

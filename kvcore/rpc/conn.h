@@ -100,6 +100,8 @@ struct conn_handler {
     /* The batch of messages has been handled; may be NULL. Called before the answers are flushed, also when the batch
      * ended because one of its messages closed the connection or was invalid. */
     void (*on_batch_end)(struct conn *conn);
+    /* More bytes of a long message have arrived, and it is still incomplete. May be NULL. */
+    void (*on_partial)(struct conn *conn);
     /* The connection is closed. `error` is what conn_close was given, or why the connection broke (-ECONNRESET,
      * -EPROTO, -E2BIG, ...; 0: the peer closed it). Fires exactly once. */
     void (*on_close)(struct conn *conn, int error);
@@ -124,6 +126,7 @@ struct conn {
      * connection is handled. */
     bool apart;
     uint64_t parked_bytes; /* answers held back by the owner; they count as output that waits to be sent */
+    uint64_t bytes_in;     /* read from the socket: a sign of life even if no message is complete yet */
     /* A longer message closes the connection with -E2BIG, and no more is read at a time. 0: MESSAGE_BYTES_MAX. */
     uint32_t message_bytes_max;
     bool trusts_handshake; /* that limit ends with the TLS handshake */
@@ -202,6 +205,13 @@ void conn_handle(struct conn *conn, const struct message *message);
 
 /* Does output wait to be sent? */
 bool conn_has_output(const struct conn *conn);
+
+/* Would the socket accept a moderate amount of output at once? Costs a system call. */
+bool conn_is_writable(const struct conn *conn);
+
+/* Sends a notification at once if no other output is waiting; otherwise does nothing. It bypasses `out`, so it is safe
+ * while the caller's caller is encoding a message there, and it does not wait for the log or the cork. */
+void conn_notify_if_idle(struct conn *conn, const struct kv_request *request);
 
 /* Lets `heir`, which is initialised and not started, go on with the socket and the TLS of a held connection. Appends to
  * `unread` what has come and was not handled. The on_close of `conn` follows, also after an error: KV_BUSY: output

@@ -11,13 +11,17 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 
 #include <stdlib.h>
+#include <sys/mman.h>
 
 enum {
     COPY_BACK_BYTES_MAX = 16384, /* the longest beginning of a message that is copied back to the shared buffer */
     INPUT_STEP_BYTES = 256,
     CLAIM_BYTES_MAX = 2 << 20, /* a mount's longest read or write, with its envelope */
+    /* A larger buffer is mapped, so that it grows without a copy. realloc would copy a message about three times. */
+    MALLOC_BYTES_MAX = 8 << 20,
 };
 
 static_assert(COPY_BACK_BYTES_MAX < CONN_READ_BYTES, "there is room for news behind what was copied back");
@@ -31,9 +35,29 @@ static void input_resize(struct conn *conn, char *data, size_t capacity)
 
 void conn_input_release(struct conn *conn)
 {
-    free(conn->in.data);
+    if (conn->in.capacity > MALLOC_BYTES_MAX)
+        munmap(conn->in.data, conn->in.capacity);
+    else
+        free(conn->in.data);
     input_resize(conn, NULL, 0);
     conn->in.len = 0;
+}
+
+/* Like realloc for the data of `in`. */
+static char *input_grow(const struct buf *in, size_t capacity)
+{
+    if (capacity <= MALLOC_BYTES_MAX)
+        return realloc(in->data, capacity);
+    bool is_mapped = in->capacity > MALLOC_BYTES_MAX;
+    char *data = is_mapped ? mremap(in->data, in->capacity, capacity, MREMAP_MAYMOVE)
+                           : mmap(NULL, capacity, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (data == MAP_FAILED)
+        return NULL;
+    if (!is_mapped) {
+        liveness_copy(data, in->data, in->len);
+        free(in->data);
+    }
+    return data;
 }
 
 /* KV_BUSY: past the hub's limit; -ENOMEM. After an error `in` is untouched. */
@@ -45,7 +69,7 @@ static int input_reserve(struct conn *conn, size_t capacity)
     if (capacity - conn->in.capacity > conn->hub->input_bytes_max ||
         conn->hub->input_bytes > conn->hub->input_bytes_max - (capacity - conn->in.capacity))
         return KV_BUSY;
-    char *data = realloc(conn->in.data, capacity);
+    char *data = input_grow(&conn->in, capacity);
     if (!data)
         return -ENOMEM;
     input_resize(conn, data, capacity);
@@ -227,6 +251,8 @@ static void take(struct conn *conn, const char *data, size_t len)
     int rc = is_too_long ? -E2BIG : keep_rest(conn, data, len, taken);
     if (rc < 0)
         conn_close(conn, rc);
+    else if (conn->handler->on_partial && reads_in_place(conn) && !conn->paused)
+        conn->handler->on_partial(conn);
 }
 
 /* Where the next bytes of plaintext go. */
@@ -339,6 +365,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     }
     conn->hub->reads++;
     conn->hub->bytes_in += (uint64_t)count;
+    conn->bytes_in += (uint64_t)count;
     if (conn->link)
         take_encrypted(conn, bytes_make(buf->base, (size_t)count));
     else if (conn->sniffs)
