@@ -11,7 +11,7 @@
 
 enum {
     PATIENCE_MS = 1000,
-    BYTES_PER_MS = 10000,   /* a long message may take longer: the slowest link that is waited for */
+    BYTES_PER_MS = 10000,   /* extra time for a long message, since an older node does not report its arrival */
     SENTINEL_MS = 1500,     /* a sentinel gives up sooner, and says why */
     LOOK_MS = 100,          /* in a cluster: has the node begun to lead, has its roster changed? */
     LOOK_OUTSIDE_MS = 1000, /* has it got the copy of a store that is in a cluster? */
@@ -166,8 +166,9 @@ static int carry(void *user, const struct map_shard *shard, struct bytes message
         pick_address(shard, way->turn++ % (2 * SHARD_MEMBERS_MAX), way->address);
     *call = (struct call){.courier = courier, .tag = tag, .shard = shard->number};
     memcpy(call->address, way->address, sizeof call->address);
-    int rc = peers_call(&courier->peers, call->address, &request, PATIENCE_MS + (uint32_t)(message.len / BYTES_PER_MS),
-                        on_carried, call);
+    int64_t timeout_ms = shard_scale_ms(&courier->membership->options.times, PATIENCE_MS);
+    int rc = peers_call(&courier->peers, call->address, &request,
+                        (uint32_t)timeout_ms + (uint32_t)(message.len / BYTES_PER_MS), on_carried, call);
     if (rc < 0) {
         way->address[0] = '\0';
         free(call);
@@ -264,6 +265,8 @@ int courier_new(struct membership *membership, struct courier **ret_courier)
         free(courier);
         return rc;
     }
+    courier->peers.waits_for_slow_links = true;
+    mover_set_frozen_ms(courier->mover, shard_scale_ms(&membership->options.times, MOVER_FROZEN_MS));
     courier->membership = membership;
     courier->store = &membership->engine->store;
     courier->sentinel = (unsigned)(chance % SENTINELS_MAX);

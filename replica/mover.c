@@ -25,11 +25,14 @@ struct mover *mover_new(struct store *store, const struct mover_io *io, uint64_t
         *mover = (struct mover){.store = store,
                                 .io = io,
                                 .chance = chance,
+                                .frozen_limit_ms = MOVER_FROZEN_MS,
                                 .term = store->cluster.terms,
                                 .consulted_ms = INT32_MIN,
                                 .swapped_ms = INT32_MIN};
     return mover;
 }
+
+void mover_set_frozen_ms(struct mover *mover, int64_t frozen_ms) { mover->frozen_limit_ms = frozen_ms; }
 
 static void forget(struct mover *mover)
 {

@@ -37,7 +37,7 @@ enum {
 struct mover;
 
 /* None of these calls the mover before it returns. After `carry` or `consult` has returned 0, exactly one answer
- * follows, in bounded time; it may be an error although the other side has done, or will do, what was asked. */
+ * follows, in bounded time unless the message is still being transmitted; it may be an error although the other side has done, or will do, what was asked. */
 struct mover_io {
     /* Sends the operation `carry` to the primary of a shard, with the option `durability` synced if `syncs`. The answer
      * goes to mover_carried, with the tag. */
@@ -51,6 +51,8 @@ struct mover_io {
 
 /* `chance`: a random number. The store and `io` are borrowed. NULL: out of memory. */
 struct mover *mover_new(struct store *store, const struct mover_io *io, uint64_t chance);
+/* Replaces MOVER_FROZEN_MS, and scales MOVER_SILENT_MS with it: for shards whose members are far apart. */
+void mover_set_frozen_ms(struct mover *mover, int64_t frozen_ms);
 /* No answer may follow. Accepts NULL. */
 void mover_free(struct mover *mover);
 

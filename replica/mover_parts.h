@@ -30,6 +30,8 @@ struct move {
     bool has_expired;     /* RECALLING: the store may still have nodes that have expired */
     struct wait *recalls; /* NULL: none are open */
     bool is_last;         /* the errand is the CARRY_LAST */
+    int64_t sent_ms;      /* when the last batch was sent */
+    uint64_t batch_bytes; /* how much the link delivers in half of the time that slots may be frozen */
     uint64_t frozen_index;
     int64_t frozen_ms;
     int64_t since_ms;                   /* of the step */
@@ -56,6 +58,7 @@ struct mover {
     uint64_t chance, tags;
     uint64_t term; /* cluster.terms, for which all below holds */
     int64_t now_ms, wake_ms;
+    int64_t frozen_limit_ms;
     struct move move;
     struct sending sendings[TRANSFERS_MAX];
     int64_t rests_until_ms;

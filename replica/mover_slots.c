@@ -8,10 +8,11 @@
 #include <stdio.h>
 
 enum {
-    WALK_BYTES = 32 << 10, /* the target applies so much in a fraction of a millisecond */
-    BATCH_BYTES = 4 << 20, /* at most, where changes have piled up; with more the slots do not freeze */
-    EXPIRED_MAX = 512,     /* nodes that are removed in one step */
-    RECALLING_TERMS = 3,   /* a mount that is gone costs one term of its leases, and a failover another */
+    WALK_BYTES = 32 << 10,      /* the target applies so much in a fraction of a millisecond */
+    BATCH_BYTES = 4 << 20,      /* at most, where changes have piled up; with more the slots do not freeze */
+    BATCH_BYTES_MIN = 16 << 10, /* that limit on a slow link */
+    EXPIRED_MAX = 512,          /* nodes that are removed in one step */
+    RECALLING_TERMS = 3,        /* a mount that is gone costs one term of its leases, and a failover another */
 };
 
 void move_forget(struct mover *mover)
@@ -55,8 +56,11 @@ static void begin(struct mover *mover, const struct map_move *wanted)
 {
     struct store *store = mover->store;
     struct move *move = &mover->move;
-    *move = (struct move){
-        .number = wanted->number, .to = wanted->to, .run = mover->chance + ++mover->tags, .heard_ms = mover->now_ms};
+    *move = (struct move){.number = wanted->number,
+                          .to = wanted->to,
+                          .run = mover->chance + ++mover->tags,
+                          .heard_ms = mover->now_ms,
+                          .batch_bytes = 2 * WALK_BYTES};
     enter(mover, MOVE_SENDING);
     if (store->state.placement.stage == STAGE_FROZEN)
         cancel(mover, "the source has changed its primary meanwhile");
@@ -79,7 +83,8 @@ static void send_batch(struct mover *mover)
     }
     if (!mover_may_send(mover, &move->errand))
         return;
-    carry.effects = export_batch(move->exporter, BATCH_BYTES);
+    carry.effects = export_batch(move->exporter, move->step == MOVE_DELIVERING ? BATCH_BYTES : move->batch_bytes);
+    move->sent_ms = mover->now_ms;
     int rc = 0;
     if (move->step == MOVE_DELIVERING && carry.position + carry.effects.len == progress.end) {
         carry.kind = CARRY_LAST;
@@ -95,6 +100,17 @@ static void send_batch(struct mover *mover)
         cancel(mover, "the source is out of memory");
 }
 
+/* The target has taken `bytes` in one batch. */
+static void measure_link(struct mover *mover, uint64_t bytes)
+{
+    struct move *move = &mover->move;
+    uint64_t elapsed_ms = (uint64_t)(mover->now_ms - move->sent_ms) + 1;
+    uint64_t limit = bytes * (uint64_t)mover->frozen_limit_ms / 2 / elapsed_ms;
+    if (limit >= bytes && limit < move->batch_bytes && bytes < BATCH_BYTES_MIN)
+        return; /* a small batch shows the latency, not the bandwidth */
+    move->batch_bytes = limit < BATCH_BYTES_MIN ? BATCH_BYTES_MIN : limit < BATCH_BYTES ? limit : BATCH_BYTES;
+}
+
 void move_answered(struct mover *mover, const struct carried *carried, const struct kv_reply *reply)
 {
     struct move *move = &mover->move;
@@ -106,6 +122,8 @@ void move_answered(struct mover *mover, const struct carried *carried, const str
     if (!carried)
         return;
     move->is_taken = true;
+    if (carried->position > before && carried->position <= export_progress(move->exporter).end)
+        measure_link(mover, carried->position - before);
     if (carried->status == CARRIED_NO)
         cancel(mover, "shard %u refuses them: %.*s", move->to, (int)why.len, why.data);
     else if (!export_acknowledge(move->exporter, carried->position))
@@ -148,7 +166,7 @@ static const char *hindrance(struct mover *mover, const struct leaving *leaving,
         return "a mount does not give up what it has cached";
     if (!store_end_claims_if_due(mover->store) && sessions_may_claim_any(&mover->store->state.sessions))
         return "clients of the last primary are still expected back";
-    if (!is_walked || progress.end - progress.acknowledged > BATCH_BYTES)
+    if (!is_walked || progress.end - progress.acknowledged > mover->move.batch_bytes)
         return "the slots change faster than the target takes them";
     if (has_transfer(mover, leaving))
         return "a file is still being renamed to another shard";
@@ -219,13 +237,16 @@ static void cancel_if_overdue(struct mover *mover)
 {
     const struct move *move = &mover->move;
     bool is_frozen = move->step >= MOVE_FROZEN;
-    int64_t left_ms =
-        (is_frozen ? move->frozen_ms + MOVER_FROZEN_MS : move->heard_ms + MOVER_SILENT_MS) - mover->now_ms;
+    int64_t silent_ms = mover->frozen_limit_ms * MOVER_SILENT_MS / MOVER_FROZEN_MS;
+    int64_t due_ms = is_frozen ? move->frozen_ms + mover->frozen_limit_ms : move->heard_ms + silent_ms;
+    if (!is_frozen && move->errand.tag && move->sent_ms < due_ms)
+        return; /* the batch may be on a slow link; it fails by its own timeout if no bytes arrive */
+    int64_t left_ms = due_ms - mover->now_ms;
     mover_wake_in(mover, left_ms);
     if (left_ms > 0)
         return;
     if (move->step == MOVE_FROZEN)
-        cancel(mover, "the slots were frozen for a second, while %s",
+        cancel(mover, "the slots were frozen for %lld ms, while %s", (long long)mover->frozen_limit_ms,
                move->recalls ? "a mount kept what it had cached" : "the source's log was not synced");
     else
         cancel(mover, "shard %u has not taken the slots in time: %s", move->to,

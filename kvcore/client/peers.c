@@ -136,6 +136,13 @@ static void on_welcome(struct peer *peer, const struct message *message)
         end(peer, welcome.error, welcome.why);
 }
 
+static void restart_timeouts(struct peer *peer, struct call *first)
+{
+    uv_update_time(peer->peers->loop);
+    for (struct call *call = first; call; call = TAILQ_NEXT(call, list))
+        call->due_ms = uv_now(peer->peers->loop) + call->patience_ms;
+}
+
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
@@ -148,6 +155,8 @@ static void on_message(struct conn *conn, const struct message *message)
     TAILQ_FOREACH(call, &peer->calls, list)
         if (message->type == MESSAGE_RESPONSE && call->id == message->id)
             break;
+    if (peer->peers->waits_for_slow_links)
+        restart_timeouts(peer, message->type == MESSAGE_NOTIFICATION ? TAILQ_FIRST(&peer->calls) : call);
     if (!call)
         return; /* it has timed out */
     if (decode_result(conn->hub->decoder, call->op, call->options, &reply) < 0) {

@@ -20,6 +20,9 @@ struct peers {
     uv_loop_t *loop;
     const char *name; /* of this program, for the peers' lists of clients; static */
     struct login login;
+    /* May be set after peers_open. A call's timeout then restarts whenever the peer shows that the link makes progress:
+     * by a reply to an earlier call, or by a notification that a long request is still arriving. */
+    bool waits_for_slow_links;
     /* The fields below are private. */
     struct conn_hub hub;
     TAILQ_HEAD(, peer) list;
