@@ -7,10 +7,6 @@
 #include <stdlib.h>
 
 enum {
-    PIECE_BYTES = 128 << 10, /* of a copy; clients wait while the loop encodes and sends one */
-    /* Of the log. A replica acknowledges a piece when all of it is applied, and writers wait for one that is about to
-     * be in sync. */
-    RECORDS_BYTES = 128 << 10,
     LOOK_AGAIN_MS = 100,  /* for the snapshot that was asked for */
     FRESH_RECORDS = 8192, /* so many are read in the loop: they were written just now, and lie in the page cache */
 };
@@ -30,7 +26,7 @@ static void send_fed(struct feeder *feeder, const struct fed *fed)
         conn_close(feeder->conn, rc);
         return;
     }
-    feeder->sent += fed->records.len + fed->copy.len;
+    feeder->sent += fed->records.len + fed->part.len + fed->copy.len;
     conn_flush(feeder->conn);
 }
 
@@ -63,6 +59,9 @@ static void send_chunk(struct feeder *feeder)
         fed.copy = buf_bytes(&feeder->chunk);
         fed.copy_offset = feeder->copied;
         feeder->copied += feeder->chunk.len;
+    } else if (feeder->chunk_offset != FEED_WHOLE) {
+        fed.part = buf_bytes(&feeder->chunk);
+        fed.part_offset = (uint64_t)feeder->chunk_offset;
     } else {
         fed.records = buf_bytes(&feeder->chunk);
     }
@@ -71,10 +70,13 @@ static void send_chunk(struct feeder *feeder)
     buf_close(&roster);
 }
 
-/* What the socket does not take stays on the disk: the acknowledgement of what it has taken calls for more. */
+/* What the socket does not take stays on the disk: the acknowledgement of what it has taken calls for more. The socket
+ * is not filled, because output that libuv has queued would block heartbeats while the loop is busy. */
 static bool has_room(const struct feeder *feeder)
 {
-    return feeder->sent - feeder->ack.received < FEEDERS_WINDOW_BYTES && !feeder->conn->writing;
+    uint64_t flight_bytes = feeder->sent - feeder->ack.received;
+    return flight_bytes < feeder->window.bytes && !feeder->conn->writing && !feeder->conn->closing &&
+           (flight_bytes < SEND_WINDOW_PIECE_BYTES_MAX || conn_is_writable(feeder->conn));
 }
 
 /* --- libuv's pool ------------------------------------------------------------------------------------------------- */
@@ -101,17 +103,27 @@ static void work_look(uv_work_t *work)
                            &feeder->common);
 }
 
+/* Reads the next piece of the log into `chunk`. */
+static int read_log(struct feeder *feeder, uint64_t until)
+{
+    uint64_t index;
+    if (feeder->who.accepts_parts)
+        return feed_read_parts(feeder->feed, until, feeder->piece_bytes, &feeder->chunk, &feeder->chunk_offset);
+    feeder->chunk_offset = FEED_WHOLE;
+    return feed_read(feeder->feed, until, feeder->piece_bytes, &feeder->chunk, &index);
+}
+
 static void work_read(uv_work_t *work)
 {
     struct feeder *feeder = work->data;
-    uint64_t index;
     if (feeder->state == FEEDER_FEEDS) {
-        feeder->rc = feed_read(feeder->feed, feeder->until, RECORDS_BYTES, &feeder->chunk, &index);
+        feeder->rc = read_log(feeder, feeder->until);
         return;
     }
-    feeder->rc = buf_reserve(&feeder->chunk, PIECE_BYTES);
-    int64_t len =
-        feeder->rc < 0 ? feeder->rc : copy_source_read(&feeder->copy, feeder->copied, feeder->chunk.data, PIECE_BYTES);
+    feeder->rc = buf_reserve(&feeder->chunk, feeder->piece_bytes);
+    int64_t len = feeder->rc < 0
+                      ? feeder->rc
+                      : copy_source_read(&feeder->copy, feeder->copied, feeder->chunk.data, feeder->piece_bytes);
     feeder->rc = len < 0 ? (int)len : 0;
     feeder->chunk.len = len < 0 ? 0 : (size_t)len;
 }
@@ -130,13 +142,15 @@ static void begin(struct feeder *feeder, uv_work_cb job, uv_after_work_cb after)
 
 static void push(struct feeder *feeder, bool beats)
 {
-    uint64_t end = feeder->feeders->head.end, index;
+    uint64_t end = feeder->feeders->head.end;
     bool copies = feeder->state == FEEDER_COPIES && feeder->copied < feeder->copy_bytes;
     bool feeds = feeder->state == FEEDER_FEEDS && !feeder->working && feed_index(feeder->feed) < end;
     bool is_near = feeds && end - feed_index(feeder->feed) <= FRESH_RECORDS;
+    if (!feeder->working)
+        feeder->piece_bytes = send_window_piece_bytes(&feeder->window);
     if (is_near && has_room(feeder)) {
         int rc;
-        while ((rc = feed_read(feeder->feed, end, RECORDS_BYTES, &feeder->chunk, &index)) == 0 && index) {
+        while ((rc = read_log(feeder, end)) == 0 && feeder->chunk.len) {
             send_chunk(feeder);
             if (feed_index(feeder->feed) >= end || !has_room(feeder))
                 break;
@@ -147,7 +161,7 @@ static void push(struct feeder *feeder, bool beats)
     }
     if (beats)
         beat(feeder);
-    if (!feeder->working && has_room(feeder) && (copies || feeds))
+    if (!feeder->working && !is_near && (copies || feeds) && has_room(feeder))
         begin(feeder, work_read, on_read);
 }
 
@@ -275,6 +289,7 @@ int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const s
                               .next = feeders->first,
                               .link = &feeders->first};
     feeder->work.data = feeder;
+    send_window_init(&feeder->window);
     if (feeder->next)
         feeder->next->link = &feeder->next;
     feeders->first = feeder;
@@ -323,6 +338,9 @@ void feeders_acked(struct feeder *feeder, const struct ack *ack, int64_t now_ms)
 {
     struct feeders *feeders = feeder->feeders;
     bool copies = feeder->state == FEEDER_COPIES;
+    if (ack->beat_ms && ack->beat_ms <= now_ms && ack->received >= feeder->ack.received)
+        send_window_update(&feeder->window, feeder->sent - feeder->ack.received, ack->received - feeder->ack.received,
+                           now_ms - ack->beat_ms);
     feeder->ack = *ack;
     feeder->heard_ms = now_ms;
     if (ack->matched >= feeders->head.end)
@@ -374,6 +392,20 @@ void feeders_push(struct feeders *feeders, const struct fed *head, bool beats)
         else if (feeder->conn && (feeder->state == FEEDER_COPIES || feeder->state == FEEDER_FEEDS))
             push(feeder, beats);
     }
+}
+
+void feeders_send_heartbeat(struct feeders *feeders, int64_t beat_ms, int64_t time_ns)
+{
+    struct fed fed = feeders->head;
+    struct buf bytes = {0}; /* the interrupted operation may be using `scratch` */
+    fed.beat_ms = beat_ms;
+    fed.time_ns = time_ns;
+    int rc = fed_encode(&bytes, &fed);
+    const struct kv_request request = {.op = KV_OP_FEED, .value = buf_bytes(&bytes)};
+    for (struct feeder *feeder = feeders->first; rc == 0 && feeder; feeder = feeder->next)
+        if (feeder->conn && (feeder->state == FEEDER_COPIES || feeder->state == FEEDER_FEEDS))
+            conn_notify_if_idle(feeder->conn, &request);
+    buf_close(&bytes);
 }
 
 void feeders_tell(struct feeders *feeders)

@@ -4,8 +4,9 @@
  *   follow ──> feed_open, in libuv's pool ──> welcome ──> fed ──> fed ──> ...
  *                                                          <── ack <── ...
  *
- * FLOW CONTROL. At most FEEDERS_WINDOW_BYTES are under way to a replica. A slow one gets its records later, from the
- * disk: nothing is held in memory for it, and it is never cut off.
+ * FLOW CONTROL. The bytes in flight to a replica are limited by send_window.h. A slow replica gets its records later,
+ * from the disk: nothing is held in memory for it, and it is never cut off. A large record is sent in parts, each of
+ * which is a heartbeat and is acknowledged.
  *
  * THE LOG IS KEPT for a replica that was cut off or is loading a copy, FEEDERS_KEEP_MS long, so that it needs no copy
  * when it is back.
@@ -17,11 +18,12 @@
 #include "kvcore/log/copy.h"
 #include "kvcore/log/feed.h"
 #include "kvcore/rpc/conn.h"
+#include "replica/send_window.h"
 #include "replica/wire.h"
 
 #include <uv.h>
 
-enum { FEEDERS_WINDOW_BYTES = 16 << 20, FEEDERS_KEEP_MS = 10 * 60 * 1000 };
+enum { FEEDERS_KEEP_MS = 10 * 60 * 1000 };
 
 enum feeder_state {
     FEEDER_LOOKS,  /* the place in the log is being looked for */
@@ -49,7 +51,9 @@ struct feeder {
     int64_t called_ms;              /* when the last check was sent */
     int64_t reached_ms;             /* when the last successful check was sent; 0: none has succeeded */
     bool call_back_was_reset;       /* the last check ended with a closed connection */
+    bool is_logged_slow;            /* the log has reported that it is too slow for the in-sync set */
     /* The fields below are private. */
+    struct send_window window;
     uint32_t id; /* of the request `follow`, while it has no answer */
     struct feed *feed;
     struct copy_source copy;
@@ -62,7 +66,9 @@ struct feeder {
     struct log_hint hint;
     uint64_t until;
     int rc;
+    size_t piece_bytes; /* how much to read next */
     struct buf chunk;
+    int64_t chunk_offset; /* of `chunk` in a large record, or FEED_WHOLE */
     struct feeder *next, **link;
 };
 
@@ -106,6 +112,8 @@ void feeders_part(struct feeders *feeders, bool subs);
 /* Sends each replica what it lacks and has room for. `head`: what all messages say. `beats`: also where that is
  * nothing. */
 void feeders_push(struct feeders *feeders, const struct fed *head, bool beats);
+/* Sends only a heartbeat, without reading the log. Safe to call from a liveness observer (kvcore/base/liveness.h). */
+void feeders_send_heartbeat(struct feeders *feeders, int64_t beat_ms, int64_t time_ns);
 /* The roster has changed: all are told with the next push. */
 void feeders_tell(struct feeders *feeders);
 

@@ -50,6 +50,8 @@ int member_save(struct member *member)
 {
     if (member->shard.promised > member->file.promised)
         member->file.promised = member->shard.promised;
+    if (member->in_shard)
+        member->file.promised_lease_ms = member->shard.promised_lease_ms;
     int rc = member->host->save(member->host);
     if (rc < 0 && !member->unsaved)
         member_log(member, LOG_LEVEL_ERROR, "%s cannot be written: %s; until it can, this node acknowledges nothing",
@@ -425,7 +427,8 @@ static void check_shortage(struct member *member)
         member->short_ms = 0;
     else if (!member->short_ms)
         member->short_ms = member->now_ms;
-    member->rejects_writes = member->short_ms && member->now_ms - member->short_ms >= SHORTAGE_MS;
+    member->rejects_writes =
+        member->short_ms && member->now_ms - member->short_ms >= shard_scale_ms(&member->options.times, SHORTAGE_MS);
 }
 
 void member_act(struct member *member, const struct shard_todo *first)
@@ -469,6 +472,8 @@ static void restart_shard(struct member *member, const struct member_log *log)
     const struct shard_file *file = &member->file;
     shard_init(&member->shard, &member->options.times, file->node, file->incarnation, file->promised,
                file->is_foreign ? (struct shard_place){0} : log->tail, log->synced, member->now_ms);
+    member->shard.min_in_sync = member->options.min_in_sync;
+    shard_restore_promise(&member->shard, file->promised_lease_ms, member->now_ms);
     member->in_shard = true;
     member->host->roster_changed(member->host);
     if (file->roster.config.primary == file->node)
@@ -564,6 +569,7 @@ bool member_accept_feed(struct member *member, const struct fed *fed, int64_t no
     bool accepts = shard_heeds(&member->shard, fed->epoch, fed->beat_ms, now_ms, &todo);
     ret_ack->epoch = fed->epoch;
     ret_ack->promised = member->shard.promised;
+    ret_ack->lease_ms = member->shard.times.lease_ms;
     if (!accepts)
         return false;
     member_act(member, &todo);
@@ -572,8 +578,12 @@ bool member_accept_feed(struct member *member, const struct fed *fed, int64_t no
 
 void member_acknowledged(struct member *member, const struct joining *who, const struct ack *ack, int64_t now_ms)
 {
-    const struct shard_peer peer = {
-        .node = who->node, .incarnation = who->incarnation, .matched = ack->matched, .beat_ms = ack->beat_ms};
+    const struct shard_peer peer = {.node = who->node,
+                                    .incarnation = who->incarnation,
+                                    .matched = ack->matched,
+                                    .beat_ms = ack->beat_ms,
+                                    .lease_ms = ack->lease_ms,
+                                    .partial_bytes = ack->partial_bytes};
     struct shard_todo todo = {0};
     member->now_ms = now_ms;
     if (ack->promised > ack->epoch && member_is_watched(member)) {

@@ -1,6 +1,7 @@
 #include "replica/membership.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
 #include "replica/membership_parts.h"
@@ -181,6 +182,10 @@ void membership_settle(struct membership *membership)
     if (!membership->member.in_shard)
         return;
     release_replies(membership);
+    if (membership->lease_lapsed && member_may_read(&membership->member, member_now_ms())) {
+        membership->lease_lapsed = false;
+        membership->server.lease_back(membership->server.server);
+    }
     membership->engine->store.hindrance = membership->member.blocked[0] ? membership->member.blocked : NULL;
     if (member_leads(&membership->member))
         return;
@@ -250,14 +255,10 @@ static void on_tick(uv_timer_t *timer)
         return;
     member_tick(&membership->member, log_fails(membership), member_now_ms());
     membership_settle(membership);
-    if (membership->lease_lapsed && member_may_read(&membership->member, member_now_ms())) {
-        membership->lease_lapsed = false;
-        membership->server.lease_back(membership->server.server);
-    }
     if (++membership->ticks % TICKS_A_SECOND == 0)
         keep_log(membership);
     if (membership->upstream)
-        upstream_tick(membership->upstream);
+        upstream_tick(membership->upstream, &membership->options.times);
     member_seek(membership);
 }
 
@@ -337,6 +338,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     membership->engine->store.node_id = member_id(membership);
     member_search_start(membership, rc == 0);
     engine_watch_log(membership->engine, on_log, membership);
+    liveness_observe((struct liveness_observer){member_on_progress, membership});
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     if (rc == 0 && file->node != member_id(membership)) {
         log_warning("this data directory is a copy of a member's: it belongs to no shard, and serves by itself");
@@ -363,6 +365,7 @@ void membership_close(struct membership *membership, void (*on_closed)(void *use
     membership->closing += 3;
     member_identify_expire(membership, INT64_MAX);
     engine_watch_log(membership->engine, NULL, NULL);
+    liveness_observe((struct liveness_observer){0});
     store_remove_info_source(&membership->engine->store, &membership->info);
     member_stop_following(membership);
     uv_close((uv_handle_t *)&membership->tick, on_tick_closed);

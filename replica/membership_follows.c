@@ -77,6 +77,8 @@ static void take_records(struct membership *membership, const struct fed *fed)
 {
     struct log_end end = engine_log_end(membership->engine);
     int rc = fed->records.len ? engine_append(membership->engine, fed->records) : 0;
+    if (fed->part.len)
+        rc = engine_append_part(membership->engine, fed->part_offset, fed->part);
     if (rc < 0) {
         upstream_give_up(membership->upstream, rc, "the primary's changes cannot be written to the log");
         return;

@@ -119,6 +119,7 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
     bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS;
     bool is_sub = is_self ? membership->member.file.is_sub : feeder && feeder->who.is_sub;
     int64_t now_ms = member_now_ms();
+    char slow[ERROR_TEXT_BYTES];
     fields_row(fields);
     fields_text(fields, "node", "%016llx", (unsigned long long)node);
     fields_text(fields, "address", "%s", address);
@@ -143,6 +144,8 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
     fields_number(fields, "connected_s", feeder ? (uint64_t)(now_ms - feeder->since_ms) / 1000 : 0);
     if (feeder && feeder->refusal[0])
         fields_text(fields, "note", "it cannot take over: %s", feeder->refusal);
+    else if (feeder && member_explain_slow(membership, feeder, slow))
+        fields_text(fields, "note", "%s", slow);
 }
 
 static void list_members(struct membership *membership, struct conn *conn, uint32_t id)

@@ -110,6 +110,15 @@ void member_call_back(struct membership *membership, struct feeder *feeder, int6
 /* Is this replica the target of a switchover, and not yet reached since that began? */
 bool member_awaits_call_back(const struct membership *membership, const struct feeder *feeder);
 
+/* --- membership_progress.c --- */
+
+/* The liveness observer of the event loop's thread (kvcore/base/liveness.h). `user` is the membership. */
+void member_on_progress(void *user);
+/* Returns whether this replica is too slow for the in-sync set. If so, `text` says which setting to raise. */
+bool member_explain_slow(const struct membership *membership, const struct feeder *feeder, char text[ERROR_TEXT_BYTES]);
+/* Logs that text once each time the replica becomes too slow. */
+void member_log_slow(const struct membership *membership, struct feeder *feeder);
+
 /* --- membership_sight.c --- */
 
 /* How long ago a replica last had everything; 0 at a primary. */

@@ -103,6 +103,7 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
         return; /* nobody waits for it */
     member_call_back(membership, feeder, now_ms);
     member_acknowledged(&membership->member, &feeder->who, &ack, now_ms);
+    member_log_slow(membership, feeder);
     membership_settle(membership);
 }
 

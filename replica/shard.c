@@ -147,11 +147,17 @@ static bool is_held_out(const struct shard_peer *peer, int64_t now_ms)
     return peer->is_slow && now_ms - peer->slow_ms < peer->hold_ms;
 }
 
+/* Has the member been working on one large record for this long? */
+static bool is_in_record(const struct shard_peer *peer, int64_t duration_ms, int64_t now_ms)
+{
+    return peer->partial_bytes && now_ms - peer->record_ms >= duration_ms;
+}
+
 static bool is_joining(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
 {
     return shard->begun && peer->incarnation && now_ms - peer->heard_ms < timeout_of(shard, peer) && !peer->late_ms &&
-           !is_held_out(peer, now_ms) && peer->matched >= shard->begun &&
-           peer->matched + close_records(peer, now_ms) >= shard->tail.index;
+           !is_held_out(peer, now_ms) && !is_in_record(peer, timeout_of(shard, peer), now_ms) &&
+           peer->matched >= shard->begun && peer->matched + close_records(peer, now_ms) >= shard->tail.index;
 }
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
@@ -309,6 +315,8 @@ void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_
                     (heard->matched == peer->matched && heard->partial_bytes > peer->partial_bytes);
     if (has_more || heard->matched == shard->tail.index)
         note_progress(shard, peer, heard->matched, now_ms);
+    if (heard->matched > peer->matched || heard->matched == shard->tail.index || !peer->record_ms)
+        peer->record_ms = now_ms;
     if (has_more) {
         peer->matched = heard->matched;
         peer->partial_bytes = heard->partial_bytes;
@@ -360,7 +368,14 @@ int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms)
     return needs_any && !hears_any ? 0 : now_ms;
 }
 
-void shard_busy(struct shard *shard, int64_t now_ms) { shard->busy_until_ms = now_ms + shard->times.silent_ms; }
+/* Whether to ask for a lease is decided as at the last tick, since no acknowledgement could be read after it. */
+int64_t shard_busy(struct shard *shard, int64_t now_ms)
+{
+    if (!shard_beat_ms(shard, shard->tick_ms ? shard->tick_ms : now_ms))
+        return 0;
+    shard->busy_until_ms = now_ms + shard->times.silent_ms;
+    return now_ms;
+}
 
 int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret_round_trip_ms)
 {
@@ -418,6 +433,14 @@ static void promise_lease(struct shard *shard, int64_t now_ms, struct shard_todo
     shard->promised_lease_ms = shard->times.lease_ms;
 }
 
+/* A lower bound of the primary's clock. The heartbeat was sent before it arrived, and since then this clock has gained
+ * at most the drift. One millisecond is subtracted because both readings of this clock are rounded down. */
+static int64_t primary_clock_ms(const struct shard *shard, int64_t now_ms)
+{
+    int64_t elapsed_ms = longer(now_ms - shard->last_beat_recv_ms - 1, 0) * SHARD_DRIFT / (SHARD_DRIFT + 1);
+    return shard->last_beat_ms + shorter(elapsed_ms, INT64_MAX - shard->last_beat_ms);
+}
+
 bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo)
 {
     bool is_own = shard->role == SHARD_LEADS && epoch == shard->epoch; /* an epoch has one primary */
@@ -426,23 +449,23 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t n
     if (shard->role == SHARD_LEADS)
         step_down(shard, todo);
     promise(shard, epoch, todo);
+    /* A heartbeat that has waited in a queue says less about the primary's clock than an earlier one. */
+    if (!beat_ms || !shard->last_beat_ms || epoch != shard->epoch || beat_ms > primary_clock_ms(shard, now_ms)) {
+        shard->last_beat_ms = beat_ms;
+        shard->last_beat_recv_ms = now_ms;
+    }
     shard->epoch = epoch;
-    shard->last_beat_ms = beat_ms;
-    shard->last_beat_recv_ms = now_ms;
     if (beat_ms)
         promise_lease(shard, now_ms, todo);
     return true;
 }
 
-/* The heartbeat was sent before it arrived, and since then this clock has gained at most the drift on the primary's.
- * One millisecond is subtracted because both readings of this clock are rounded down. */
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms)
 {
     if (shard->role == SHARD_LEADS || !shard->last_beat_ms || shard->promised != shard->epoch)
         return 0;
-    int64_t elapsed_ms = longer(now_ms - shard->last_beat_recv_ms - 1, 0);
     shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(shard->times.lease_ms));
-    return shard->last_beat_ms + elapsed_ms * SHARD_DRIFT / (SHARD_DRIFT + 1);
+    return primary_clock_ms(shard, now_ms);
 }
 
 void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced)
@@ -470,7 +493,7 @@ void shard_init(struct shard *shard, const struct shard_times *times, uint64_t n
 
 void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64_t now_ms)
 {
-    shard->promised_lease_ms = promised_lease_ms;
+    shard->promised_lease_ms = promised_lease_ms ? promised_lease_ms : shorter(shard->times.lease_ms, SHARD_LEASE_MS);
     shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(promised_lease_ms));
 }
 
@@ -500,6 +523,15 @@ static bool with_member(struct shard_config *config, uint64_t node, uint64_t inc
     return true;
 }
 
+/* Have writes waited too long for one large record, and may they continue without this member? */
+static bool delays_writes(const struct shard *shard, const struct shard_peer *peer, int64_t now_ms)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < shard->config.count; i++)
+        count += shard->config.members[i].in_sync;
+    return count > shard->min_in_sync && is_in_record(peer, shard_scale_ms(&shard->times, SHARD_RECORD_MS), now_ms);
+}
+
 /* Is it to go out of the set, or to come back? Then the configuration is asked for. */
 static bool reconsider(struct shard *shard, struct shard_peer *peer, int64_t now_ms, struct shard_todo *todo)
 {
@@ -508,7 +540,8 @@ static bool reconsider(struct shard *shard, struct shard_peer *peer, int64_t now
     bool is_silent = now_ms - peer->heard_ms >= timeout_of(shard, peer);
     if (member && !peer->late_ms)
         peer->is_slow = false; /* it has recovered before it could be removed */
-    if (member && !is_silent && !peer->is_slow && (!peer->incarnation || peer->incarnation == member->incarnation))
+    if (member && !is_silent && !peer->is_slow && !delays_writes(shard, peer, now_ms) &&
+        (!peer->incarnation || peer->incarnation == member->incarnation))
         return false;
     if (member) {
         with_member(&config, peer->node, member->incarnation, false);

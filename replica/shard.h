@@ -26,7 +26,8 @@
  * epoch.
  *
  * SLOW IS NOT DEAD. A member that receives or processes more bytes of a large record makes progress, although its log
- * does not grow. While it cannot read heartbeats, it renews its promise by its own clock (shard_extend_promise). Time
+ * does not grow. Writes wait for it up to SHARD_RECORD_MS for each record, and for longer only if min_in_sync requires
+ * that member. While it cannot read heartbeats, it renews its promise by its own clock (shard_extend_promise). Time
  * in which the primary itself did not run is not counted against any member.
  *
  * TOO FAR. A member whose heartbeats return too late to keep a lease alive is removed from the set, or not admitted,
@@ -57,12 +58,14 @@
 #include "kvcore/rpc/standing.h"
 
 enum {
-    SHARD_LEASE_MS = 300, /* the default and the minimum: versions without the setting promise and rely on this */
-    SHARD_SILENT_MS = 300,
+    /* The default and the minimum: versions without the setting promise and rely on this lease. */
+    SHARD_LEASE_MS = REPLICA_TIMEOUT_MS_MIN,
+    SHARD_SILENT_MS = REPLICA_TIMEOUT_MS_MIN,
     SHARD_HEARTBEAT_MS = 60, /* the owner sends a heartbeat at least this often */
     SHARD_STALL_MS = 100,    /* a longer gap between two ticks means that this process did not run */
     SHARD_HOLD_MS = 1000,    /* the first hold time of a late member */
     SHARD_HOLD_MS_MAX = 32000,
+    SHARD_RECORD_MS = 5000, /* with the default times; see shard_scale_ms */
     SHARD_PARTED_MS = 50,
     SHARD_STUCK_MS = 1000, /* with the default times; see shard_scale_ms */
     SHARD_DRIFT = 8,       /* one clock may gain an eighth on another */
@@ -87,6 +90,7 @@ struct shard_peer {
     int64_t lease_ms;           /* the lease that its promise covers; 0: the same as the primary's */
     uint64_t partial_bytes;     /* bytes that it has received or processed since `matched` last rose */
     /* The fields below are not part of an acknowledgement. */
+    int64_t record_ms;     /* when `matched` last rose, or was the end of the log */
     int64_t round_trip_ms; /* the last one that was too long */
     int64_t late_ms;       /* since when every round trip has been too long; 0: the last one was not */
     int64_t slow_ms;       /* when it was last found too slow; 0: never */
@@ -96,6 +100,7 @@ struct shard_peer {
 
 struct shard {
     struct shard_times times;
+    uint32_t min_in_sync; /* the setting; the owner sets it after shard_init */
     uint64_t node, incarnation;
     uint64_t promised;       /* no lower epoch is accepted; the owner has it on disk */
     struct shard_place tail; /* the last record that write(2) has taken */
@@ -131,7 +136,7 @@ struct shard_todo {
 void shard_init(struct shard *shard, const struct shard_times *times, uint64_t node, uint64_t incarnation,
                 uint64_t promised, struct shard_place tail, uint64_t synced, int64_t now_ms);
 
-/* Call after shard_init with the promised_lease_ms that is on disk, if the setting may have changed. */
+/* Call after shard_init with the promised_lease_ms that is on disk; 0: none is recorded. */
 void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64_t now_ms);
 
 /* The register has this value: it was read, or is the answer to a change. Older values change nothing. */
@@ -162,8 +167,9 @@ void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo);
 int64_t shard_beat_ms(const struct shard *shard, int64_t now_ms);
 
 /* The primary is in the middle of one long request, and sends heartbeats without reading the acknowledgements. Its
- * lease may lapse, but it is alive, so it does not give up its epoch before it has had time to read them. */
-void shard_busy(struct shard *shard, int64_t now_ms);
+ * lease may lapse, but it is alive, so it does not give up its epoch before it has had time to read them. Returns
+ * the time for the heartbeat, like shard_beat_ms. */
+int64_t shard_busy(struct shard *shard, int64_t now_ms);
 
 /* If this member is kept out of the set because its round trip is too long, returns the value of lease_ms and silent_ms
  * that would admit it, and sets *ret_round_trip_ms. Otherwise returns 0. */

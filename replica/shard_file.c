@@ -2,6 +2,7 @@
 
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/rpc/packed.h"
 
 #include <string.h>
 
@@ -39,6 +40,8 @@ static int encode(const struct shard_file *file, struct buf *out)
     if (rc < 0)
         return rc;
     rc = roster_encode(out, &file->roster);
+    if (rc == 0)
+        rc = PACKED_PUT(out, (uint64_t)file->promised_lease_ms);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
@@ -71,6 +74,7 @@ static int decode(const char *half, struct shard_file *ret_file)
     if (source.len)
         memcpy(ret_file->source, source.data, source.len);
     roster_decode(&in, &ret_file->roster);
+    ret_file->promised_lease_ms = packed_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 

@@ -16,8 +16,9 @@ struct shard_file {
     uint64_t node;        /* whose file this is: a copied data directory has got another id, and is no member */
     uint64_t incarnation; /* shard.h */
     uint64_t promised;
-    bool is_foreign; /* the data beside this file are another store's, until a copy replaces them */
-    bool is_sub;     /* a sub-replica (wire.h), which follows `source`, HOST:PORT */
+    int64_t promised_lease_ms; /* shard.h; 0: not recorded, which means at most SHARD_LEASE_MS */
+    bool is_foreign;           /* the data beside this file are another store's, until a copy replaces them */
+    bool is_sub;               /* a sub-replica (wire.h), which follows `source`, HOST:PORT */
     char source[ROSTER_ADDRESS_BYTES];
     struct roster roster; /* the last that this member was told of */
 };

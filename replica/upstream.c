@@ -4,7 +4,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/log/cut.h"
-#include "replica/shard.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -12,8 +11,8 @@
 enum {
     FOLLOW_ID = 1,
     PROGRESS_MS = 2000,
-    SILENT_TICKS = 1000 / SHARD_TICK_MS,        /* a primary that is followed sends heartbeats */
-    SILENT_TICKS_BEFORE = 30000 / SHARD_TICK_MS /* it may have to make a snapshot first */
+    FOLLOW_TIMEOUT_MS = 1000, /* a primary that is followed sends heartbeats */
+    SYNC_TIMEOUT_MS = 30000,  /* it may have to make a snapshot first */
 };
 
 static struct upstream *upstream_of(struct uplink *uplink) { return uplink->owner; }
@@ -205,12 +204,33 @@ void upstream_synced(struct upstream *upstream, uint64_t synced)
     acknowledge(upstream, &upstream->ack);
 }
 
-void upstream_tick(struct upstream *upstream)
+void upstream_report_progress(struct upstream *upstream, int64_t beat_ms)
 {
-    bool follows = upstream->state == UPSTREAM_FOLLOWS;
+    struct buf bytes = {0};
+    if (upstream->state != UPSTREAM_FOLLOWS || !uplink_is_up(&upstream->uplink) || !beat_ms)
+        return;
+    struct conn *conn = uplink_conn(&upstream->uplink);
+    upstream->ack.partial_bytes++;
+    struct ack ack = upstream->ack;
+    ack.beat_ms = beat_ms;
+    /* Errors are ignored: the caller is in the middle of an operation, and the next acknowledgement will fail too. */
+    if (ack.epoch && ack_encode(&bytes, &ack) == 0 &&
+        encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_FEED, .value = buf_bytes(&bytes)}) == 0)
+        conn_flush(conn);
+    buf_close(&bytes);
+}
+
+void upstream_tick(struct upstream *upstream, const struct shard_times *times)
+{
+    int64_t timeout_ms =
+        shard_scale_ms(times, upstream->state == UPSTREAM_FOLLOWS ? FOLLOW_TIMEOUT_MS : SYNC_TIMEOUT_MS);
     if (upstream->state == UPSTREAM_LOADS || !uplink_is_up(&upstream->uplink))
         return;
-    if (++upstream->silent_ticks > (follows ? SILENT_TICKS : SILENT_TICKS_BEFORE))
+    uint64_t bytes_in = uplink_conn(&upstream->uplink)->bytes_in;
+    if (bytes_in != upstream->bytes_in)
+        upstream->silent_ticks = 0;
+    upstream->bytes_in = bytes_in;
+    if (++upstream->silent_ticks > timeout_ms / SHARD_TICK_MS)
         part(upstream, -ETIMEDOUT, "it is silent");
 }
 
@@ -219,7 +239,6 @@ static void on_message(struct uplink *uplink, const struct message *message)
     struct upstream *upstream = upstream_of(uplink);
     struct fed fed;
     struct ack ack = {0};
-    upstream->silent_ticks = 0;
     if (upstream->state == UPSTREAM_LOADS)
         return;
     if (upstream->state == UPSTREAM_SEEKS) {
@@ -236,10 +255,11 @@ static void on_message(struct uplink *uplink, const struct message *message)
              "it has a new epoch, and is asked again for the records of the one that was refused");
         return;
     }
-    upstream->received += fed.records.len + fed.copy.len;
+    upstream->received += fed.records.len + fed.part.len + fed.copy.len;
     upstream->events->on_fed(upstream, &fed, &ack);
-    upstream->skipped |= fed.records.len && ack.promised > fed.epoch;
+    upstream->skipped |= (fed.records.len || fed.part.len) && ack.promised > fed.epoch;
     ack.received = upstream->received;
+    ack.partial_bytes = ack.matched == upstream->ack.matched ? upstream->ack.partial_bytes + fed.part.len : 0;
     upstream->ack = ack;
     upstream->to_sync = fed.to_sync;
     if (uplink_is_up(uplink)) {
@@ -263,6 +283,7 @@ static void on_up(struct uplink *uplink)
     if (upstream->state == UPSTREAM_LOADS)
         return;
     upstream->events->introduce(upstream, &joining);
+    joining.accepts_parts = true;
     if (upstream->needs_copy || engine_is_spoilt(upstream->engine))
         joining.tail = (struct shard_place){0}; /* a copy is for those without a record */
     int rc = joining_encode(&bytes, &joining);

@@ -11,6 +11,7 @@
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
 #include "kvcore/log/copy.h"
+#include "replica/shard.h"
 #include "replica/wire.h"
 
 struct upstream;
@@ -20,7 +21,7 @@ struct upstream_events {
     void (*introduce)(struct upstream *upstream, struct joining *ret_joining);
     /* The primary has welcomed this node. False: it is not to be followed; the connection is closed. */
     bool (*on_welcome)(struct upstream *upstream, const struct welcome *welcome);
-    /* Records, a new roster or a heartbeat. Fills the acknowledgement, but for `received`. */
+    /* Records, a new roster or a heartbeat. Fills the acknowledgement, but for the byte counts. */
     void (*on_fed)(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack);
     /* The store was loaded anew: its log ends elsewhere. `copied`: it is a copy, and what this node has acknowledged
      * before may be missing. Called before that happens, too, with `loaded` false. */
@@ -52,7 +53,8 @@ struct upstream {
     struct log_end cut;
     bool needs_copy; /* the log could not be cut there */
     struct copy_target *copy;
-    unsigned silent_ticks; /* since the primary has said anything */
+    unsigned silent_ticks; /* since the last byte from the primary */
+    uint64_t bytes_in;     /* of the connection at the last tick */
     bool closing;
     void (*on_closed)(struct upstream *upstream);
 };
@@ -69,7 +71,10 @@ void upstream_give_up(struct upstream *upstream, int code, const char *why);
 /* To be called every SHARD_TICK_MS. Looks for the primary anew if the connection stands and nothing comes: its machine
  * may be gone, or its process stopped, and another one named. Counts ticks, since this process may have been stopped,
  * too. */
-void upstream_tick(struct upstream *upstream);
+void upstream_tick(struct upstream *upstream, const struct shard_times *times);
+/* Tells the primary at once that this replica is busy with a long operation. `beat_ms`: from shard_extend_promise. Safe
+ * to call from a liveness observer (kvcore/base/liveness.h). */
+void upstream_report_progress(struct upstream *upstream, int64_t beat_ms);
 /* on_closed fires when the loop no longer uses it, which can take as long as a store takes to load. */
 void upstream_close(struct upstream *upstream, void (*on_closed)(struct upstream *upstream));
 

@@ -2,8 +2,9 @@
 
 #include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/packed.h"
+#include "replica/shard.h"
 
-enum { FIELDS_MAX = 12 };
+enum { FIELDS_MAX = 13 };
 
 int joining_encode(struct buf *out, const struct joining *joining)
 {
@@ -11,7 +12,7 @@ int joining_encode(struct buf *out, const struct joining *joining)
                         joining->tail.epoch, joining->tail.index, joining->is_sub);
     if (rc == 0)
         rc = packed_put_bytes(out, bytes_of(joining->address));
-    return rc < 0 ? rc : PACKED_PUT(out, joining->priority);
+    return rc < 0 ? rc : PACKED_PUT(out, joining->priority, joining->accepts_parts);
 }
 
 int joining_decode(struct bytes bytes, struct joining *ret_joining)
@@ -28,6 +29,7 @@ int joining_decode(struct bytes bytes, struct joining *ret_joining)
     member_address_normalize(ret_joining->address);
     ret_joining->priority =
         packed_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : SHARD_PRIORITY_DEFAULT;
+    ret_joining->accepts_parts = packed_has_more(&decode) && decode_varint_to(&decode, 1);
     decode.bad |= !ret_joining->node || !ret_joining->incarnation;
     return packed_end(&decode);
 }
@@ -52,7 +54,8 @@ int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
 
 int fed_encode(struct buf *out, const struct fed *fed)
 {
-    int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + fed->records.len + fed->copy.len + fed->roster.len);
+    int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + fed->records.len + fed->copy.len + fed->roster.len +
+                                  fed->part.len);
     if (rc == 0)
         rc = PACKED_PUT(out, PACKED_VERSION, fed->epoch, (uint64_t)fed->beat_ms, (uint64_t)fed->time_ns, fed->committed,
                         fed->end, fed->to_sync, fed->copy_offset);
@@ -60,7 +63,12 @@ int fed_encode(struct buf *out, const struct fed *fed)
         rc = packed_put_bytes(out, fed->roster);
     if (rc == 0)
         rc = packed_put_bytes(out, fed->copy);
-    return rc < 0 ? rc : packed_put_bytes(out, fed->records);
+    if (rc == 0)
+        rc = packed_put_bytes(out, fed->records);
+    if (rc < 0 || !fed->part.len)
+        return rc;
+    rc = PACKED_PUT(out, fed->part_offset);
+    return rc < 0 ? rc : packed_put_bytes(out, fed->part);
 }
 
 int fed_decode(struct bytes bytes, struct fed *ret_fed)
@@ -76,13 +84,17 @@ int fed_decode(struct bytes bytes, struct fed *ret_fed)
     ret_fed->roster = decode_bytes(&decode);
     ret_fed->copy = decode_bytes(&decode);
     ret_fed->records = decode_bytes(&decode);
+    bool has_part = packed_has_more(&decode);
+    ret_fed->part_offset = has_part ? decode_varint(&decode) : 0;
+    ret_fed->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
+    decode.bad |= ret_fed->part.len && ret_fed->records.len;
     return packed_end(&decode);
 }
 
 int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PACKED_PUT(out, PACKED_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
-                      (uint64_t)ack->beat_ms);
+                      (uint64_t)ack->beat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -94,5 +106,7 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
     ret_ack->synced = decode_varint(&decode);
     ret_ack->received = decode_varint(&decode);
     ret_ack->beat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    ret_ack->lease_ms = packed_has_more(&decode) ? (int64_t)decode_varint_to(&decode, INT32_MAX) : SHARD_LEASE_MS;
+    ret_ack->partial_bytes = packed_has_more(&decode) ? decode_varint(&decode) : 0;
     return packed_end(&decode);
 }

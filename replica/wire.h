@@ -18,7 +18,8 @@ struct joining {
     struct shard_place tail; /* the end of its log; 0: it has none, or one that it gives up */
     bool is_sub;             /* a sub-replica: never in sync, never a primary, and any member may feed it */
     char address[ROSTER_ADDRESS_BYTES];
-    uint32_t priority; /* as in struct standing */
+    uint32_t priority;  /* as in struct standing */
+    bool accepts_parts; /* it can assemble a large record from parts; older versions cannot */
 };
 
 enum welcome_start {
@@ -46,6 +47,8 @@ struct fed {
     uint64_t copy_offset; /* `copy` begins here */
     /* Each may be empty. Borrowed from the message. */
     struct bytes records, copy, roster;
+    struct bytes part; /* instead of `records`: the bytes of one large record from part_offset on */
+    uint64_t part_offset;
 };
 
 struct ack {
@@ -55,6 +58,8 @@ struct ack {
     uint64_t synced;   /* that much is on its disk */
     uint64_t received; /* bytes of records and of the copy so far */
     int64_t beat_ms;
+    int64_t lease_ms;       /* the lease that its promise covers */
+    uint64_t partial_bytes; /* as in struct shard_peer */
 };
 
 /* Each appends to `out`. -ENOMEM. */

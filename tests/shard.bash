@@ -45,7 +45,7 @@ start_node() {
         cat "$T/$name.log"
         return 1
     fi
-    NODE_PORT[$name]=$(sed -nE 's!.* kv://127\.0\.0\.1:([0-9]+).*!\1!p' "$T/$name.out")
+    NODE_PORT[$name]=$(sed -nE 's!.* kvs?://127\.0\.0\.1:([0-9]+).*!\1!p' "$T/$name.out")
     echo "127.0.0.1:${NODE_PORT[$name]}" >"$T/$name.address"
 }
 

@@ -124,7 +124,9 @@
 #define WATCH_WAITING_BYTES_MAX     (64u << 20) /* requests of all clients that wait for news */
 
 /* Shards */
-#define MEMBERS_MAX 16 /* a primary and its replicas; largest value of the option `min-in-sync` */
+#define MEMBERS_MAX            16  /* a primary and its replicas; largest value of the option `min-in-sync` */
+#define REPLICA_TIMEOUT_MS_MIN 300 /* of the options `replica-timeout` and `primary-lease`; also their default */
+#define REPLICA_TIMEOUT_MS_MAX 60000
 
 /* Clusters */
 #define SHARDS_MAX             1024         /* in one map */

@@ -20,6 +20,7 @@ void config_init(struct config *config)
     config->lease_ms = LEASE_TERM_MS_DEFAULT;
     config->history_bytes = HISTORY_BYTES_DEFAULT;
     config->min_in_sync = 1;
+    config->replica_timeout_ms = REPLICA_TIMEOUT_MS_MIN;
     config->priority = SHARD_PRIORITY_DEFAULT;
     config->log_level = LOG_LEVEL_INFO;
 }
@@ -69,16 +70,42 @@ static int set_connections(struct config *config, const char *text, char *why, s
     return 0;
 }
 
-static int set_lease(struct config *config, const char *text, char *why, size_t why_bytes)
+/* Parses a time such as 500ms, 2s or 2. Returns false if it is invalid or out of range. */
+static bool parse_ms(const char *text, uint32_t min_ms, uint32_t max_ms, uint32_t *ret_ms)
 {
     char *end;
     double number = strtod(text, &end);
     double ms = strcmp(end, "ms") == 0 ? number : number * 1000;
     bool known = end != text && (!*end || strcmp(end, "s") == 0 || strcmp(end, "ms") == 0);
-    if (known && ms >= LEASE_TERM_MS_MIN && ms <= LEASE_TERM_MS_MAX) {
-        config->lease_ms = (uint32_t)ms;
+    bool is_valid = known && ms >= min_ms && ms <= max_ms;
+    if (is_valid)
+        *ret_ms = (uint32_t)ms;
+    return is_valid;
+}
+
+static int set_shard_time(uint32_t *into, const char *name, const char *text, char *why, size_t why_bytes)
+{
+    if (parse_ms(text, REPLICA_TIMEOUT_MS_MIN, REPLICA_TIMEOUT_MS_MAX, into))
         return 0;
-    }
+    snprintf(why, why_bytes, "%s takes a time from %dms to %ds, such as 1s, not '%s'", name, REPLICA_TIMEOUT_MS_MIN,
+             REPLICA_TIMEOUT_MS_MAX / 1000, text);
+    return -EINVAL;
+}
+
+static int set_replica_timeout(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return set_shard_time(&config->replica_timeout_ms, "replica-timeout", text, why, why_bytes);
+}
+
+static int set_primary_lease(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    return set_shard_time(&config->primary_lease_ms, "primary-lease", text, why, why_bytes);
+}
+
+static int set_lease(struct config *config, const char *text, char *why, size_t why_bytes)
+{
+    if (parse_ms(text, LEASE_TERM_MS_MIN, LEASE_TERM_MS_MAX, &config->lease_ms))
+        return 0;
     snprintf(why, why_bytes, "lease takes a time from 100ms to 3600s, such as 10s, not '%s'", text);
     return -EINVAL;
 }
@@ -258,6 +285,10 @@ const struct config_setting config_settings[] = {
      set_announce},
     {"min-in-sync", 0, "N", "as a primary, refuse changes while fewer than N members have them all (default 1)",
      set_min_in_sync},
+    {"replica-timeout", 0, "TIME", "how long writes wait for a replica that makes no progress (default 300ms)",
+     set_replica_timeout},
+    {"primary-lease", 0, "TIME", "how long one heartbeat lets the primary serve (default: replica-timeout)",
+     set_primary_lease},
     {"priority", 0, "N", "of the replicas in sync the one with the lowest takes over; 0: never this one (default 100)",
      set_priority},
     {"restored", 0, "yes|no",

@@ -34,6 +34,8 @@ struct config {
     bool sub_replica;                    /* follow that very node, and take no part in the shard */
     char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT by which others reach this node; "": as they see it */
     uint32_t min_in_sync;                /* a primary takes no changes while fewer members are in sync */
+    uint32_t replica_timeout_ms;         /* a replica without progress for this long leaves the in-sync set */
+    uint32_t primary_lease_ms;           /* 0: the same as replica_timeout_ms */
     uint32_t priority;                   /* of this node as the next primary: the lowest first; 0: never */
     char sentinel[4096];                 /* the settings of a sentinel to run inside the node; "": none */
     int sentinel_port;                   /* on which a sentinel that `kv cluster` starts listens; 0: the default */

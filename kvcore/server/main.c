@@ -187,13 +187,15 @@ static void use_lease(void *server, bool (*holds)(void *user), void *user) { ser
 static int open_membership(struct daemon *daemon, const struct config *config)
 {
     const struct membership_server server = {daemon->server, rest, close_clients, use_lease, lease_back};
-    const struct membership_options options = {.replica_of = config->replica_of,
-                                               .is_sub = config->sub_replica,
-                                               .announce = config->announce,
-                                               .login = daemon->login,
-                                               .min_in_sync = config->min_in_sync,
-                                               .priority = config->priority,
-                                               .times = {SHARD_LEASE_MS, SHARD_SILENT_MS}};
+    uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
+    const struct membership_options options = {
+        .replica_of = config->replica_of,
+        .is_sub = config->sub_replica,
+        .announce = config->announce,
+        .login = daemon->login,
+        .min_in_sync = config->min_in_sync,
+        .priority = config->priority,
+        .times = {.lease_ms = lease_ms, .silent_ms = config->replica_timeout_ms}};
     int rc = membership_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
     if (rc == 0)
         server_use_service(daemon->server, &daemon->membership.service);

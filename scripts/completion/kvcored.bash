@@ -12,7 +12,8 @@ _kvcored() {
     --persistence) mapfile -t COMPREPLY < <(compgen -W 'log+snapshots log snapshots none' -- "$cur") ;;
     --snapshot-at-exit | --sub-replica | --restored | --tls-replication) mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur") ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
-        --replica-of | --announce | --min-in-sync | --priority | --sentinel-port | --announce-sentinel-port) ;;
+        --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
+        --sentinel-port | --announce-sentinel-port) ;;
     *) mapfile -t COMPREPLY < <(compgen -W "$(command kvcored --help | grep -oE -- '--[a-z][a-z-]*')" -- "$cur") ;;
     esac
 }

@@ -566,7 +566,8 @@ static void new_bytes_of_a_large_record_are_progress(void **state)
     struct shard_peer ack = *ACK(OTHER, FIRST_INDEX, 0);
     (void)state;
     link_init(&link);
-    for (; link.now_ms < START_MS + 5000; link_tick(&link)) {
+    link.shard.min_in_sync = 2;
+    for (; link.now_ms < START_MS + 2 * SHARD_RECORD_MS; link_tick(&link)) {
         ack.beat_ms = link.now_ms;
         ack.partial_bytes += 1000;
         link_ack(&link, &ack);
@@ -574,12 +575,30 @@ static void new_bytes_of_a_large_record_are_progress(void **state)
     assert_int_equal(link.changes, 0);
     assert_int_equal(link.lapsed_ms, 0);
     /* It could not write the record, and receives the same bytes again. */
-    for (ack.partial_bytes = 0; link.now_ms < START_MS + 5000 + SHARD_SILENT_MS; link_tick(&link)) {
+    for (ack.partial_bytes = 0; link.now_ms < START_MS + 2 * SHARD_RECORD_MS + SHARD_SILENT_MS; link_tick(&link)) {
         ack.beat_ms = link.now_ms;
         ack.partial_bytes += 1000;
         link_ack(&link, &ack);
     }
     assert_false(link_is_in_sync(&link));
+}
+
+static void writes_wait_for_one_large_record_only_for_a_limited_time(void **state)
+{
+    struct link link;
+    struct shard_peer ack = *ACK(OTHER, FIRST_INDEX, 0);
+    (void)state;
+    link_init(&link);
+    for (; link.now_ms < START_MS + 2 * SHARD_RECORD_MS; link_tick(&link)) {
+        assert_int_equal(link_is_in_sync(&link), link.now_ms <= START_MS + SHARD_RECORD_MS);
+        assert_int_equal(link.shard.committed,
+                         link_is_in_sync(&link) ? (ack.partial_bytes ? FIRST_INDEX : 0) : FIRST_INDEX + 1);
+        ack.beat_ms = link.now_ms;
+        ack.partial_bytes += 1000;
+        link_ack(&link, &ack);
+    }
+    link_run(&link, 0, SHARD_TICK_MS);
+    assert_true(link_is_in_sync(&link));
 }
 
 static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state)
@@ -590,6 +609,8 @@ static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state
     start_replica(&shard, SHARD_LEASE_MS, SHARD_LEASE_MS);
     assert_int_equal(shard_extend_promise(&shard, START_MS), 0);
     assert_true(shard_heeds(&shard, 1, 50000, START_MS, &todo));
+    assert_in_range(shard_extend_promise(&shard, START_MS + 900), 50790, 50800);
+    assert_true(shard_heeds(&shard, 1, 50060, START_MS + 900, &todo)); /* this heartbeat has waited in the socket */
     assert_in_range(shard_extend_promise(&shard, START_MS + 900), 50790, 50800);
     assert_false(shard_promise(&shard, 2, START_MS + 900 + SHARD_LEASE_MS, &todo));
     assert_true(shard_promise(&shard, 2, START_MS + 2000, &todo));
@@ -604,7 +625,7 @@ static void a_primary_does_not_count_its_own_stall_against_members(void **state)
     link_init(&link);
     link_run(&link, 0, 600);
     link.now_ms += 1000;
-    shard_busy(&link.shard, link.now_ms);
+    assert_int_equal(shard_busy(&link.shard, link.now_ms), link.now_ms);
     assert_false(shard_may_read(&link.shard, link.now_ms));
     assert_false(shard_promise(&link.shard, 2, link.now_ms, &todo));
     link_tick(&link);
@@ -644,6 +665,7 @@ int main(void)
         cmocka_unit_test(the_lease_is_no_longer_than_the_members_promise),
         cmocka_unit_test(a_promise_outlasts_a_restart_with_a_shorter_lease),
         cmocka_unit_test(new_bytes_of_a_large_record_are_progress),
+        cmocka_unit_test(writes_wait_for_one_large_record_only_for_a_limited_time),
         cmocka_unit_test(a_busy_replica_extends_its_promise_by_the_slowest_clock),
         cmocka_unit_test(a_primary_does_not_count_its_own_stall_against_members),
     };

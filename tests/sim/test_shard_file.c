@@ -16,6 +16,18 @@ static struct shard_file some_file(uint64_t promised)
     return file;
 }
 
+static void the_promised_lease_is_saved(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct shard_file file = some_file(0), found;
+    file.promised_lease_ms = 2000;
+    assert_int_equal(shard_file_save(disk, &file), 0);
+    assert_int_equal(shard_file_load(disk, &found), 0);
+    assert_int_equal(found.promised_lease_ms, 2000);
+    disk_free(disk);
+}
+
 static void what_was_saved_is_there_after_every_power_loss(void **state)
 {
     (void)state;
@@ -97,6 +109,7 @@ static void damage_is_refused_and_one_half_is_enough(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_promised_lease_is_saved),
         cmocka_unit_test(what_was_saved_is_there_after_every_power_loss),
         cmocka_unit_test(a_first_save_that_is_broken_off_leaves_nothing),
         cmocka_unit_test(a_full_disk_has_room_for_the_next_one),

@@ -38,12 +38,12 @@ static struct roster some_roster(void)
 static void who_joins_says_what_it_has(void **state)
 {
     (void)state;
-    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5}, to;
+    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true}, to;
     struct buf buf = {0};
     assert_int_equal(joining_encode(&buf, &from), 0);
     assert_int_equal(joining_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
-    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 1);
+    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 2);
 }
 
 static void a_welcome_has_the_roster(void **state)
@@ -63,8 +63,8 @@ static void a_welcome_has_the_roster(void **state)
 static void records_and_acknowledgements_come_back(void **state)
 {
     (void)state;
-    struct fed fed = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of("")}, fed_to;
-    struct ack ack = {1, 2, 3, 4, 5, 6}, ack_to;
+    struct fed fed = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0}, fed_to;
+    struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8}, ack_to;
     struct buf buf = {0};
     assert_int_equal(fed_encode(&buf, &fed), 0);
     assert_int_equal(fed_decode(buf_bytes(&buf), &fed_to), 0);
@@ -76,7 +76,27 @@ static void records_and_acknowledgements_come_back(void **state)
     assert_int_equal(ack_encode(&buf, &ack), 0);
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
     assert_memory_equal(&ack_to, &ack, sizeof ack);
-    ASSERT_ONLY_WHOLE(ack_decode, buf, ack_to, 0);
+    ASSERT_ONLY_WHOLE(ack_decode, buf, ack_to, 2);
+}
+
+static void a_part_of_a_record_comes_back(void **state)
+{
+    (void)state;
+    struct fed fed = {.part = bytes_of("part"), .part_offset = 100000}, to;
+    struct buf buf = {0};
+    assert_int_equal(fed_encode(&buf, &fed), 0);
+    assert_int_equal(fed_decode(buf_bytes(&buf), &to), 0);
+    assert_true(bytes_equal(to.part, fed.part) && to.part_offset == fed.part_offset);
+    ASSERT_ONLY_WHOLE(fed_decode, buf, to, 1);
+}
+
+static void an_older_replica_promises_the_default_lease(void **state)
+{
+    (void)state;
+    const char older[] = {1, 1, 2, 3, 4, 5, 6};
+    struct ack ack;
+    assert_int_equal(ack_decode(bytes_make(older, sizeof older), &ack), 0);
+    assert_int_equal(ack.lease_ms, 300);
 }
 
 static void questions_and_standings_come_back(void **state)
@@ -153,6 +173,8 @@ int main(void)
         cmocka_unit_test(who_joins_says_what_it_has),
         cmocka_unit_test(a_welcome_has_the_roster),
         cmocka_unit_test(records_and_acknowledgements_come_back),
+        cmocka_unit_test(a_part_of_a_record_comes_back),
+        cmocka_unit_test(an_older_replica_promises_the_default_lease),
         cmocka_unit_test(questions_and_standings_come_back),
         cmocka_unit_test(a_roster_that_cannot_be_is_refused),
         cmocka_unit_test(addresses_go_with_their_members),
