@@ -162,7 +162,7 @@ static void append_forged_marks(struct disk *disk, struct aof *aof, uint64_t fir
     buf_close(&record);
 }
 
-/* Recovers a copy of the disk in which `bytes` bytes of a segment are lost, from `offset` on (negative: from its end). */
+/* Recovers a copy of the disk in which a segment has lost `bytes` bytes at `offset` (negative: from its end). */
 static int recover_with_hole(struct disk *disk, uint64_t first_index, int offset, size_t bytes, uint64_t *ret_index)
 {
     struct disk *copy = disk_sim_clone(disk);
