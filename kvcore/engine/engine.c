@@ -156,6 +156,8 @@ static int admit(struct store_backing *backing, const struct store_need *need, s
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
     if (rc == 0 && engine->has_journal)
         rc = journal_room(&engine->journal, need->record_bytes, need->shrinks, reply);
+    if (rc == 0 && engine->has_journal)
+        recorder_expect(&engine->journal.recorder, need->record_bytes);
     engine->refusals += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
     return rc;
 }

@@ -11,13 +11,30 @@ static void on_turn(uv_idle_t *turn);
 
 /* --- records --------------------------------------------------------------------------------------------------- */
 
-static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
+static struct journal *journal_of(struct recorder *recorder)
 {
-    struct journal *journal = (struct journal *)((char *)recorder - offsetof(struct journal, recorder));
-    aof_append(journal->aof, index, record);
+    return (struct journal *)((char *)recorder - offsetof(struct journal, recorder));
+}
+
+static void count_record(struct journal *journal, struct bytes record)
+{
     journal->bytes += record.len;
     if (!uv_is_active((uv_handle_t *)&journal->turn))
         uv_idle_start(&journal->turn, on_turn);
+}
+
+static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
+{
+    aof_append(journal_of(recorder)->aof, index, record);
+    count_record(journal_of(recorder), record);
+}
+
+static bool on_gap_record(struct recorder *recorder, uint64_t index, struct bytes record, const struct record_gap *gap)
+{
+    if (aof_append_direct(journal_of(recorder)->aof, index, record, gap) < 0)
+        return false;
+    count_record(journal_of(recorder), record);
+    return true;
 }
 
 /* --- failure --------------------------------------------------------------------------------------------------- */
@@ -335,6 +352,7 @@ void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store,
     uv_timer_start(&journal->timer, on_timer, JOURNAL_SYNC_PERIOD_MS, JOURNAL_SYNC_PERIOD_MS);
     journal->timer.data = journal->work.data = journal;
     recorder_open(&journal->recorder, store, epoch, on_record);
+    journal->recorder.on_gap_record = on_gap_record;
 }
 
 static void on_handle_closed(uv_handle_t *handle)

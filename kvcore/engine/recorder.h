@@ -7,6 +7,7 @@
 #ifndef KV_ENGINE_RECORDER_H
 #define KV_ENGINE_RECORDER_H
 
+#include "kvcore/log/record.h"
 #include "kvcore/store/store.h"
 
 struct recorder {
@@ -15,10 +16,14 @@ struct recorder {
     bool quiet;     /* the changes come from records, and are not recorded again */
     /* Receives the whole record of this index, borrowed for the call. Empty: there was no memory for the record. */
     void (*on_record)(struct recorder *recorder, uint64_t index, struct bytes record);
+    /* Optional. Is offered a record whose large value was not copied. If it returns false, the gap is filled and the
+     * record goes to on_record. */
+    bool (*on_gap_record)(struct recorder *recorder, uint64_t index, struct bytes record, const struct record_gap *gap);
     /* The fields below are private. */
     struct store_sink sink;
     struct buf record; /* the present record */
     struct buf event;  /* a session's event, for the present record */
+    struct record_gap gap;
     bool recording;
     bool lost; /* there was no memory for a part of the present record */
 };
@@ -26,7 +31,9 @@ struct recorder {
 /* Becomes a sink of the store and records all changes from now on. Allocates nothing. */
 void recorder_open(struct recorder *recorder, struct store *store, uint64_t epoch,
                    void (*on_record)(struct recorder *recorder, uint64_t index, struct bytes record));
-/* Ends that. */
+/* The next record may be this long. A large buffer is allocated at once, so that it is not copied as it grows. */
+void recorder_expect(struct recorder *recorder, uint64_t bytes);
+/* Stops recording. */
 void recorder_close(struct recorder *recorder);
 
 #endif

@@ -241,11 +241,23 @@ void aof_give_back(struct aof *aof, uint64_t kept_bytes)
     atomic_store(&aof->room_end, rc < 0 ? end : end + kept_bytes);
 }
 
-/* Writes at the end of the current segment. */
-static int write_bytes(struct aof *aof, struct bytes bytes)
+static int write_around_gap(struct disk_file *file, uint64_t offset, struct bytes bytes, const struct record_gap *gap)
+{
+    size_t gap_end = gap->offset + gap->value.len;
+    int rc = disk_write(file, offset, bytes.data, gap->offset);
+    if (rc == 0)
+        rc = disk_write(file, offset + gap->offset, gap->value.data, gap->value.len);
+    return rc < 0 || gap_end == bytes.len
+               ? rc
+               : disk_write(file, offset + gap_end, bytes.data + gap_end, bytes.len - gap_end);
+}
+
+/* Writes at the end of the current segment. `gap` may be NULL. */
+static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_gap *gap)
 {
     uint64_t end = atomic_load(&aof->end);
-    int rc = disk_write(aof->current->file, end, bytes.data, bytes.len);
+    int rc = gap ? write_around_gap(aof->current->file, end, bytes, gap)
+                 : disk_write(aof->current->file, end, bytes.data, bytes.len);
     aof->stuck = is_no_room(rc) ? rc : 0;
     if (rc < 0)
         return is_no_room(rc) ? rc : aof_set_broken(aof, rc);
@@ -298,7 +310,7 @@ int aof_write_pending(struct aof *aof)
     }
     if (aof->pending.len == from)
         return 0;
-    int rc = write_bytes(aof, bytes_make(aof->pending.data + from, aof->pending.len - from));
+    int rc = write_bytes(aof, bytes_make(aof->pending.data + from, aof->pending.len - from), NULL);
     if (is_no_room(rc) && aof->pending.len == MARK_BYTES) { /* only a mark was pending, and it can wait */
         aof->stuck = 0;
         return 0;
@@ -321,14 +333,14 @@ int aof_write(struct aof *aof)
     return rc;
 }
 
-/* Writes a long record without copying it. After an error none of it was taken. */
-static int append_direct(struct aof *aof, uint64_t index, struct bytes record)
+int aof_append_direct(struct aof *aof, uint64_t index, struct bytes record, const struct record_gap *gap)
 {
+    CHECK(index == aof_appended(aof) + 1);
     int rc = aof_write(aof);
     if (rc < 0)
         return rc;
     atomic_store(&aof->appended, index);
-    rc = write_bytes(aof, record);
+    rc = write_bytes(aof, record, gap);
     if (rc < 0)
         atomic_store(&aof->appended, index - 1);
     else
@@ -339,7 +351,7 @@ static int append_direct(struct aof *aof, uint64_t index, struct bytes record)
 int aof_append(struct aof *aof, uint64_t index, struct bytes record)
 {
     CHECK(index == aof_appended(aof) + 1);
-    if (record.len >= DIRECT_BYTES && append_direct(aof, index, record) == 0)
+    if (record.len >= DIRECT_BYTES && aof_append_direct(aof, index, record, NULL) == 0)
         return 0;
     int rc = aof_error(aof);
     if (rc == 0)
@@ -371,7 +383,7 @@ int aof_take(struct aof *aof, const struct log_end *last, struct bytes records)
     if (rc < 0)
         return is_no_room(rc) ? -ENOSPC : rc;
     atomic_store(&aof->appended, last->index);
-    rc = is_direct ? write_bytes(aof, records) : aof_write_pending(aof);
+    rc = is_direct ? write_bytes(aof, records, NULL) : aof_write_pending(aof);
     if (rc == 0 && is_direct)
         note_hint(aof, records);
     if (rc < 0) {

@@ -63,6 +63,10 @@ int aof_room(struct aof *aof, uint64_t bytes);
  * broken log returns its error, and only counts the record's index, so that a snapshot which mends the log must contain
  * it. */
 int aof_append(struct aof *aof, uint64_t index, struct bytes record);
+/* Appends and writes a large record without copying it. `gap` (record.h) may be NULL. After an error nothing was
+ * appended. */
+struct record_gap;
+int aof_append_direct(struct aof *aof, uint64_t index, struct bytes record, const struct record_gap *gap);
 /* Writes whole records by one write(2), with those that are pending. They may begin epochs, in any record. `last`: the
  * last of them. After an error none of these records is in the log: -ENOSPC; -ENOMEM; the error of a broken log. */
 int aof_take(struct aof *aof, const struct log_end *last, struct bytes records);

@@ -18,6 +18,8 @@ enum { FRAME_HEAD_BYTES = 9 };
 
 /* Writes the head of a frame. `seed` is the initial value of the checksum. */
 void frame_seal(char *frame, size_t length, enum frame_kind kind, uint32_t seed);
+/* The same, with a seed of 0, for a frame whose bytes from `offset` on are taken from `gap`. */
+void frame_seal_gap(char *frame, size_t length, enum frame_kind kind, size_t offset, struct bytes gap);
 
 /* Checks the frame at the front of `bytes`. Returns its kind, and its length in *ret_length. -ENODATA: the frame is
  * incomplete; -EBADMSG: not a valid frame. */

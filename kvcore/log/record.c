@@ -73,7 +73,24 @@ int record_add(struct buf *out, size_t start, const struct effect *effect)
     return 0;
 }
 
+int record_add_gap(struct buf *out, size_t start, const struct effect *effect, struct record_gap *ret_gap)
+{
+    struct effect without_value = *effect;
+    without_value.value.data = NULL;
+    int rc = buf_reserve(out, effect->value.len + RECORD_GAP_SLACK_BYTES);
+    if (rc == 0)
+        rc = record_add(out, start, &without_value);
+    if (rc == 0)
+        *ret_gap = (struct record_gap){out->len - start - effect->value.len, effect->value};
+    return rc;
+}
+
 int record_end(struct buf *out, size_t start, struct bytes result)
+{
+    return record_end_gap(out, start, result, &(struct record_gap){0});
+}
+
+int record_end_gap(struct buf *out, size_t start, struct bytes result, const struct record_gap *gap)
 {
     size_t effects_end = out->len;
     int rc = buf_append(out, result.data, result.len);
@@ -83,7 +100,10 @@ int record_end(struct buf *out, size_t start, struct bytes result)
     size_t length = out->len - start;
     CHECK(length <= RECORD_BYTES_MAX);
     put_u32(bytes + AT_EFFECT_BYTES, (uint32_t)(effects_end - start) - get_u32(bytes + AT_EFFECT_BYTES));
-    frame_seal(bytes, length, FRAME_RECORD, 0);
+    if (gap->value.len)
+        frame_seal_gap(bytes, length, FRAME_RECORD, gap->offset, gap->value);
+    else
+        frame_seal(bytes, length, FRAME_RECORD, 0);
     return 0;
 }
 

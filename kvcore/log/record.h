@@ -33,6 +33,14 @@ struct record {
     size_t length; /* of the whole record */
 };
 
+/* A large value that is not copied into its record. Its place in the buffer is left untouched, and so takes no memory. */
+struct record_gap {
+    size_t offset;      /* from the start of the record */
+    struct bytes value; /* borrowed; empty: there is no gap */
+};
+
+enum { RECORD_GAP_SLACK_BYTES = 64 << 10 }; /* reserved after a gap, since growing the buffer would copy the gap */
+
 /* Begins a record at the end of `out`; *ret_start is its offset. -ENOMEM. */
 int record_begin(struct buf *out, const struct record_head *head, size_t *ret_start);
 /* Adds an effect. Version and time are stored only if they differ from the record's index and time. -ENOMEM: the caller
@@ -40,6 +48,10 @@ int record_begin(struct buf *out, const struct record_head *head, size_t *ret_st
 int record_add(struct buf *out, size_t start, const struct effect *effect);
 /* Completes the record with its result, length and checksum. -ENOMEM. */
 int record_end(struct buf *out, size_t start, struct bytes result);
+
+/* The same for a record with one gap. The effect is a CREATE of a file, a SET or a WRITE. */
+int record_add_gap(struct buf *out, size_t start, const struct effect *effect, struct record_gap *ret_gap);
+int record_end_gap(struct buf *out, size_t start, struct bytes result, const struct record_gap *gap);
 
 /* Reads the record at the front of `bytes`. 0; -ENODATA: the record is incomplete; -EBADMSG: the record or its checksum
  * is invalid. Never reads beyond the bytes, whatever they are. */

@@ -278,7 +278,9 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;
         exec.clearance = clearance;
+        store->request_value = request->value;
         run(&exec, level);
+        store->request_value = (struct bytes){0};
         if (exec.has_effects)
             eviction_prepare(store);
     }

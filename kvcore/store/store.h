@@ -163,6 +163,7 @@ struct store {
     uint64_t next_session;
     uint64_t session_count; /* number of sessions of all kinds */
     struct session_list all_sessions;
+    struct bytes request_value; /* of the running request: it stays valid until the sinks' on_end has returned */
     struct store_note note;     /* for the record of the running request; cleared when that ends */
     uint64_t requests;          /* counts all requests so far */
     uint64_t expired;           /* counts nodes removed because they expired */

@@ -81,7 +81,8 @@ static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id
 static char *put_bytes(char *at, struct bytes bytes)
 {
     at = put_varint(at, bytes.len);
-    liveness_copy(at, bytes.data, bytes.len);
+    if (bytes.data)
+        liveness_copy(at, bytes.data, bytes.len);
     return at + bytes.len;
 }
 

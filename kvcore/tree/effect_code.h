@@ -11,7 +11,8 @@ struct effect_base {
     int64_t time_ns;
 };
 
-/* Appends an effect of a valid kind. -ENOMEM: nothing is appended. */
+/* Appends an effect of a valid kind. -ENOMEM: nothing is appended. If value.data is NULL, value.len bytes are left
+ * uninitialized; they are the last ones of a CREATE, SET or WRITE. */
 int effect_encode(struct buf *out, const struct effect_base *base, const struct effect *effect);
 
 /* Reads the effect at bytes[*at] and moves *at behind it. The effect can be passed to tree_apply: everything that

@@ -100,6 +100,31 @@ static void a_record_in_parts_is_logged_only_when_it_is_complete_and_valid(void 
     expect_same();
 }
 
+/* The primary writes such a record in three pieces. If one of them fails, it copies the record and tries again. */
+static void a_large_value_is_logged_from_the_request(void **state)
+{
+    static char value[3 << 20];
+    const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_APPEND};
+    struct store *store = &members_engine(&f, f.primary)->store;
+    struct session session;
+    struct kv_reply reply;
+    (void)state;
+    store_session_begin(store, &session);
+    for (unsigned i = 0; i < sizeof ops / sizeof *ops; i++) {
+        const struct kv_request request = {
+            .op = ops[i], .node = kv_ref_key(bytes_of("large")), .value = bytes_make(value, sizeof value)};
+        memset(value, 'a' + (int)i, sizeof value);
+        node_sim_settle(members_primary(&f));
+        disk_sim_fail(members_primary(&f)->disk, DISK_SIM_WRITE, i == 1 ? 2 : 0, -ENOSPC, false);
+        store_execute(store, &session, &request, &reply);
+        assert_int_equal(reply.error, 0);
+        memset(value, 0, sizeof value);
+        node_sim_turn(members_primary(&f));
+        expect_same();
+    }
+    store_session_end(store, &session);
+}
+
 static void a_full_disk_takes_nothing_until_there_is_room(void **state)
 {
     (void)state;
@@ -228,6 +253,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(records_are_taken_whole_and_in_order, begin, end),
+        cmocka_unit_test_setup_teardown(a_large_value_is_logged_from_the_request, begin, end),
         cmocka_unit_test_setup_teardown(a_record_in_parts_is_logged_only_when_it_is_complete_and_valid, begin, end),
         cmocka_unit_test_setup_teardown(a_full_disk_takes_nothing_until_there_is_room, begin, end),
         cmocka_unit_test_setup_teardown(what_waits_to_be_applied_is_bounded, begin, end),
