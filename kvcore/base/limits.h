@@ -117,6 +117,7 @@
 #define HISTORY_BYTES_DEFAULT       (8ull << 20)
 #define HISTORY_NAMES_MAX           16          /* names of one file for which a change is reported */
 #define HISTORY_GAPS_MAX            16          /* that are remembered; what came before the next is forgotten */
+#define HISTORY_FORMER_IDS_MAX      16          /* earlier ids of a history that `watch` still accepts */
 #define HISTORY_EVENTS_OF_INDEX_MAX 70000       /* events of one request; if there are more, none is reported */
 #define HISTORY_BYTES_OF_INDEX_MAX  (64u << 20) /* bytes of the events of one request; likewise */
 #define WATCH_PREFIXES_MAX          64          /* keys in one watch request */

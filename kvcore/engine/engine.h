@@ -48,6 +48,8 @@ struct engine_loading {
     struct buf epoch;     /* the first record of the epoch that begins with this start; empty: none does */
     bool whole;           /* there is everything that was ever written */
     struct recovery recovery;
+    uint64_t former_origins[HISTORY_FORMER_IDS_MAX]; /* of the tree, replaced by records of the log; the latest first */
+    size_t former_origin_count;
     int placement_rc; /* of reading the snapshot's placement */
     /* For engine_reload: what changes the directory before, and the state that the store had. */
     int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes);

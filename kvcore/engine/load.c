@@ -52,6 +52,13 @@ static void take_notes(struct recovery_target *target, struct bytes notes)
     (void)sessions_decode(&loading->state.sessions, notes);
 }
 
+static void add_former_origin(struct engine_loading *loading, uint64_t origin)
+{
+    memmove(&loading->former_origins[1], &loading->former_origins[0], sizeof loading->former_origins - sizeof origin);
+    loading->former_origins[0] = origin;
+    loading->former_origin_count += loading->former_origin_count < HISTORY_FORMER_IDS_MAX;
+}
+
 static int apply(struct recovery_target *target, struct tree *tree, const struct record *record)
 {
     struct store_state *state = &loading_of(target)->state;
@@ -61,7 +68,11 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
     history_want(&state->history); /* for watchers from before the restart */
-    return apply_record(state, record, NULL);
+    uint64_t origin = tree->origin;
+    int rc = apply_record(state, record, NULL);
+    if (tree->origin != origin)
+        add_former_origin(loading_of(target), origin);
+    return rc;
 }
 
 int loading_open(struct engine_loading *loading, uint64_t history_bytes)
@@ -266,11 +277,25 @@ static void continue_timeline(struct engine *engine)
     anchor_save(engine->disk, anchor);
 }
 
+static uint64_t history_id_at(const struct engine *engine, uint64_t origin)
+{
+    const uint64_t beginning[] = {origin, (uint64_t)engine->store.state.tree->root->btime_ns};
+    return engine->follower.member ? XXH3_64bits(beginning, sizeof beginning) : engine->loading.conf.node_id;
+}
+
 uint64_t engine_history_id(const struct engine *engine)
 {
-    const struct tree *tree = engine->store.state.tree;
-    const uint64_t beginning[] = {tree->origin, (uint64_t)tree->root->btime_ns};
-    return engine->follower.member ? XXH3_64bits(beginning, sizeof beginning) : engine->loading.conf.node_id;
+    return history_id_at(engine, engine->store.state.tree->origin);
+}
+
+/* A slot migration can change the tree's origin, and so the history's id. Watchers may still have a former one. */
+static void continue_history(struct engine *engine)
+{
+    const struct engine_loading *loading = &engine->loading;
+    uint64_t former_ids[HISTORY_FORMER_IDS_MAX] = {0};
+    for (size_t i = 0; i < loading->former_origin_count; i++)
+        former_ids[i] = history_id_at(engine, loading->former_origins[i]);
+    watches_continue(&engine->watches, engine_history_id(engine), former_ids);
 }
 
 bool engine_is_copied(const struct engine *engine)
@@ -310,7 +335,7 @@ static int take_over(struct engine *engine, char *why, size_t why_bytes)
         snprintf(why, why_bytes, "%s", error_text(rc));
         return rc;
     }
-    watches_continue(&engine->watches, engine_history_id(engine));
+    continue_history(engine);
     tell_loaded(engine);
     rc = go_on(engine, why, why_bytes);
     if (rc < 0)

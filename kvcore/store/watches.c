@@ -475,6 +475,14 @@ static int find_since(struct exec *exec, struct question *question)
     return question->takes_marks ? 0 : check_next(exec, question);
 }
 
+static bool is_known_id(const struct watches *watches, uint64_t id)
+{
+    for (size_t i = 0; id && i < HISTORY_FORMER_IDS_MAX; i++)
+        if (id == watches->former_ids[i])
+            return true;
+    return id == watches->id;
+}
+
 int exec_WATCH(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -501,7 +509,7 @@ int exec_WATCH(struct exec *exec)
     if (rc < 0)
         return rc;
     uint64_t named = told_id(request->if_version);
-    if (request->options & KV_OPT_HISTORY && named != watches->id && named != watches->former_id)
+    if (request->options & KV_OPT_HISTORY && !is_known_id(watches, named))
         return kv_reply_fail(
             exec->reply, -ERANGE,
             "watch: the store has begun anew since index %llu, which means something else now; read the "
@@ -532,11 +540,8 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
 
 int watches_open(struct watches *watches, struct store *store, uint64_t history_bytes, uint64_t id)
 {
-    *watches = (struct watches){.store = store,
-                                .id = told_id(id),
-                                .former_id = told_id(id),
-                                .sink = {NULL, on_end, NULL},
-                                .info = {add_info, NULL}};
+    *watches =
+        (struct watches){.store = store, .id = told_id(id), .sink = {NULL, on_end, NULL}, .info = {add_info, NULL}};
     TAILQ_INIT(&watches->waiting);
     int rc = history_init(&watches->store->state.history, history_bytes);
     if (rc < 0)
@@ -551,14 +556,20 @@ int watches_open(struct watches *watches, struct store *store, uint64_t history_
 
 void watches_close(struct watches *watches) { CHECK(watches->count == 0); }
 
-void watches_continue(struct watches *watches, uint64_t id) { watches->id = watches->former_id = told_id(id); }
+void watches_continue(struct watches *watches, uint64_t id, const uint64_t former_ids[HISTORY_FORMER_IDS_MAX])
+{
+    watches->id = told_id(id);
+    for (size_t i = 0; i < HISTORY_FORMER_IDS_MAX; i++)
+        watches->former_ids[i] = told_id(former_ids[i]);
+}
 
 void watches_rename(struct watches *watches, uint64_t id)
 {
     if (told_id(id) == watches->id)
         return;
     watches_go_on(watches);
-    watches->former_id = watches->id;
+    memmove(&watches->former_ids[1], &watches->former_ids[0], sizeof watches->former_ids - sizeof watches->id);
+    watches->former_ids[0] = watches->id;
     watches->id = told_id(id);
 }
 

@@ -28,7 +28,7 @@ LIST_HEAD(spots, spot);
 struct watches {
     struct store *store;
     uint64_t id; /* the history's id, which is another one after a restart from which indexes may mean something else */
-    uint64_t former_id; /* of the same history, before watches_rename */
+    uint64_t former_ids[HISTORY_FORMER_IDS_MAX]; /* of the same history, before watches_rename; the latest first */
     TAILQ_HEAD(, watch) waiting;
     struct spots spots[WATCH_SPOTS]; /* the watched keys, by hash */
     uint64_t count;
@@ -45,9 +45,9 @@ int watches_open(struct watches *watches, struct store *store, uint64_t history_
 /* No request may be waiting. Accepts a zeroed struct. */
 void watches_close(struct watches *watches);
 
-/* Continues the history from before a restart, which had this id. */
-void watches_continue(struct watches *watches, uint64_t id);
-/* The history has this id from now on. All who wait are answered, and so learn it; the former one is still accepted. */
+/* Continues the history from before a restart, which had this id, and earlier those in `former_ids` (0: none). */
+void watches_continue(struct watches *watches, uint64_t id, const uint64_t former_ids[HISTORY_FORMER_IDS_MAX]);
+/* The history has this id from now on. All who wait are answered, and so learn it; former ones are still accepted. */
 void watches_rename(struct watches *watches, uint64_t id);
 /* Answers the waiting requests of a session whose rights have changed. */
 void watches_wake_session(struct session *session);

@@ -166,6 +166,23 @@ begin_watching() {
     wait_until has_events "$T/late" key "${expected}remove "
 }
 
+@test "a cursor stays valid when a shard that has received its first keys restarts" {
+    is_long
+    local since shard key name
+    start_cluster 4 1
+    # An empty shard adopts the origin of a source that was started later, which changes the id of its history.
+    key=$(key_of 4)
+    kv set "$key" 0
+    since=$(kv watch --index)
+    for shard in 3 2 1; do move_key "$key" $shard; done
+    for shard in 1 2 3; do
+        kill_shard $shard
+        for name in "n${shard}a" "n${shard}b"; do start_node "$name"; done
+    done
+    wait_until kv set "$key" 1
+    kv watch --since "$since" --count 1 --timeout 20s | grep -q " change $key\$"
+}
+
 @test "a thin client watches through any proxy, and leaves no requests at quiet shards" {
     start_two
     start_proxy p "$KV_STORE"
