@@ -22,6 +22,7 @@ struct identity {
     uint64_t node;  /* the id of its data directory; 0: it does not tell */
     uint64_t epoch; /* the shard's, as the node knows it; 0: it does not tell */
     bool is_proxy;
+    bool lacks_lease;     /* it is a primary that cannot serve now, and may have been replaced */
     uint64_t cluster;     /* the id of its cluster; 0: it is in none */
     uint64_t map_version; /* in a cluster: of the node's slot map */
     uint32_t number;      /* in a cluster: its shard's */

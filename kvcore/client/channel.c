@@ -426,6 +426,12 @@ static bool awaits(const struct uplink *uplink)
     return channel->table.sent_count > 0 || minds_locks(channel);
 }
 
+static struct in_flight in_flight(const struct uplink *uplink)
+{
+    const struct channel *channel = uplink->owner;
+    return pending_in_flight(&channel->table);
+}
+
 static const char *refusal_of(const struct uplink *uplink, const struct identity *willing)
 {
     const struct channel *channel = uplink->owner;
@@ -523,6 +529,8 @@ static const struct backend_ops backend_ops = {
 void channel_set_root(struct channel *channel, uint64_t id) { channel->root = id; }
 
 struct backend *channel_backend(struct channel *channel) { return &channel->backend; }
+
+const struct uplink *channel_uplink(const struct channel *channel) { return &channel->uplink; }
 
 bool channel_lacks_primary(const struct channel *channel) { return uplink_lacks_primary(&channel->uplink); }
 
@@ -634,6 +642,7 @@ static const struct uplink_events uplink_events = {.on_up = on_up,
                                                    .on_down = on_down,
                                                    .on_message = on_message,
                                                    .awaits = awaits,
+                                                   .in_flight = in_flight,
                                                    .refusal = refusal_of,
                                                    .on_identity = on_identity,
                                                    .on_closed = on_uplink_closed};

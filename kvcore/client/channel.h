@@ -9,6 +9,7 @@
 #include "kvcore/client/router.h"
 
 struct channel;
+struct uplink;
 
 struct channel_options {
     struct client_options client; /* its `user` goes to the callbacks below, too; on_map is not used */
@@ -44,6 +45,8 @@ void channel_check_lease(struct channel *channel);
 bool channel_node(const struct channel *channel, struct address_node *ret_node);
 bool channel_lacks_primary(const struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
+
+const struct uplink *channel_uplink(const struct channel *channel);
 
 /* Does the node at the other end grant leases? A proxy and a replica do not. */
 bool channel_has_leases(const struct channel *channel);

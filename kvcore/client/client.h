@@ -163,6 +163,9 @@ bool client_node(const struct client *client, struct address_node *ret_node);
 /* Do replicas answer, while their primary is out of reach or silent? */
 bool client_lacks_primary(const struct client *client);
 
+/* Returns whether a large message is moving on one of the client's connections. */
+bool client_is_transferring(const struct client *client);
+
 /* Makes this directory the client's root: from now on the client sees only what is below it (root.h). Call it before
  * any other request that names a node by id. */
 void client_set_root(struct client *client, uint64_t id);

@@ -102,6 +102,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .node = number_of(&reply, "node", UINT64_MAX),
             .epoch = number_of(&reply, "epoch", UINT64_MAX),
             .is_proxy = bytes_equal(text_of(&reply, "server"), bytes_of("kvproxy")),
+            .lacks_lease = number_of(&reply, "no_lease", 1) || waits.len,
             .cluster = number_of(&reply, "cluster", UINT64_MAX),
             .map_version = number_of(&reply, "map", UINT64_MAX),
             .number = (uint32_t)number_of(&reply, "number", SHARD_NUMBER_MAX),

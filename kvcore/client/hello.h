@@ -9,7 +9,7 @@
 #include "kvcore/rpc/message.h"
 
 /* Message ids of the uplink's own requests. No request of the client has one below 65536 (pending.h). */
-enum { HELLO_ID, PING_ID };
+enum { HELLO_ID, PING_ID = HEARTBEAT_ID };
 
 struct hello {
     const char *name;          /* NULL: none */

@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
 #include "kvcore/client/root.h"
+#include "kvcore/client/uplink.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -262,6 +263,15 @@ static int member_new(struct client *client, const struct address *address, stru
     TAILQ_INSERT_TAIL(&client->members, member, list);
     *ret_member = member;
     return 0;
+}
+
+bool client_is_transferring(const struct client *client)
+{
+    const struct member *member;
+    TAILQ_FOREACH(member, &client->members, list)
+        if (uplink_is_transferring(channel_uplink(member->channel)))
+            return true;
+    return false;
 }
 
 int members_seed(struct client *client)

@@ -173,6 +173,19 @@ void pending_resend(struct pending_table *table, struct pending *pending, int64_
         deadline_put(table, pending, deadline_ms);
 }
 
+struct in_flight pending_in_flight(const struct pending_table *table)
+{
+    struct in_flight in_flight = {0};
+    const struct pending *pending;
+    TAILQ_FOREACH(pending, &table->sent, queue) {
+        if (!pending->call || pending->ending)
+            continue;
+        in_flight.bytes += pending->frame.len;
+        in_flight.has_unrepeatable |= !pending_may_resend(table, pending);
+    }
+    return in_flight;
+}
+
 /* Frees the slot when no answer is expected and no call is waiting to be told. */
 static void release_if_done(struct pending_table *table, struct pending *pending)
 {

@@ -23,6 +23,7 @@
 #define KV_CLIENT_PENDING_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/client/stall.h"
 #include "kvcore/rpc/backend.h"
 
 #include <sys/queue.h>
@@ -89,6 +90,9 @@ void pending_resend(struct pending_table *table, struct pending *pending, int64_
 
 /* May a request that was sent be sent again? */
 bool pending_may_resend(const struct pending_table *table, const struct pending *pending);
+
+/* Summarizes the sent requests whose callers still wait. */
+struct in_flight pending_in_flight(const struct pending_table *table);
 
 /* The answer has come: removes the request. Returns its call, or NULL if the caller had given up. */
 struct kv_call *pending_take_answered(struct pending_table *table, struct pending *pending);

@@ -14,6 +14,7 @@ enum {
     FALLBACK_MS = 250, /* and so long for a member of a shard before it takes a node outside */
     SILENT_MS = 250,   /* after this silence a node of a shard gets a ping, and after as much again others are asked */
     SILENT_WATCHED_MS = 100, /* the same where sentinels may replace it soon */
+    LEASE_POLL_MS = 500,     /* interval of `hello` to a primary, whose reply says whether it holds its lease */
 };
 
 static int64_t silent_ms(const struct uplink *uplink)
@@ -21,8 +22,16 @@ static int64_t silent_ms(const struct uplink *uplink)
     return uplink->address.by_sentinels ? SILENT_WATCHED_MS : SILENT_MS;
 }
 
+/* A client with leases needs no poll: it sends heartbeats all the time, and these wait for the primary's lease. */
+static int64_t members_interval_ms(const struct uplink *uplink)
+{
+    bool polls_lease = uplink->served.in_shard && !uplink->served.is_replica && !uplink->lease_ms;
+    return polls_lease || uplink->served.lacks_lease ? LEASE_POLL_MS : CLIENT_MEMBERS_MS;
+}
+
 static void on_timer(uv_timer_t *timer);
 static void timer_set(struct uplink *uplink);
+static void check_lease(struct uplink *uplink);
 
 void uplink_closed(struct uplink *uplink)
 {
@@ -133,7 +142,6 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->served = welcome->identity;
     uplink->failures = uplink->pings = 0;
     uplink->asks_members = false;
-    uplink->members_ms = uplink->up_ms + CLIENT_MEMBERS_MS;
     uplink->hello_sent_ms = line->hello_sent_ms;
     uplink->lease_ms = line->hello.wants_lease ? welcome->lease_ms : 0;
     uplink->session = line->hello.wants_session ? welcome->session : 0;
@@ -142,8 +150,11 @@ static void serve(struct uplink *uplink, struct line *line)
     uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
     uplink->takes_traverse = welcome->takes_traverse;
     uplink->has_fencing = welcome->has_fencing;
+    uplink->members_ms = uplink->up_ms + members_interval_ms(uplink);
+    uplink->doubted = false;
     if (uplink_stands_by(uplink))
         uplink_expect(uplink);
+    check_lease(uplink);
     uplink->events->on_up(uplink);
 }
 
@@ -154,6 +165,7 @@ static void choose(struct uplink *uplink, struct line *chosen)
     uplink->chosen = chosen;
     attempts_stop(uplink, chosen);
     if (uplink->up) {
+        uplink->stall.replacements++;
         snprintf(uplink->why, sizeof uplink->why, "it is silent, and another node is the primary now");
         let_down(uplink, -ETIMEDOUT);
     }
@@ -211,6 +223,26 @@ static const char *refusal_of(const struct line *line)
     return why ? why : owner_refusal(line->uplink, &line->welcome.identity);
 }
 
+/* A deposed primary may still call itself one. Without both epochs the node that answers is believed. */
+static bool succeeds(const struct identity *other, const struct identity *chosen)
+{
+    return !other->is_replica && other->node != chosen->node && (!other->epoch || other->epoch > chosen->epoch);
+}
+
+/* May this willing node replace the connection that is up? */
+static bool may_replace(const struct line *line)
+{
+    const struct uplink *uplink = line->uplink;
+    const struct identity *willing = &line->welcome.identity, *served = &uplink->served;
+    if (succeeds(willing, served))
+        return true;
+    if (willing->lacks_lease || (!willing->is_replica && willing->epoch && willing->epoch < served->epoch))
+        return false;
+    struct in_flight in_flight = uplink->events->in_flight ? uplink->events->in_flight(uplink) : (struct in_flight){0};
+    return uplink->pinged && !uplink->heard && !conn_is_transferring(&uplink->up->conn) &&
+           stall_allows_reconnect(&uplink->stall, &in_flight, uplink_now_ms(uplink));
+}
+
 /* Ends the attempts at willing nodes that have another store. That may turn out only by another node's answer. */
 static void refuse_strangers(struct uplink *uplink)
 {
@@ -219,6 +251,8 @@ static void refuse_strangers(struct uplink *uplink)
         next = TAILQ_NEXT(line, list);
         if (why)
             attempt_fail(line, -EXDEV, false, why);
+        else if (line->state == LINE_WILLING && uplink->up && !may_replace(line))
+            attempt_fail(line, KV_MOVED, false, "it is not a newer primary");
     }
 }
 
@@ -227,6 +261,9 @@ static int64_t patience_ms(const struct line *line)
 {
     if (affinity_of(line) == AFFINITY_FALLBACK && !line->welcome.identity.is_proxy && !line->uplink->tunnel)
         return FALLBACK_MS;
+    if (line->welcome.identity.lacks_lease &&
+        !(line->uplink->served.epoch && line->welcome.identity.epoch > line->uplink->served.epoch))
+        return SETTLE_MS;
     return line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER) ? 0 : SETTLE_MS;
 }
 
@@ -245,12 +282,6 @@ static void pick(struct uplink *uplink)
         choose(uplink, best);
     else if (!uplink->settle_ms)
         uplink->settle_ms = uplink_now_ms(uplink) + patience_ms(best);
-}
-
-/* A deposed primary may still call itself one. Without both epochs the node that answers is believed. */
-static bool succeeds(const struct identity *other, const struct identity *chosen)
-{
-    return !other->is_replica && other->node != chosen->node && (!other->epoch || other->epoch > chosen->epoch);
 }
 
 /* Gives the chosen node up if another one has become the primary while it is silent. */
@@ -288,7 +319,7 @@ static void report(struct uplink *uplink)
 static void ask_members(struct uplink *uplink)
 {
     const struct hello hello = {.from_replica = uplink->up->hello.from_replica};
-    uplink->members_ms = uplink_now_ms(uplink) + CLIENT_MEMBERS_MS;
+    uplink->members_ms = uplink_now_ms(uplink) + members_interval_ms(uplink);
     if (uplink->asks_members || hello_encode(&uplink->up->conn.out, &hello) < 0)
         return;
     uplink->asks_members = true;
@@ -318,6 +349,7 @@ void uplink_expect(struct uplink *uplink)
     uplink->expects = true;
     if (begins_watch) {
         uplink->heard = uplink->pinged = uplink->doubted = false;
+        uplink->stall.progress_ms = uplink_now_ms(uplink);
         uplink->watch_ms = uplink_now_ms(uplink) + silent_ms(uplink);
     }
     timer_set(uplink);
@@ -335,8 +367,11 @@ static void ping(struct uplink *uplink)
 /* The peer answers again: the other nodes are left alone. */
 static void trust(struct uplink *uplink)
 {
+    uplink->pinged = false;
+    if (uplink->served.lacks_lease)
+        return;
     attempts_stop(uplink, NULL);
-    uplink->pinged = uplink->doubted = false;
+    uplink->doubted = false;
 }
 
 static void doubt(struct uplink *uplink)
@@ -351,12 +386,32 @@ static void doubt(struct uplink *uplink)
             node->due_ms = uplink_now_ms(uplink);
 }
 
+/* While the primary lacks its lease, the other members are polled too: one of them may have replaced it. */
+static void check_lease(struct uplink *uplink)
+{
+    if (!uplink->served.lacks_lease || uplink->serves == UPLINK_ANYBODY || !uplink->in_shard)
+        return;
+    uplink_expect(uplink);
+    if (uplink->doubted)
+        return;
+    uplink->members_ms = uplink_now_ms(uplink) + LEASE_POLL_MS;
+    doubt(uplink);
+    timer_set(uplink);
+}
+
+static bool awaits(const struct uplink *uplink)
+{
+    return (uplink->up && uplink->served.lacks_lease) || uplink->events->awaits(uplink);
+}
+
 static void watch(struct uplink *uplink)
 {
     bool heard = uplink->heard;
     uplink->heard = false;
+    if (heard || conn_is_transferring(&uplink->up->conn))
+        uplink->stall.progress_ms = uplink_now_ms(uplink);
     int64_t wait_ms = heard && uplink->pinged ? SILENT_MS : silent_ms(uplink); /* a long wait costs few pings */
-    uplink->watch_ms = uplink_stands_by(uplink) || uplink->events->awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
+    uplink->watch_ms = uplink_stands_by(uplink) || awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
     if (!heard && uplink->watch_ms && !uplink->pinged)
         ping(uplink);
     else if (!heard && uplink->watch_ms && !uplink->doubted)
@@ -423,7 +478,7 @@ static void on_timer(uv_timer_t *timer)
     }
     if (uplink->watch_ms && uplink->watch_ms <= uplink_now_ms(uplink))
         watch(uplink);
-    uplink->expects = uplink->expects && uplink->events->awaits(uplink);
+    uplink->expects = uplink->expects && awaits(uplink);
     if (uplink->expects)
         uplink_refresh(uplink);
     uplink_settle(uplink);
@@ -517,6 +572,7 @@ static void on_members(struct uplink *uplink, const struct message *message)
         attempts_stop(uplink, NULL);
     if (uplink->expects && uplink->events->awaits(uplink))
         uplink_expect(uplink); /* in a shard the node must not be silent for long */
+    check_lease(uplink);
     if (uplink->events->on_identity)
         uplink->events->on_identity(uplink);
 }
@@ -616,6 +672,11 @@ bool uplink_node(const struct uplink *uplink, struct address_node *ret_node)
         return false;
     *ret_node = uplink->up->node->at;
     return true;
+}
+
+bool uplink_is_transferring(const struct uplink *uplink)
+{
+    return uplink->up && conn_is_transferring(&uplink->up->conn);
 }
 
 void uplink_break(struct uplink *uplink, int code, const char *format, ...)

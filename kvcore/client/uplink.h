@@ -41,6 +41,12 @@
  * it is idle, and lets no node rest for more than STAND_BY_MS. Rejected: a waiting request at each replica, which saves
  * the pings but takes a connection to every member.
  *
+ * DEPOSED PRIMARIES. A primary that is cut off from its shard still reaches its clients, and does not know that it has
+ * been replaced. Without its lease it holds back the replies to heartbeats, so it appears silent. Other replies, such
+ * as errors, could hide that; so an active client also repeats `hello` each LEASE_POLL_MS, whose reply reports a missing
+ * lease. The client then polls the other members, and closes the connection only for a primary of a later epoch. A short
+ * gap in the lease therefore fails no request. For another connection to the same node, see stall.h.
+ *
  * TUNNELS. The given nodes may be proxies, which lead the connection to one shard's primary. The addresses that this
  * names are not used then, since they may be out of reach. If the connection is silent, a second one is made to the
  * same address: behind it there may be a balancer, and more proxies.
@@ -53,6 +59,7 @@
 
 #include "kvcore/client/affinity.h"
 #include "kvcore/client/nodes.h"
+#include "kvcore/client/stall.h"
 #include "kvcore/rpc/conn.h"
 
 struct uplink;
@@ -71,6 +78,8 @@ struct uplink_events {
     void (*on_down)(struct uplink *uplink, int code, bool was_up, bool refused);
     /* Are requests without an answer? */
     bool (*awaits)(const struct uplink *uplink);
+    /* Describes those requests. May be NULL. */
+    struct in_flight (*in_flight)(const struct uplink *uplink);
     /* Why this willing node must not serve us; NULL: it may. Asked again when the node that serves us says who it is.
      * May be NULL. */
     const char *(*refusal)(const struct uplink *uplink, const struct identity *willing);
@@ -133,6 +142,7 @@ struct uplink {
     bool asks_members;        /* ... which has no answer yet */
     bool asks_again;          /* ... and is to be asked again when it has one */
     bool expects;             /* a request may still wait at members_ms, so the timer fires then */
+    struct stall stall;
     bool in_shard;
     bool was_up;
     bool closing;
@@ -159,7 +169,14 @@ static inline bool uplink_lacks_primary(const struct uplink *uplink)
 }
 
 /* The peer has answered a request: the next wait between attempts is short again. */
-static inline void uplink_proved(struct uplink *uplink) { uplink->proved = true; }
+static inline void uplink_proved(struct uplink *uplink)
+{
+    uplink->proved = true;
+    uplink->stall.replacements = 0;
+}
+
+/* Returns whether a large message is moving on the connection, in either direction. */
+bool uplink_is_transferring(const struct uplink *uplink);
 
 /* Requests are without an answer: the peer must not be silent for long. Cheap to call often. */
 void uplink_expect(struct uplink *uplink);

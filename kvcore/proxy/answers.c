@@ -76,6 +76,12 @@ static void give_fields(struct asker asker, const struct kv_request *request)
     buf_close(&text);
 }
 
+void answers_pong(struct asker asker)
+{
+    const struct bytes pong = bytes_of("pong");
+    guest_answer(asker, &(struct kv_reply){.kind = KV_REPLY_TEXT, .pieces = &pong, .count = 1, .bytes = pong.len});
+}
+
 void answers_give(struct asker asker, const struct kv_request *request)
 {
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */

@@ -152,12 +152,23 @@ static void take_for_session(struct asker asker, const struct message *message, 
     forward_begin(asker, &message->request);
 }
 
+/* A forwarded heartbeat would be queued after a large value on a slow link to the store. Its client would take the proxy
+ * for dead, and start the transfer again at another one. */
+static bool is_heartbeat_in_transfer(struct asker asker, const struct kv_request *request)
+{
+    const struct client *client =
+        request->op == KV_OP_PING && asker.id == HEARTBEAT_ID ? guest_client(asker.guest) : NULL;
+    return client && client_is_transferring(client);
+}
+
 static void take(struct asker asker, const struct message *message)
 {
     const struct kv_request *request = &message->request;
     enum triage triage = triage_of(request);
     if (request->op == KV_OP_HELLO)
         take_hello(asker, message);
+    else if (is_heartbeat_in_transfer(asker, request))
+        answers_pong(asker);
     else if (triage == TRIAGE_PASS)
         forward_begin(asker, request);
     else if (triage == TRIAGE_HERE)

@@ -104,6 +104,9 @@ bool answers_admit(struct asker asker, const struct kv_request *hello);
 /* Answers a request of TRIAGE_HERE. */
 void answers_give(struct asker asker, const struct kv_request *request);
 
+/* Replies to a ping without forwarding it. */
+void answers_pong(struct asker asker);
+
 /* --- pools.c --- */
 
 /* The pool of a user who has logged in with this password. NULL: out of memory. */

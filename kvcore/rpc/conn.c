@@ -10,6 +10,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 enum { SPARE_BYTES_MAX = 2 << 20 }; /* an answer of 1 MiB, the most that a mount asks for, fits into a reused buffer */
@@ -141,6 +142,22 @@ void conn_set_peer_timeout(struct conn *conn)
     if (!conn->has_peer_timeout)
         set_timeouts(conn, CLIENT_DEAD_PEER_MS, CLIENT_DEAD_PEER_MS);
     conn->has_peer_timeout = true;
+}
+
+bool conn_is_transferring(const struct conn *conn)
+{
+    enum { RECENT_MS = 1000, LARGE_BYTES = 4096 };
+    struct tcp_info info;
+    socklen_t info_bytes = sizeof info;
+    uv_os_fd_t fd;
+    int unacknowledged;
+    if (uv_fileno(&conn->handle, &fd) < 0 || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_bytes) < 0 ||
+        ioctl(fd, TIOCOUTQ, &unacknowledged) < 0)
+        return false;
+    if (conn->in.len && info.tcpi_last_data_recv < RECENT_MS)
+        return true;
+    /* Both times count: a stopped peer acknowledges window probes, and a dead one is sent retransmissions. */
+    return unacknowledged >= LARGE_BYTES && info.tcpi_last_data_sent < RECENT_MS && info.tcpi_last_ack_recv < RECENT_MS;
 }
 
 /* --- output --- */

@@ -203,6 +203,10 @@ void conn_hold(struct conn *conn, bool held);
 /* Handles a message that the owner had put aside, as a batch of its own. Not while another message is handled. */
 void conn_handle(struct conn *conn, const struct message *message);
 
+/* Returns whether a large message is arriving or leaving, and has made progress within the last second. Always false on
+ * a Unix socket. */
+bool conn_is_transferring(const struct conn *conn);
+
 /* Does output wait to be sent? */
 bool conn_has_output(const struct conn *conn);
 

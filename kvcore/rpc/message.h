@@ -41,6 +41,9 @@ void decoder_trim(struct decoder *decoder);
 
 enum message_type { MESSAGE_REQUEST = 0, MESSAGE_RESPONSE = 1, MESSAGE_NOTIFICATION = 2 };
 
+/* The message id of the pings by which a client checks that its primary is alive (docs/protocol.md, ping). */
+enum { HEARTBEAT_ID = 1 };
+
 struct message {
     enum message_type type;
     uint32_t id;               /* requests and responses */

@@ -331,6 +331,8 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
     fields_bytes(fields, "members", bytes_of(store->members));
     if (store->hindrance)
         fields_bytes(fields, "waits", bytes_of(store->hindrance));
+    if (!store_may_log(store))
+        fields_number(fields, "no_lease", 1);
 }
 
 /* Logs what a restarted store must know of the session, unless the log knows it already. */

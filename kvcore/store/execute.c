@@ -50,6 +50,13 @@ static uint64_t newest_told(const struct exec *exec)
     return state_index(&store->state, newest);
 }
 
+/* A ping renews the session's leases, if it has any. A heartbeat waits too, so that the clients of a primary that may have
+ * been replaced see it as unresponsive and poll the other members. Other pings check the node itself. */
+static bool ping_needs_lease(const struct session *session)
+{
+    return session->member.joined || (session->message == HEARTBEAT_ID && session->client[0]);
+}
+
 /* What the answer waits for. On a single node no answer leaves before earlier changes are written. So a read only has
  * to wait for a change of others if the level is `synced`. A replica shows what is committed, and waits for nothing. */
 static struct store_wait wait_of(const struct exec *exec, enum durability level)
@@ -61,7 +68,7 @@ static struct store_wait wait_of(const struct exec *exec, enum durability level)
         return (struct store_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct store_wait){exec->index, level, false});
-    if (store->shared && exec->request->op == KV_OP_PING && exec->session->member.joined) /* renews what it caches */
+    if (store->shared && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct store_wait){0, DURABILITY_REPLICATED, true};
     if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L) /* not about the contents */
         return (struct store_wait){0};
