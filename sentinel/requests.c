@@ -84,16 +84,38 @@ static const struct watching *find_or_refuse(struct caller *caller, uint32_t id,
 
 /* --- hello -------------------------------------------------------------------------------------------------------- */
 
-static void name_primary(struct caller *caller, uint32_t id, const struct monitor *monitor)
+/* Redirects a client that has given `replica`, with the ids that it must find at the address; an id may be 0. An error
+ * cannot carry them: released clients reject one with further elements. */
+static void send_redirect(struct caller *caller, const struct message *message, const char *primary, uint64_t shard,
+                          uint64_t cluster)
 {
+    struct kv_fields fields = begin_fields(caller->sentinel);
+    fields_text(&fields, "server", "kvsentinel");
+    fields_text(&fields, "primary", "%s", primary);
+    if (shard)
+        fields_number(&fields, "shard", shard);
+    if (cluster)
+        fields_number(&fields, "cluster", cluster);
+    send_fields(caller, message, &fields);
+}
+
+static void name_primary(struct caller *caller, const struct message *message, const struct monitor *monitor)
+{
+    const struct slot_map *map = caller->sentinel->charting.map;
     const char *primary = monitor_entrance(monitor), *name = monitor->settings->name;
     struct kv_reply reply = {.primary = bytes_of(primary)};
+    if (primary[0] && message->request.options & KV_OPT_REPLICA) {
+        bool is_single_node = monitor_is_dormant(monitor);
+        send_redirect(caller, message, primary, is_single_node ? 0 : monitor->roster.shard,
+                      is_single_node && map ? map->cluster : 0);
+        return;
+    }
     if (primary[0])
         kv_reply_fail(&reply, KV_MOVED, "hello: the primary of %s is %s", name, primary);
     else
         kv_reply_fail(&reply, KV_MOVED, "hello: no primary of %s serves: %s", name,
                       monitor->note[0] ? monitor->note : "the sentinels are looking for one");
-    send_reply(caller, id, &reply);
+    send_reply(caller, message->id, &reply);
 }
 
 /* Does the name mean the whole cluster? A sentinel that cannot read the register does not know that there is none. */
@@ -103,15 +125,19 @@ static bool names_cluster(struct sentinel *sentinel, struct bytes name)
            (sentinel->charting.map || !sentinel->charting.has_read);
 }
 
-static void name_entrance(struct caller *caller, uint32_t id)
+static void name_entrance(struct caller *caller, const struct message *message)
 {
     const char *node = caller->sentinel->charting.map ? charting_entrance(caller->sentinel) : "";
     struct kv_reply reply = {.primary = bytes_of(node)};
+    if (node[0] && message->request.options & KV_OPT_REPLICA) {
+        send_redirect(caller, message, node, 0, caller->sentinel->charting.map->cluster);
+        return;
+    }
     if (node[0])
         kv_reply_fail(&reply, KV_MOVED, "hello: %s serves the cluster", node);
     else
         kv_reply_fail(&reply, KV_MOVED, "hello: no node of the cluster is known to serve");
-    send_reply(caller, id, &reply);
+    send_reply(caller, message->id, &reply);
 }
 
 static void on_hello(struct caller *caller, const struct message *message)
@@ -119,10 +145,10 @@ static void on_hello(struct caller *caller, const struct message *message)
     const struct kv_request *request = &message->request;
     const struct watching *watching;
     if (request->options & KV_OPT_MONITOR && names_cluster(caller->sentinel, request->after)) {
-        name_entrance(caller, message->id);
+        name_entrance(caller, message);
     } else if (request->options & KV_OPT_MONITOR) {
         if ((watching = find_or_refuse(caller, message->id, request->after)))
-            name_primary(caller, message->id, &watching->monitor);
+            name_primary(caller, message, &watching->monitor);
     } else if (request->options & (KV_OPT_LEASE | KV_OPT_SESSION)) {
         send_error(caller, message->id, -ENOTSUP, no_store);
     } else {

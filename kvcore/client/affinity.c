@@ -6,7 +6,8 @@ enum affinity affinity_judge(const struct identity *served, const struct identit
 {
     bool is_same_node = served->node && served->node == willing->node;
     bool is_outside = !willing->in_shard && !willing->cluster;
-    if (is_outside && served->cluster && !served->in_shard && !is_same_node && !willing->is_proxy)
+    if (served->cluster && willing->cluster != served->cluster && !served->in_shard && !is_same_node &&
+        !willing->is_proxy)
         return AFFINITY_NO_CLUSTER;
     if (!willing->in_shard && (shard_nearby || (served->in_shard && !is_same_node)))
         return AFFINITY_NO_SHARD;

@@ -261,8 +261,10 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
         .shard = is_first ? uplink->tunnel : 0,
     };
     if (line->node->is_sentinel)
-        line->hello =
-            (struct hello){.name = uplink->name, .login = &uplink->address.login, .monitor = uplink->address.monitor};
+        line->hello = (struct hello){.name = uplink->name,
+                                     .login = &uplink->address.login,
+                                     .monitor = uplink->address.monitor,
+                                     .from_replica = true};
     int rc = hello_encode(&line->conn.out, &line->hello);
     if (rc == 0)
         conn_flush_soon(&line->conn);
@@ -281,12 +283,13 @@ static bool is_alone(const struct line *line)
 }
 
 /* A node writes a lasting session to its log. So the first hello asks for one only where the node will not be refused
- * for its answer (affinity.h): an emptied member with a session in its log could not join its shard again. */
+ * for its answer (affinity.h): an emptied member with a session in its log could not join its shard again. After a
+ * timeout it does not either: a deposed primary holds that reply back, and the client needs its list of members. */
 static bool may_begin_session(const struct line *line)
 {
     const struct uplink *uplink = line->uplink;
     return is_alone(line) && !uplink->is_choosy && !uplink->served.in_shard && !uplink->served.cluster &&
-           !nodes_shard_nearby(&uplink->nodes, line->node);
+           !nodes_shard_nearby(&uplink->nodes, line->node) && line->node->code != -ETIMEDOUT;
 }
 
 static int line_greet_first(struct line *line)

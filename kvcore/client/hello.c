@@ -94,6 +94,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         welcome.waits = waits.len;
         if (waits.len)
             snprintf(welcome.why, sizeof welcome.why, "%.*s", (int)waits.len, waits.data);
+        welcome.primary = text_of(&reply, "primary");
         welcome.members = text_of(&reply, "members");
         welcome.identity = (struct identity){
             .in_shard = welcome.members.len > 0,
@@ -123,6 +124,8 @@ void hello_decode_sentinel(struct decoder *decoder, const struct message *messag
 {
     struct welcome welcome;
     hello_decode(decoder, message, true, &welcome);
+    if (!welcome.error && welcome.primary.len)
+        welcome.error = KV_MOVED;
     if (!welcome.error) {
         welcome = (struct welcome){.error = -ENXIO, .why = "a node, not a sentinel; nodes are written kv://HOST:PORT"};
     } else if (welcome.error == -ENOENT) { /* a caller would take that for a missing key */

@@ -48,7 +48,8 @@ struct welcome {
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
                   struct welcome *ret_welcome);
 
-/* Reads a sentinel's answer to a hello with `monitor`. It is always an error; -ENXIO: it watches no such shard. */
+/* Reads a sentinel's reply to a hello with `monitor`. The result is always an error: KV_MOVED, with the ids of the
+ * store in `identity` if the sentinel reports them; -ENXIO: it watches no such shard. */
 void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
                            struct welcome *ret_welcome);
 

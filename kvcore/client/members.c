@@ -274,9 +274,24 @@ bool client_is_transferring(const struct client *client)
     return false;
 }
 
+const struct uplink *client_uplink(const struct client *client, uint32_t shard)
+{
+    const struct member *member;
+    const struct uplink *found = NULL;
+    TAILQ_FOREACH(member, &client->members, list) {
+        if (member->closing || (shard && member->shard && router_shard_number(member->shard) != shard))
+            continue;
+        if (!found || (!uplink_is_up(found) && member->connected))
+            found = channel_uplink(member->channel);
+    }
+    return found;
+}
+
 int members_seed(struct client *client)
 {
-    return member_new(client, &client->address, (struct channel_options){0}, &client->seed);
+    const struct client *parent = client->options.parent;
+    const struct channel_options options = {.inherits = parent ? client_uplink(parent, 0) : NULL};
+    return member_new(client, &client->address, options, &client->seed);
 }
 
 static void on_member_closed(void *user)
@@ -336,7 +351,10 @@ static int open_shard(void *user, struct router_shard *shard, const struct map_s
     struct member *member;
     char text[ERROR_TEXT_BYTES];
     describe(client, entry, text, sizeof text);
+    const struct client *parent = client->address.by_hash ? client->options.parent : NULL;
     const struct channel_options options = {.text = text,
+                                            .is_from_map = router_map(client->router)->cluster != 0,
+                                            .inherits = parent ? client_uplink(parent, entry->number) : NULL,
                                             .session = router_map(client->router)->cluster ? session_key(client) : 0,
                                             .tunnel = client->by_proxy ? entry->number : 0,
                                             .is_choosy = true};

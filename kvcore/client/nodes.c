@@ -37,8 +37,11 @@ int nodes_init(struct nodes *nodes, const struct address *address)
     for (int i = 0; i < address->other_count && added; i++)
         added = add(nodes, address->others[i].host, address->others[i].port, NODE_GIVEN);
     struct client_node *node;
-    TAILQ_FOREACH(node, &nodes->list, list)
+    unsigned position = 0;
+    TAILQ_FOREACH(node, &nodes->list, list) {
         node->is_sentinel = address->by_sentinels;
+        node->given_bit = 1u << position++;
+    }
     return added ? 0 : -ENOMEM;
 }
 
@@ -102,6 +105,18 @@ void nodes_meet_all(struct nodes *nodes, struct bytes members)
 {
     for (struct bytes member; next_member(&members, &member);)
         nodes_meet(nodes, member, NODE_MEMBER);
+}
+
+void nodes_copy_members(struct nodes *nodes, const struct nodes *from)
+{
+    const struct client_node *member, *node;
+    TAILQ_FOREACH(member, &from->list, list) {
+        TAILQ_FOREACH(node, &nodes->list, list)
+            if (node->at.port == member->at.port && strcasecmp(node->at.host, member->at.host) == 0)
+                break;
+        if (!node && member->origin != NODE_NAMED && !member->is_sentinel)
+            add(nodes, member->at.host, member->at.port, NODE_MEMBER);
+    }
 }
 
 bool nodes_named_in(const struct client_node *node, struct bytes members)

@@ -12,6 +12,7 @@
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/client/affinity.h"
 #include "kvcore/rpc/address.h"
 
 #include <stdint.h>
@@ -35,12 +36,21 @@ enum node_standing {
     NODE_IN_SHARD,
 };
 
+/* The store that a given node has last reported (store_vote.h). */
+struct store_vote {
+    bool is_cast;
+    uint64_t shard, cluster; /* ids; 0: none */
+    uint32_t members;        /* given_bit of each other given node that it lists as a member */
+};
+
 struct client_node {
     TAILQ_ENTRY(client_node) list;
     enum node_origin origin;
     struct address_node at; /* TCP; an empty host: the Unix socket */
     bool is_sentinel;       /* it never serves, but tells who does */
     uint64_t named_hash;    /* of a sentinel: the primary's address in its last answer, hashed */
+    uint32_t given_bit;     /* a bit that no other node has, if the user's address contains it; else 0 */
+    struct store_vote vote;
     /* The attempts: */
     bool trying;
     unsigned lines; /* connections that are under way or stand */
@@ -90,6 +100,9 @@ struct client_node *nodes_add_twin(struct nodes *nodes);
 
 /* Meets each of `members`: addresses with spaces between them. */
 void nodes_meet_all(struct nodes *nodes, struct bytes members);
+
+/* Adds the members that another list knows of. */
+void nodes_copy_members(struct nodes *nodes, const struct nodes *from);
 
 /* Does such a text name the node? */
 bool nodes_named_in(const struct client_node *node, struct bytes members);

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/store_vote.h"
 #include "kvcore/client/uplink_parts.h"
 
 #include <stdarg.h>
@@ -217,9 +218,18 @@ static const char *owner_refusal(const struct uplink *uplink, const struct ident
     return uplink->events->refusal ? uplink->events->refusal(uplink, willing) : NULL;
 }
 
+/* Returns whether the given nodes decide which store the client uses (store_vote.h). */
+static bool takes_votes(const struct uplink *uplink)
+{
+    return !uplink->served.shard && !uplink->served.cluster && !uplink->is_from_map && !uplink->tunnel &&
+           uplink->serves != UPLINK_ANYBODY;
+}
+
 static const char *refusal_of(const struct line *line)
 {
     const char *why = affinity_refusal(affinity_of(line));
+    if (!why && takes_votes(line->uplink) && !store_vote_allows(&line->uplink->nodes, &line->welcome.identity))
+        why = "belongs to another store than the other nodes; its address may have been reused";
     return why ? why : owner_refusal(line->uplink, &line->welcome.identity);
 }
 
@@ -261,6 +271,8 @@ static int64_t patience_ms(const struct line *line)
 {
     if (affinity_of(line) == AFFINITY_FALLBACK && !line->welcome.identity.is_proxy && !line->uplink->tunnel)
         return FALLBACK_MS;
+    if (takes_votes(line->uplink) && store_vote_is_open(&line->uplink->nodes, &line->welcome.identity))
+        return SETTLE_MS;
     if (line->welcome.identity.lacks_lease &&
         !(line->uplink->served.epoch && line->welcome.identity.epoch > line->uplink->served.epoch))
         return SETTLE_MS;
@@ -514,6 +526,8 @@ static void on_sentinel(struct line *line, const struct message *message)
     struct welcome welcome;
     hello_decode_sentinel(uplink->hub.decoder, message, uplink->address.monitor, &welcome);
     line->node->standing = standing_of(&welcome);
+    if (welcome.error == KV_MOVED && welcome.primary.len)
+        store_vote_record(&uplink->nodes, line->node, &welcome.identity, (struct bytes){0});
     if (welcome.error == KV_MOVED)
         follow_sentinel(uplink, line->node, welcome.primary);
     if (!uplink->was_up && !uplink->failures) /* for a request that ends before the first round does */
@@ -522,11 +536,45 @@ static void on_sentinel(struct line *line, const struct message *message)
     uplink_settle(uplink);
 }
 
+/* A redirect has only an address. Before a new client follows it, it asks the node for its store, by a hello that a
+ * replica accepts. Returns whether that reply is now awaited. */
+static bool identify(struct line *line, const struct welcome *redirect)
+{
+    if (!takes_votes(line->uplink) || !line->node->given_bit || line->hello.from_replica ||
+        line == line->uplink->chosen)
+        return false;
+    line->welcome = *redirect;
+    snprintf(line->redirect, sizeof line->redirect, "%.*s", (int)redirect->primary.len,
+             redirect->primary.len ? redirect->primary.data : "");
+    line->is_identifying = line_greet(line, false, true) == 0;
+    return line->is_identifying;
+}
+
+static void on_identified(struct line *line, const struct message *message)
+{
+    struct uplink *uplink = line->uplink;
+    struct welcome welcome;
+    hello_decode(uplink->hub.decoder, message, true, &welcome);
+    store_vote_record(&uplink->nodes, line->node, &welcome.identity, welcome.members);
+    line->is_identifying = false;
+    line->welcome.primary = bytes_of(line->redirect);
+    line_refused(line, &line->welcome);
+    uplink_settle(uplink);
+}
+
 static void on_welcome(struct line *line, const struct message *message)
 {
     struct uplink *uplink = line->uplink;
     struct welcome welcome;
     hello_decode(uplink->hub.decoder, message, uplink->while_loading, &welcome);
+    if (!welcome.error)
+        store_vote_record(&uplink->nodes, line->node, &welcome.identity, welcome.members);
+    else if (welcome.error == KV_MOVED)
+        line->node->standing = standing_of(&welcome);
+    if (welcome.error == KV_MOVED && identify(line, &welcome)) {
+        uplink->in_shard = true;
+        return;
+    }
     if (welcome.waits && uplink->serves == UPLINK_PRIMARY && !uplink->while_waiting && !line->hello.wants_session)
         welcome.error = KV_MOVED; /* so a request that times out tells the reason */
     uplink->in_shard |= welcome.error == KV_MOVED || welcome.waits;
@@ -588,6 +636,10 @@ static void on_line_message(struct conn *conn, const struct message *message)
     }
     if (line->node->is_sentinel) {
         on_sentinel(line, message);
+        return;
+    }
+    if (line->is_identifying) {
+        on_identified(line, message);
         return;
     }
     if (line != uplink->up) {
@@ -658,6 +710,20 @@ int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *a
     uplink_opened(uplink);
     timer_set(uplink);
     return 0;
+}
+
+void uplink_inherit(struct uplink *uplink, const struct uplink *from)
+{
+    const struct identity *served = from ? &from->served : NULL;
+    if (!served || from->tunnel || uplink->tunnel || (!served->shard && !served->cluster))
+        return;
+    uplink->served = (struct identity){.node = served->node, .cluster = served->cluster};
+    if (!served->cluster) { /* in a cluster any shard leads to the others */
+        uplink->served.in_shard = true;
+        uplink->served.shard = served->shard;
+    }
+    nodes_copy_members(&uplink->nodes, &from->nodes);
+    uplink->in_shard |= uplink->nodes.count > 1;
 }
 
 struct conn *uplink_conn(struct uplink *uplink)

@@ -21,7 +21,8 @@
  * idle client does not ask.
  *
  * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard and
- * any cluster is taken only after the other nodes have failed, or have had a moment to answer.
+ * any cluster is taken only after the other nodes have failed, or have had a moment to answer. A new client
+ * does not know its shard yet, and takes it from the given nodes (store_vote.h).
  *
  * WHEN. An attempt at a node takes at most CLIENT_CONNECT_MS. After it the node rests for a wait that doubles from
  * CLIENT_BACKOFF_FIRST_MS to CLIENT_BACKOFF_LAST_MS, with jitter so that the clients of a restarted server do not come
@@ -110,16 +111,17 @@ struct uplink {
     bool wants_session;         /* set after uplink_start: ask for a session that outlives the connection */
     bool wants_shard_session;   /* set after uplink_start: ask for one only if the node is in a shard or a cluster */
     bool is_choosy;             /* set after uplink_start: `refusal` may refuse the first node, too */
-    uint32_t tunnel;            /* set after uplink_start: the number of the shard behind a proxy; 0: none */
-    uint64_t session;           /* key of that session; 0: there is none yet; may be set after uplink_start */
-    bool resumed;               /* the peer still knew the session at the last `hello` */
-    bool restarted;             /* the peer knew the session, but has restarted since */
-    bool takes_rounds;          /* the peer knows the option `round` */
-    bool takes_traverse;        /* the peer knows the option `traverse` */
-    bool has_fencing;           /* the peer knows KV_FENCING_OPTIONS */
-    int64_t hello_sent_ms;      /* a time of clock_mono_ms */
-    bool proved;                /* the peer has answered a request */
-    struct identity served;     /* the node that has served us last; may be set after uplink_start, to name a shard */
+    bool is_from_map;  /* set after uplink_start: the nodes are from a cluster's map, against which `refusal` checks */
+    uint32_t tunnel;   /* set after uplink_start: the number of the shard behind a proxy; 0: none */
+    uint64_t session;  /* key of that session; 0: there is none yet; may be set after uplink_start */
+    bool resumed;      /* the peer still knew the session at the last `hello` */
+    bool restarted;    /* the peer knew the session, but has restarted since */
+    bool takes_rounds; /* the peer knows the option `round` */
+    bool takes_traverse;    /* the peer knows the option `traverse` */
+    bool has_fencing;       /* the peer knows KV_FENCING_OPTIONS */
+    int64_t hello_sent_ms;  /* a time of clock_mono_ms */
+    bool proved;            /* the peer has answered a request */
+    struct identity served; /* the node that has served us last; may be set after uplink_start, to name a shard */
     /* The fields below are private. */
     struct address address;
     char *name;
@@ -153,6 +155,10 @@ struct uplink {
  * copied. -ENOMEM, or libuv's error. */
 int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *address, const char *name,
                  const struct uplink_events *events, void *owner);
+
+/* After uplink_start: accepts only the store that has served `from`, and also tries the members that `from` knows.
+ * Does nothing if `from` is NULL, or has not been served by a shard or a cluster. */
+void uplink_inherit(struct uplink *uplink, const struct uplink *from);
 
 /* The connection to append requests to. Only while the uplink is up. */
 struct conn *uplink_conn(struct uplink *uplink);

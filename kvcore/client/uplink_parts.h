@@ -26,6 +26,9 @@ struct line {
     enum line_state state;
     struct hello hello;     /* the last one that was sent */
     struct welcome welcome; /* its answer; what it borrowed is gone */
+    /* The node has replied MOVED, which is kept in `welcome`, and is being asked for its store. */
+    bool is_identifying;
+    char redirect[sizeof(struct address_node) + 32]; /* then: the primary that it has named */
     int64_t hello_sent_ms;
     int64_t kept_until_ms; /* no attempt begins on it after this time; 0: it was never kept */
     struct dialer dialer;

@@ -70,7 +70,8 @@ struct client_options proxy_client_options(const struct proxy *proxy)
     return (struct client_options){.name = "kvproxy",
                                    .timeout_ms = proxy->settings->timeout_ms,
                                    .lasting = !proxy->settings->ejects,
-                                   .lasting_in_shard = true};
+                                   .lasting_in_shard = true,
+                                   .parent = proxy->pool};
 }
 
 static void on_users(void *owner, const struct users *users)
@@ -110,8 +111,8 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     uv_timer_init(loop, &proxy->stop_timer);
     proxy->seek_timer.data = proxy->stop_timer.data = proxy;
     proxy->started_ms = uv_now(loop);
-    proxy->scouts = (struct scouts){
-        .store = &settings->store, .backend = client_backend(proxy->pool), .on_news = on_news, .on_lost = on_lost};
+    proxy->scouts =
+        (struct scouts){.store = &settings->store, .client = proxy->pool, .on_news = on_news, .on_lost = on_lost};
     scouts_start(&proxy->scouts, loop);
     proxy->probes.on_change = on_change;
     rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), &settings->store.login) : 0;

@@ -46,10 +46,22 @@ static bool awaits(const struct uplink *uplink)
     return true;
 }
 
+static const char *refusal(const struct uplink *uplink, const struct identity *willing)
+{
+    const struct scout *scout = uplink->owner;
+    uint64_t cluster = scout->scouts->map->cluster;
+    bool is_other = cluster && (willing->cluster != cluster || willing->number != scout->shard);
+    return is_other ? "is another shard than the slot map says, or of another store" : NULL;
+}
+
 static void on_closed(struct uplink *uplink) { free(uplink->owner); }
 
-static const struct uplink_events scout_events = {
-    .on_up = on_up, .on_down = on_down, .on_message = on_message, .awaits = awaits, .on_closed = on_closed};
+static const struct uplink_events scout_events = {.on_up = on_up,
+                                                  .on_down = on_down,
+                                                  .on_message = on_message,
+                                                  .awaits = awaits,
+                                                  .refusal = refusal,
+                                                  .on_closed = on_closed};
 
 static bool is_single(const struct scouts *scouts) { return !scouts->map->cluster && !scouts->store->by_hash; }
 
@@ -73,6 +85,9 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
         return rc;
     }
     scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
+    scout->uplink.is_from_map = scouts->map->cluster != 0;
+    if (!scouts->map->cluster)
+        uplink_inherit(&scout->uplink, client_uplink(scouts->client, is_single(scouts) ? 0 : shard->number));
     scout->scouts = scouts;
     scout->shard = shard->number;
     strcpy(scout->addresses, shard->addresses);
@@ -164,7 +179,7 @@ static void read_map(struct scouts *scouts)
         return;
     scouts->reads = true;
     scouts->reading = (struct kv_call){.on_reply = on_map};
-    const struct kv_reply *reply = backend_submit(scouts->backend, &request, &scouts->reading);
+    const struct kv_reply *reply = backend_submit(client_backend(scouts->client), &request, &scouts->reading);
     if (reply)
         on_map(&scouts->reading, reply);
 }

@@ -11,6 +11,7 @@
 #ifndef KV_PROXY_SCOUTS_H
 #define KV_PROXY_SCOUTS_H
 
+#include "kvcore/client/client.h"
 #include "kvcore/proxy/tunnel.h"
 #include "kvcore/rpc/address.h"
 #include "kvcore/rpc/backend.h"
@@ -19,7 +20,7 @@
 struct scouts {
     /* Set by the owner before scouts_start; all are borrowed. */
     const struct address *store;
-    struct backend *backend; /* a client of the store */
+    struct client *client; /* of the store */
     /* The map is new, or a primary was found. */
     void (*on_news)(struct scouts *scouts);
     /* The node that was found for this shard may not be its primary any more. */

@@ -125,7 +125,7 @@ static inline void peer_greet(struct peer *peer, struct conn *conn, const struct
     }
     if (peer->hello_error) {
         kv_reply_fail(&reply, peer->hello_error, "no entry");
-    } else if (peer->moved && !(message->request.options & KV_OPT_REPLICA)) {
+    } else if (peer->moved && (message->request.options & (KV_OPT_REPLICA | KV_OPT_MONITOR)) != KV_OPT_REPLICA) {
         kv_reply_fail(&reply, KV_MOVED, "hello: not the primary, and it knows of none");
         reply.primary = bytes_of(peer->moved);
     } else
