@@ -265,32 +265,14 @@ static int tests_run(struct bench_command *command)
     return worst;
 }
 
-/* Of several nodes only one is measured: the one that serves clients. */
-static int node_find(struct tool *tool, struct address *address)
-{
-    const struct kv_request root = {.op = KV_OP_STAT, .node = tool_ref("")};
-    struct address_node node;
-    int exit_code = tool_check(tool, NULL, tool_call(tool, &root));
-    if (exit_code || !client_node(tool->client, &node))
-        return exit_code;
-    memcpy(address->host, node.host, sizeof address->host);
-    address->port = node.port;
-    return EXIT_OK;
-}
-
 int run_bench(struct tool *tool, int argc, char **argv)
 {
     struct bench_command command = {.tool = tool};
     command.options = (struct bench_options){
         .clients = 50, .pipeline = 1, .value_bytes = 64, .requests = 100000, .prefix = "", .seed = 1};
     arguments_parse(tool, argc, argv, &command);
-    int exit_code = (tool->address.other_count || tool->address.by_sentinels) && !tool->address.by_hash
-                        ? node_find(tool, &command.options.address)
-                        : EXIT_OK;
-    if (exit_code)
-        return exit_code;
     command.list = json_array();
-    exit_code = tests_run(&command);
+    int exit_code = tests_run(&command);
     if (tool->json)
         output_json(json_incref(command.list));
     json_decref(command.list);

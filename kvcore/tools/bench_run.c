@@ -41,6 +41,13 @@ struct bench {
     struct bench_client *clients;
     unsigned started, ready;
     bool has_shards;
+    /* A shard is measured on plain connections, which cost least. The tracker finds its primary and notices a failover,
+     * after which the run continues on routed clients. NULL: the store has no replicas. */
+    struct client *tracker;
+    struct kv_call probe; /* the tracker's request while the run makes no progress */
+    bool is_probing, primary_changed;
+    struct address_node target; /* of the plain connections */
+    bool needs_tracker;
     struct buf encoded;      /* with shards: the batch that is being submitted ... */
     struct decoder *decoder; /* ... and what takes it apart */
     uint64_t chance;
@@ -158,6 +165,12 @@ static void on_answer(struct bench_client *client, const struct message *message
 static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
 {
     struct bench_client *client = ((struct bench_call *)call)->client;
+    if (reply->error == KV_UNCERTAIN && !client->bench->error) { /* a failover: another request takes its place */
+        client->bench->issued--;
+        if (--client->outstanding == 0)
+            batch_send(client, uv_hrtime());
+        return;
+    }
     if (reply->error == -ECONNREFUSED)
         give_up(client->bench, reply->error, "%s", reply->text);
     if (!client->bench->error)
@@ -167,6 +180,7 @@ static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
 /* --- connections ------------------------------------------------------------------------------------------------ */
 
 static void connect_more(struct bench *bench);
+static void follow_failover(struct bench *bench);
 
 static void on_hello_answer(struct bench_client *client, const struct message *message)
 {
@@ -176,14 +190,21 @@ static void on_hello_answer(struct bench_client *client, const struct message *m
         give_up(bench, -EPROTO, "%s: what answers there is no kvfs store", bench->options.address.text);
         return;
     }
+    if (reply.error == KV_MOVED && bench->ready == 0) { /* routed clients follow the redirect */
+        bench->has_shards = true;
+        uv_stop(&bench->loop);
+        return;
+    }
     if (reply.error) {
         give_up(bench, reply.error, "%s: %s", bench->options.address.text,
                 reply.text[0] ? reply.text : error_text(reply.error));
         return;
     }
     client->state = CLIENT_READY;
-    for (size_t i = 0; i < reply.count; i++)
+    for (size_t i = 0; i < reply.count; i++) {
         bench->has_shards |= bench->ready == 0 && strcmp(reply.fields[i].name, "cluster") == 0;
+        bench->needs_tracker |= !bench->options.replica && strcmp(reply.fields[i].name, "members") == 0;
+    }
     if (++bench->ready == bench->options.clients || bench->has_shards)
         uv_stop(&bench->loop);
     else
@@ -217,6 +238,10 @@ static void on_close(struct conn *conn, int error)
     }
     bool nonsense = error == -EPROTO || error == -E2BIG;
     client->state = CLIENT_GONE;
+    if (bench->tracker && bench->result && !bench->error && !nonsense) {
+        follow_failover(bench);
+        return;
+    }
     give_up(bench, nonsense ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
             nonsense          ? "what answers there is no kvfs store"
             : error == KV_TLS ? conn_why(conn, error)
@@ -256,8 +281,8 @@ static int client_start(struct bench *bench, struct bench_client *client)
 {
     const struct address *address = &bench->options.address;
     const struct dial_target target = {.path = address->kind == ADDRESS_UNIX ? address->path : NULL,
-                                       .host = address->host,
-                                       .port = address->port,
+                                       .host = bench->target.host,
+                                       .port = bench->target.port,
                                        .address = bench->ready ? &bench->address : NULL,
                                        .tls = address->login.tls};
     client->bench = bench;
@@ -281,27 +306,88 @@ static void connect_more(struct bench *bench)
     }
 }
 
-/* `statfs` makes each client connect to all shards before the clock runs. */
+static struct client_options routed_options(const struct bench *bench)
+{
+    return (struct client_options){.name = "kv bench",
+                                   .timeout_ms = bench->options.timeout_ms,
+                                   .fail_fast = !bench->result,
+                                   .from_replica = bench->options.replica,
+                                   .parent = bench->tracker};
+}
+
+static void routed_start(struct bench *bench, const struct client_options *options, struct client **ret_client)
+{
+    int rc = client_new(&bench->loop, &bench->options.address, options, ret_client);
+    if (rc < 0)
+        give_up(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
+}
+
+/* `statfs` makes the client connect to all shards before the clock runs. */
+static void routed_await(struct bench *bench, struct client *routed)
+{
+    const struct kv_reply *reply = bench->error ? NULL : client_call(routed, &(struct kv_request){.op = KV_OP_STATFS});
+    if (reply && reply->error)
+        give_up(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
+}
+
+/* Replaces the plain connections by routed clients. */
 static void connect_routed(struct bench *bench)
 {
-    const struct kv_request statfs = {.op = KV_OP_STATFS};
-    const struct client_options options = {.name = "kv bench",
-                                           .timeout_ms = bench->options.timeout_ms,
-                                           .fail_fast = true,
-                                           .from_replica = bench->options.replica};
+    const struct client_options options = routed_options(bench);
+    bench->has_shards = true;
     bench->decoder = decoder_new();
     CHECK(bench->decoder);
+    for (unsigned i = 0; i < bench->started; i++)
+        conn_close(&bench->clients[i].conn, -ECANCELED);
     for (unsigned i = 0; i < bench->options.clients && !bench->error; i++) {
         struct bench_client *client = &bench->clients[i];
         client->bench = bench;
         client->calls = calloc(bench->options.pipeline, sizeof *client->calls);
-        int rc = client->calls ? client_new(&bench->loop, &bench->options.address, &options, &client->routed) : -ENOMEM;
-        const struct kv_reply *reply = rc == 0 ? client_call(client->routed, &statfs) : NULL;
-        if (!reply)
-            give_up(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
-        else if (reply->error)
-            give_up(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
+        CHECK(client->calls);
+        routed_start(bench, &options, &client->routed);
+        if (!bench->result)
+            routed_await(bench, client->routed);
     }
+}
+
+/* --- failovers -------------------------------------------------------------------------------------------------- */
+
+/* The requests that the old primary has not replied to are replaced by new ones. */
+static void follow_failover(struct bench *bench)
+{
+    connect_routed(bench);
+    for (unsigned i = 0; i < bench->options.clients && !bench->error; i++) {
+        bench->issued -= bench->clients[i].outstanding;
+        bench->clients[i].outstanding = 0;
+        batch_send(&bench->clients[i], uv_hrtime());
+    }
+}
+
+static void on_tracker_break(void *user) { ((struct bench *)user)->primary_changed = true; }
+
+static void tracker_start(struct bench *bench)
+{
+    struct client_options options = routed_options(bench);
+    options.on_break = on_tracker_break;
+    options.user = bench;
+    routed_start(bench, &options, &bench->tracker);
+    routed_await(bench, bench->tracker);
+}
+
+static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    (void)reply;
+    ((struct bench *)((char *)call - offsetof(struct bench, probe)))->is_probing = false;
+}
+
+/* A client looks for a new primary only while it waits for a reply. */
+static void tracker_probe(struct bench *bench)
+{
+    if (bench->is_probing)
+        return;
+    bench->probe = (struct kv_call){.on_reply = on_probe_reply};
+    bench->is_probing =
+        !backend_submit(client_backend(bench->tracker), &(struct kv_request){.op = KV_OP_STATFS}, &bench->probe);
 }
 
 /* --- noticing silence --------------------------------------------------------------------------------------------- */
@@ -322,6 +408,10 @@ static void on_tick(uv_timer_t *timer)
              answered = bench->has_shards && bench->result ? bench->result->answered : bench->hub.bytes_in;
     if (bench->options.progress && bench->result)
         progress_show(bench, now_ns);
+    if (bench->tracker && bench->result && !bench->has_shards && bench->primary_changed)
+        follow_failover(bench);
+    else if (bench->tracker && !bench->has_shards && answered == bench->seen_answered)
+        tracker_probe(bench);
     if (answered != bench->seen_answered) {
         bench->seen_answered = answered;
         bench->silent_since_ns = now_ns;
@@ -360,14 +450,21 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, ch
     uv_timer_init(&bench->loop, &bench->timer);
     bench->timer.data = bench;
     bench->has_shards = options->address.by_hash;
-    if (!bench->has_shards)
+    bench->target.port = options->address.port;
+    memcpy(bench->target.host, options->address.host, sizeof bench->target.host);
+    if (!bench->has_shards && (options->address.other_count || options->address.by_sentinels)) {
+        tracker_start(bench);
+        if (!bench->error)
+            (void)client_node(bench->tracker, &bench->target);
+    }
+    if (!bench->has_shards && !bench->error)
         connect_more(bench);
     if (!bench->has_shards && !bench->error)
         watch(bench);
-    if (bench->has_shards && bench->ready)
-        conn_close(&bench->clients[0].conn, 0);
     if (bench->has_shards)
         connect_routed(bench);
+    else if (bench->needs_tracker && !bench->tracker && !bench->error)
+        tracker_start(bench);
     if (bench->error) {
         int code = bench->error;
         snprintf(ret_why, why_bytes, "%s", bench->why);
@@ -408,6 +505,8 @@ void bench_close(struct bench *bench)
     for (unsigned i = 0; i < bench->options.clients; i++)
         if (bench->clients[i].routed)
             client_free(bench->clients[i].routed, NULL, NULL);
+    if (bench->tracker)
+        client_free(bench->tracker, NULL, NULL);
     for (unsigned i = 0; i < bench->started && !bench->has_shards; i++)
         if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE) {
             dialer_cancel(&bench->clients[i].dialer);
