@@ -333,7 +333,8 @@ int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *eng
     if (rc == 0)
         rc = uplink_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
     upstream->open = rc == 0;
-    upstream->uplink.while_waiting = true; /* it may wait for this very replica */
+    upstream->uplink.checks_store = address.other_count > 0; /* a member, whose shard the primary checks */
+    upstream->uplink.while_waiting = true;                   /* it may wait for this very replica */
     if (rc == 0 && any)
         upstream->uplink.serves = UPLINK_ANYBODY;
     return rc;

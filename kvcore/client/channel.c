@@ -688,7 +688,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->uplink.session = all_options->session;
     channel->uplink.tunnel = all_options->tunnel;
     channel->uplink.in_shard |= all_options->tunnel != 0;
-    channel->uplink.is_from_map = all_options->is_from_map;
+    channel->uplink.checks_store = all_options->checks_store;
     uplink_inherit(&channel->uplink, all_options->inherits);
     pending_init(&channel->table);
     uv_timer_init(loop, &channel->deadline);

@@ -18,8 +18,8 @@ struct channel_options {
     uint32_t tunnel;              /* not 0: the address is a proxy's, and the channel leads through it to this shard */
     /* Why a willing node must not serve the channel; NULL: it may. A static text. */
     const char *(*refusal)(void *user, const struct identity *willing, bool is_same_node);
-    bool is_choosy;   /* `refusal` may refuse from the start: no session begins before the node has said who it is */
-    bool is_from_map; /* see uplink.h */
+    bool is_choosy;    /* `refusal` may refuse from the start: no session begins before the node has said who it is */
+    bool checks_store; /* see uplink.h */
     const struct uplink *inherits; /* see uplink_inherit; borrowed for the call */
     /* The node has said who it is: `is_new` on a new connection, before anything is sent; later from time to time. */
     void (*on_identity)(void *user, const struct identity *identity, bool is_new);

@@ -353,7 +353,7 @@ static int open_shard(void *user, struct router_shard *shard, const struct map_s
     describe(client, entry, text, sizeof text);
     const struct client *parent = client->address.by_hash ? client->options.parent : NULL;
     const struct channel_options options = {.text = text,
-                                            .is_from_map = router_map(client->router)->cluster != 0,
+                                            .checks_store = router_map(client->router)->cluster != 0,
                                             .inherits = parent ? client_uplink(parent, entry->number) : NULL,
                                             .session = router_map(client->router)->cluster ? session_key(client) : 0,
                                             .tunnel = client->by_proxy ? entry->number : 0,

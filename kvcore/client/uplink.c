@@ -23,6 +23,11 @@ static int64_t silent_ms(const struct uplink *uplink)
     return uplink->address.by_sentinels ? SILENT_WATCHED_MS : SILENT_MS;
 }
 
+static bool needs_lease(const struct uplink *uplink)
+{
+    return uplink->events->awaits && uplink->serves != UPLINK_ANYBODY;
+}
+
 /* A client with leases needs no poll: it sends heartbeats all the time, and these wait for the primary's lease. */
 static int64_t members_interval_ms(const struct uplink *uplink)
 {
@@ -221,7 +226,7 @@ static const char *owner_refusal(const struct uplink *uplink, const struct ident
 /* Returns whether the given nodes decide which store the client uses (store_vote.h). */
 static bool takes_votes(const struct uplink *uplink)
 {
-    return !uplink->served.shard && !uplink->served.cluster && !uplink->is_from_map && !uplink->tunnel &&
+    return !uplink->served.shard && !uplink->served.cluster && !uplink->checks_store && !uplink->tunnel &&
            uplink->serves != UPLINK_ANYBODY;
 }
 
@@ -273,7 +278,7 @@ static int64_t patience_ms(const struct line *line)
         return FALLBACK_MS;
     if (takes_votes(line->uplink) && store_vote_is_open(&line->uplink->nodes, &line->welcome.identity))
         return SETTLE_MS;
-    if (line->welcome.identity.lacks_lease &&
+    if (line->welcome.identity.lacks_lease && needs_lease(line->uplink) &&
         !(line->uplink->served.epoch && line->welcome.identity.epoch > line->uplink->served.epoch))
         return SETTLE_MS;
     return line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER) ? 0 : SETTLE_MS;
@@ -401,7 +406,7 @@ static void doubt(struct uplink *uplink)
 /* While the primary lacks its lease, the other members are polled too: one of them may have replaced it. */
 static void check_lease(struct uplink *uplink)
 {
-    if (!uplink->served.lacks_lease || uplink->serves == UPLINK_ANYBODY || !uplink->in_shard)
+    if (!uplink->served.lacks_lease || !needs_lease(uplink) || !uplink->in_shard)
         return;
     uplink_expect(uplink);
     if (uplink->doubted)

@@ -77,7 +77,7 @@ struct uplink_events {
      * connection, the peer notices only after this call has returned. So the callback must drop all leased data: once
      * the peer has noticed, it may end our leases. */
     void (*on_down)(struct uplink *uplink, int code, bool was_up, bool refused);
-    /* Are requests without an answer? */
+    /* Are requests without an answer? NULL: the owner monitors the connection itself, as a replica does. */
     bool (*awaits)(const struct uplink *uplink);
     /* Describes those requests. May be NULL. */
     struct in_flight (*in_flight)(const struct uplink *uplink);
@@ -111,17 +111,17 @@ struct uplink {
     bool wants_session;         /* set after uplink_start: ask for a session that outlives the connection */
     bool wants_shard_session;   /* set after uplink_start: ask for one only if the node is in a shard or a cluster */
     bool is_choosy;             /* set after uplink_start: `refusal` may refuse the first node, too */
-    bool is_from_map;  /* set after uplink_start: the nodes are from a cluster's map, against which `refusal` checks */
-    uint32_t tunnel;   /* set after uplink_start: the number of the shard behind a proxy; 0: none */
-    uint64_t session;  /* key of that session; 0: there is none yet; may be set after uplink_start */
-    bool resumed;      /* the peer still knew the session at the last `hello` */
-    bool restarted;    /* the peer knew the session, but has restarted since */
-    bool takes_rounds; /* the peer knows the option `round` */
-    bool takes_traverse;    /* the peer knows the option `traverse` */
-    bool has_fencing;       /* the peer knows KV_FENCING_OPTIONS */
-    int64_t hello_sent_ms;  /* a time of clock_mono_ms */
-    bool proved;            /* the peer has answered a request */
-    struct identity served; /* the node that has served us last; may be set after uplink_start, to name a shard */
+    bool checks_store;          /* set after uplink_start: the owner checks the store's id, so the nodes do not vote */
+    uint32_t tunnel;            /* set after uplink_start: the number of the shard behind a proxy; 0: none */
+    uint64_t session;           /* key of that session; 0: there is none yet; may be set after uplink_start */
+    bool resumed;               /* the peer still knew the session at the last `hello` */
+    bool restarted;             /* the peer knew the session, but has restarted since */
+    bool takes_rounds;          /* the peer knows the option `round` */
+    bool takes_traverse;        /* the peer knows the option `traverse` */
+    bool has_fencing;           /* the peer knows KV_FENCING_OPTIONS */
+    int64_t hello_sent_ms;      /* a time of clock_mono_ms */
+    bool proved;                /* the peer has answered a request */
+    struct identity served;     /* the node that has served us last; may be set after uplink_start, to name a shard */
     /* The fields below are private. */
     struct address address;
     char *name;

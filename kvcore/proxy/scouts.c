@@ -85,7 +85,7 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
         return rc;
     }
     scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
-    scout->uplink.is_from_map = scouts->map->cluster != 0;
+    scout->uplink.checks_store = scouts->map->cluster != 0;
     if (!scouts->map->cluster)
         uplink_inherit(&scout->uplink, client_uplink(scouts->client, is_single(scouts) ? 0 : shard->number));
     scout->scouts = scouts;
