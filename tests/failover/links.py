@@ -24,6 +24,7 @@ class Plaintext:
 
     def __init__(self, folder, logs, names):
         self.folder, self.logs, self.names = folder, logs, names
+        self.proxy = None
 
     def settings(self, _):
         """Of a server on that host."""
@@ -40,6 +41,17 @@ class Plaintext:
         self.add_mount(cluster, "A", first)
         self.add_mount(cluster, "B", second)
 
+    def start_proxy(self, store):
+        """Returns the proxy's address. Only the first call starts one."""
+        if not self.proxy:
+            with open(f"{self.logs}/proxy.log", "a", encoding="utf-8") as log:
+                self.proxy = subprocess.Popen([f"{BIN}/kvproxy", "--listen", PROXY, "--password-file",
+                                               f"{self.folder}/password", "--timeout", "2m", *self.options("clients"), store],
+                                              stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True)
+            if " ready" not in self.proxy.stdout.readline():
+                raise SystemExit("kvproxy did not start")
+        return f"{self.scheme}://{PROXY}"
+
     @staticmethod
     def add_mount(cluster, name, address):
         cluster.address_as, cluster.has_users = lambda *_: address, False  # what Mount asks; a user is in the address
@@ -53,7 +65,9 @@ class Plaintext:
         """After the last round."""
 
     def close(self):
-        pass
+        if self.proxy:
+            self.proxy.kill()
+            self.proxy.wait()
 
 
 class Tls(Plaintext):
@@ -62,7 +76,7 @@ class Tls(Plaintext):
 
     def __init__(self, folder, logs, names):
         super().__init__(folder, logs, names)
-        self.capture = self.proxy = None
+        self.capture = None
         subprocess.run([f"{os.path.dirname(__file__)}/certify", folder, "clients", *names], check=True)
         subprocess.run([f"{BIN}/kv", "passwd", "-f", f"{folder}/users", USER, "write=/"], input=USER_PASSWORD, text=True,
                        stdout=subprocess.DEVNULL, check=True)
@@ -82,12 +96,7 @@ class Tls(Plaintext):
         self.capture = Capture(self.folder, hosts)
 
     def mount(self, cluster, first, second):
-        with open(f"{self.logs}/proxy.log", "a", encoding="utf-8") as log:
-            self.proxy = subprocess.Popen([f"{BIN}/kvproxy", "--listen", PROXY, "--password-file", f"{self.folder}/password",
-                                           "--timeout", "2m", *self.options("clients"), second],
-                                          stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True)
-        if " ready" not in self.proxy.stdout.readline():
-            raise SystemExit("kvproxy did not start")
+        self.start_proxy(second)
         with mock.patch.dict(os.environ, KV_PASSWORD=USER_PASSWORD):
             self.add_mount(cluster, "A", first.replace("://", f"://{USER}@"))
         self.add_mount(cluster, "B", f"{self.scheme}://{PROXY}")
@@ -99,8 +108,6 @@ class Tls(Plaintext):
         self.capture.check([*secrets, os.environ["KV_PASSWORD"], USER, USER_PASSWORD])
 
     def close(self):
-        if self.proxy:
-            self.proxy.kill()
-            self.proxy.wait()
+        super().close()
         if self.capture:
             self.capture.close()

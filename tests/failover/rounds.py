@@ -26,9 +26,12 @@ from rig import await_for
 class Clients(loads.Crowd):
     def __init__(self, cluster):
         self.cluster = cluster
-        first, second = cluster.mounts
+        proxy = cluster.links.start_proxy(cluster.listed)
+        cluster.links.add_mount(cluster, "C", proxy)
+        first, second, proxied = cluster.mounts
         self.counters = [loads.Counter("by-sentinels", ["-s", cluster.watched]),
-                         loads.Counter("by-nodes", cluster.links.by_proxy(cluster.listed))]
+                         loads.Counter("by-nodes", cluster.links.by_proxy(cluster.listed)),
+                         loads.Counter("by-proxy", ["-s", proxy])]
         self.lines = [loads.SessionLines("by-session", cluster.names), loads.MountLines("by-mount", first)]
         for counter in self.counters:
             self.kv("set", counter.name, "0")
@@ -36,10 +39,12 @@ class Clients(loads.Crowd):
         holder = loads.Holder("the holder", first)
         watchers = [
             loads.Watcher("kv watch", self.counters[0], [f"{BIN}/kv", "-s", cluster.watched, "watch", "by-sentinels"]),
+            loads.Watcher("kv watch by the proxy", self.counters[2], [f"{BIN}/kv", "-s", proxy, "watch", "by-proxy"]),
             loads.Watcher("the mount's watcher", self.counters[1],
                           ["tail", "-n", "+1", "-s", "0.05", "-f", f"{first.path}/.kvfs/watch/by-nodes"])]
         served = self.counters + self.lines + [
-            holder, loads.Rival("the rival", second, holder), loads.MountReader("the mount's reader", self.lines[1], second)]
+            holder, loads.Rival("the rival", second, holder), loads.MountReader("the mount's reader", self.lines[1], second),
+            loads.MountReader("the reader behind the proxy", self.lines[1], proxied)]
         self.others = [loads.NodeReader(host, self.lines[0]) for host in cluster.hosts]
         self.others.append(loads.Ballast("ballast", cluster.names))
         super().__init__(cluster, watchers, served, self.others)
@@ -51,7 +56,7 @@ class Clients(loads.Crowd):
     def start(self):
         for load in self.watchers:
             load.process.start()
-        await_for(lambda: "waiting:2" in self.kv("info", "watch").split(), "the watchers do not ask", PATIENCE_S)
+        await_for(lambda: "waiting:3" in self.kv("info", "watch").split(), "the watchers do not ask", PATIENCE_S)
         for load in self.served + self.others:
             load.process.start()
 

@@ -7,6 +7,7 @@
     full      the disk has no room
   of hosts only:
     link      it and one other host do not reach each other, and everybody else reaches both
+    isolate   it reaches the clients but no other host, so a primary there cannot learn that it has been replaced
     power     it vanishes: nobody is told that its connections have ended
     move      the same, and it comes back with another IP address under its name
 
@@ -84,6 +85,11 @@ def link(fault):
     return dropping(fault.host, [f"ip saddr {other}"], [f"ip daddr {other}"])
 
 
+def isolate(fault):
+    clients = socket.gethostbyname("clients")
+    return dropping(fault.host, [f"ip saddr != {clients}"], [f"ip daddr != {clients}"])
+
+
 def resize(disk, size):
     subprocess.run(["mount", "-o", f"remount,size={size}", disk], check=True)
 
@@ -132,7 +138,7 @@ def renumber(host):
 
 
 OF_DAEMONS = ("kill", "pause", "restart", "cut", "deaf", "mute", "full")
-KINDS = OF_DAEMONS + ("link", "power", "move")
+KINDS = OF_DAEMONS + ("link", "isolate", "power", "move")
 
 
 class Fault:
