@@ -2,6 +2,9 @@
 
 #include "kvcore/base/mem.h"
 
+#include <stdint.h>
+#include <sys/mman.h>
+
 static _Thread_local struct liveness_observer current;
 static _Thread_local size_t unreported_bytes;
 
@@ -22,6 +25,18 @@ void liveness_report(size_t bytes)
     if (observer.on_progress)
         observer.on_progress(observer.user);
     current = observer;
+}
+
+void liveness_discard(void *block, size_t bytes)
+{
+    enum { LARGE_BYTES = 16 << 20 }; /* the allocator would not keep such a block for reuse */
+    if (bytes < LARGE_BYTES)
+        return;
+    size_t at = -(uintptr_t)block & (LIVENESS_STEP_BYTES - 1); /* aligned for any page size */
+    for (; at + LIVENESS_STEP_BYTES <= bytes; at += LIVENESS_STEP_BYTES) {
+        (void)madvise((char *)block + at, LIVENESS_STEP_BYTES, MADV_DONTNEED);
+        liveness_report(LIVENESS_STEP_BYTES);
+    }
 }
 
 /* A large destination is usually newly allocated, and page faults would take most of the time. */

@@ -32,6 +32,9 @@ struct liveness_observer liveness_observe(struct liveness_observer observer);
 /* Reports that the calling thread has processed this many bytes. */
 void liveness_report(size_t bytes);
 
+/* Call before a block is freed. If it is large, returns its pages to the kernel in steps; its contents are lost. */
+void liveness_discard(void *block, size_t bytes);
+
 void liveness_copy_large(void *to, const void *from, size_t bytes);
 
 /* Like memcpy, and accepts NULL with a length of 0. Reports progress only if there is more than one step to copy, so

@@ -65,6 +65,7 @@ static void pop(struct follower *follower, size_t length)
         return;
     follower->first = first->next;
     follower->last = first->next ? follower->last : NULL;
+    liveness_discard(first->bytes, first->len);
     free(first);
 }
 

@@ -35,6 +35,7 @@ static void input_resize(struct conn *conn, char *data, size_t capacity)
 
 void conn_input_release(struct conn *conn)
 {
+    liveness_discard(conn->in.data, conn->in.len);
     if (conn->in.capacity > MALLOC_BYTES_MAX)
         munmap(conn->in.data, conn->in.capacity);
     else
@@ -366,6 +367,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     conn->hub->reads++;
     conn->hub->bytes_in += (uint64_t)count;
     conn->bytes_in += (uint64_t)count;
+    liveness_report((size_t)count); /* libuv reads up to 32 times before the loop continues */
     if (conn->link)
         take_encrypted(conn, bytes_make(buf->base, (size_t)count));
     else if (conn->sniffs)

@@ -1,5 +1,6 @@
 /* Handlers of the operations on many keys. */
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/tree/key.h"
 
@@ -130,6 +131,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
                     struct planned *ret_planned)
 {
     struct tree_place place;
+    liveness_report(LIVENESS_ITEM_BYTES);
     int rc = exec_place(exec, ref, true, &place);
     if (rc < 0)
         return rc;
