@@ -6,7 +6,8 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { EPOCHS_APART = 1 << 20 };
+/* By an operator's promotion. */
+enum { EPOCHS_SKIPPED_MIN = 16 * CONVENE_RESTART_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
 
 static const struct roster *latest_roster(const struct standing *members, size_t count)
 {
@@ -32,7 +33,7 @@ static bool kept_its_log(const struct shard_config *config, const struct standin
 }
 
 /* Whoever is furthest on, of those members in sync, or of those that kept their logs, or of all: the first of them if
- * several are. */
+ * several are, unless that is a replica with priority 0. */
 static const struct standing *furthest(const struct shard_config *config, const struct standing *members, size_t count,
                                        bool in_sync, bool kept)
 {
@@ -40,7 +41,8 @@ static const struct standing *furthest(const struct shard_config *config, const 
     for (size_t i = 0; i < count; i++) {
         const struct shard_member *member = shard_config_find(config, members[i].node);
         bool counts = member && (!in_sync || member->in_sync) && (!kept || kept_its_log(config, &members[i]));
-        if (counts && (!best || shard_is_ahead(members[i].tail, best->tail)))
+        bool wins_tie = best && best != members && !best->priority && !shard_is_ahead(best->tail, members[i].tail);
+        if (counts && (!best || wins_tie || shard_is_ahead(members[i].tail, best->tail)))
             best = &members[i];
     }
     return best;
@@ -55,9 +57,15 @@ __attribute__((format(printf, 2, 3))) static void say(struct convened *convened,
     va_end(args);
 }
 
-/* A new epoch with this primary. `trims`: of the set stay only those that have answered and kept their logs. */
+static uint64_t skipped_by_operator(uint64_t chance)
+{
+    return EPOCHS_SKIPPED_MIN + chance % (EPOCHS_SKIPPED_MAX - EPOCHS_SKIPPED_MIN);
+}
+
+/* A new epoch with this primary. `trims`: only members that have replied, and have its whole log, stay in the set. The
+ * old primary may have removed any other, without anyone here knowing. */
 static void name(struct convened *convened, const struct roster *latest, const struct standing *members, size_t count,
-                 const struct standing *primary, bool trims, uint64_t chance)
+                 const struct standing *primary, bool trims, uint64_t skipped)
 {
     struct roster *roster = &convened->roster;
     struct shard_config *config = &roster->config;
@@ -65,7 +73,7 @@ static void name(struct convened *convened, const struct roster *latest, const s
     for (size_t i = 0; i < count; i++)
         if (members[i].promised > config->epoch)
             config->epoch = members[i].promised;
-    config->epoch += 1 + chance % EPOCHS_APART;
+    config->epoch += 1 + skipped;
     config->version = roster_version(&latest->config, config->epoch);
     config->cause = convened->lost ? SHARD_SALVAGED : primary->node == config->primary ? SHARD_RENEWED : SHARD_FAILED;
     config->former = config->primary;
@@ -76,7 +84,8 @@ static void name(struct convened *convened, const struct roster *latest, const s
         if (standing == primary)
             *member = (struct shard_member){member->node, standing->incarnation, true};
         else if (trims)
-            member->in_sync &= standing && kept_its_log(&latest->config, standing);
+            member->in_sync &=
+                standing && kept_its_log(&latest->config, standing) && !shard_is_ahead(primary->tail, standing->tail);
     }
     convened->what = CONVENED_NAMES;
 }
@@ -90,6 +99,15 @@ static uint32_t say_silent(struct convened *convened, const struct roster *lates
         if (latest->config.members[i].in_sync && !find(members, count, latest->config.members[i].node))
             say(convened, "%s%s", silent++ ? ", " : "", latest->addresses[i]);
     return silent;
+}
+
+/* A promotion needs the promises of all but min_in_sync - 1 members. */
+static bool may_have_been_replaced(const struct roster *latest, const struct standing *members, size_t count)
+{
+    bool has_promise = false;
+    for (size_t i = 0; i < count; i++)
+        has_promise |= members[i].promised >= latest->config.epoch + EPOCHS_SKIPPED_MIN;
+    return count < latest->config.count && (has_promise || count < members[0].min_in_sync);
 }
 
 void convene_start(const struct standing *members, size_t count, uint64_t chance, struct convened *ret_convened)
@@ -108,9 +126,20 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
     const struct standing *best = furthest(&latest->config, members, count, true, true);
     if (best == self)
         return;
+    if (may_have_been_replaced(latest, members, count)) {
+        say(ret_convened, "a member that does not reply may have been promoted; start it, or run `kv promote --force`");
+        ret_convened->what = CONVENED_WAITS;
+        return;
+    }
     ret_convened->lost = !best;
-    name(ret_convened, latest, members, count, best ? best : furthest(&latest->config, members, count, true, false),
-         true, chance);
+    best = best ? best : furthest(&latest->config, members, count, false, false);
+    if (!best->tail.index && latest->config.count > 1) {
+        say(ret_convened,
+            "this node's data is outdated; start another member, or accept that with `kv promote --force`");
+        ret_convened->what = CONVENED_WAITS;
+        return;
+    }
+    name(ret_convened, latest, members, count, best, true, chance % CONVENE_RESTART_EPOCHS);
 }
 
 /* False, and `why` says why: another member leads or should, or this node is none. */
@@ -161,7 +190,7 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
         return;
     if (latest->home.registers_id) {
         if (may_lead_watched(latest, members, count, forced, ret_convened))
-            name(ret_convened, latest, members, count, &members[0], ret_convened->lost, chance);
+            name(ret_convened, latest, members, count, &members[0], ret_convened->lost, skipped_by_operator(chance));
         return;
     }
     for (size_t i = 0; i < count; i++)
@@ -174,7 +203,7 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
             missing, latest->config.count, min_in_sync ? min_in_sync : 1);
         return;
     }
-    name(ret_convened, latest, members, count, &members[0], true, chance);
+    name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
 }
 
 void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
@@ -199,6 +228,6 @@ void convene_release(const struct standing *members, size_t count, bool forced, 
             return;
         ret_convened->lost = true;
     }
-    name(ret_convened, latest, members, count, &members[0], true, chance);
+    name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
     ret_convened->roster.home = (struct roster_home){0};
 }

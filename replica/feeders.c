@@ -193,7 +193,8 @@ static void welcome(struct feeder *feeder)
                               .common = {feeder->common.epoch, feeder->common.index},
                               .copy_bytes = feeder->copy_bytes,
                               .epoch = feeders->head.epoch,
-                              .roster = *feeders->roster};
+                              .roster = *feeders->roster,
+                              .forced_epoch = feeders->forced_epoch};
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .count = 1};
     struct bytes bytes;
     feeders->scratch.len = 0;

@@ -85,6 +85,7 @@ struct feeders {
     uint64_t log_epoch;          /* of the last record in the log */
     struct fed head;             /* what all are told: epoch, committed, end */
     const struct roster *roster; /* borrowed */
+    uint64_t forced_epoch;       /* for struct welcome */
     struct feeders_kept kept[SHARD_MEMBERS_MAX];
     struct buf scratch;
     /* There is no snapshot to copy yet: one has to be made. */

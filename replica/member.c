@@ -10,6 +10,7 @@
 enum {
     TICKS_PER_HEARTBEAT = SHARD_HEARTBEAT_MS / SHARD_TICK_MS,
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
+    TICKS_PER_COMMIT_SAVE = 5,
     SHORTAGE_MS = 3000,
 };
 
@@ -18,6 +19,7 @@ void member_init(struct member *member, struct member_host *host, const struct m
 {
     *member = (struct member){
         .host = host, .options = *options, .now_ms = now_ms, .wall_offset_ms = wall_ms - now_ms, .random = seed};
+    member->process = member_random(member) | 1;
 }
 
 void member_log(struct member *member, enum log_level level, const char *format, ...)
@@ -39,11 +41,11 @@ uint64_t member_random(struct member *member)
     return x ^ x >> 31;
 }
 
-/* Based on the wall clock, because a node that has left its shard and restarted has forgotten its count. */
-uint64_t member_next_incarnation(const struct member *member, uint64_t before, int64_t now_ms)
+void member_set_blocked(struct member *member, const char *text)
 {
-    uint64_t wall_s = (uint64_t)(member->wall_offset_ms + now_ms) / 1000;
-    return wall_s > before ? wall_s : before + 1;
+    if (text[0] && strcmp(text, member->blocked) != 0)
+        member_log(member, LOG_LEVEL_WARNING, "%s", text);
+    snprintf(member->blocked, sizeof member->blocked, "%s", text);
 }
 
 int member_save(struct member *member)
@@ -127,12 +129,14 @@ uint64_t member_synced_by_all(const struct member *member, uint64_t synced)
 
 struct standing member_status(const struct member *member)
 {
-    return (struct standing){.node = member->file.node,
+    bool is_known_copy = member->file.state == DISK_SUPERSEDED || member->identity.is_file_copy;
+    return (struct standing){.node = is_known_copy ? 0 : member->file.node,
                              .incarnation = member->file.incarnation,
+                             .process = member->process,
                              .role = member->shard.role,
                              .serves = member_serves(member, member->now_ms),
                              .promised = member->shard.promised,
-                             .tail = member->shard.tail,
+                             .tail = member->file.state == DISK_CURRENT ? member->shard.tail : (struct shard_place){0},
                              .roster = member->file.roster,
                              .priority = member->options.priority,
                              .min_in_sync = member->options.min_in_sync,
@@ -212,9 +216,11 @@ static void tick_register(struct member *member)
         member_leads(member) ? member_serves(member, member->now_ms) : member->host->has_primary(member->host);
     if (member_misses_register(member) && !is_active)
         member_explain_register(member, text);
-    if (text[0] && strcmp(text, member->blocked) != 0)
-        member_log(member, LOG_LEVEL_WARNING, "%s", text);
-    memcpy(member->blocked, text, sizeof text);
+    else if (member->file.state == DISK_OUTDATED && !is_active)
+        snprintf(text, sizeof text,
+                 "this node's data directory is outdated, and it waits for a member with newer data. If there is none, "
+                 "run `kv promote --force` here");
+    member_set_blocked(member, text);
     if (member_is_watched(member) && !member->file.is_sub)
         register_client_tick(&member->register_client, &member->file.roster, is_active, member->now_ms, &actions);
     call_sentinels(member, &actions, 0, NULL);
@@ -257,6 +263,7 @@ static void build_roster(const struct member *member, struct roster *ret_roster)
     *ret_roster = member->file.roster;
     roster_configure(ret_roster, &member->shard.wanted);
     set_own_address(member, ret_roster);
+    identity_propose(member, &ret_roster->config);
     for (uint32_t i = ret_roster->config.count; i-- > 0;) {
         const struct shard_member entry = ret_roster->config.members[i];
         if (member->host->find_replica(member->host, entry.node, &replica))
@@ -294,6 +301,7 @@ static void log_home(struct member *member)
 static void publish(struct member *member, const struct roster *before, struct shard_todo *next)
 {
     const struct roster *roster = &member->file.roster;
+    member->shard.proposes_first = member->file.next_incarnation && roster->home.registers_id;
     member->host->roster_changed(member->host);
     if (roster->home.registers_id != before->home.registers_id || roster->home.since != before->home.since) {
         register_client_reset(&member->register_client);
@@ -306,19 +314,21 @@ static void publish(struct member *member, const struct roster *before, struct s
             member_log(member, LOG_LEVEL_INFO, "%s is %s", roster->addresses[i],
                        now->in_sync ? "in sync" : "not in sync any more");
     }
-    if (!member->host->is_loading(member->host)) /* otherwise member_log_reloaded does this */
+    if (!member->host->is_loading(member->host) && !member->identity.is_unverified) /* otherwise member_resume does */
         shard_configured(&member->shard, &roster->config, member->now_ms, next);
 }
 
-/* Without a register, the configuration has changed once the primary has saved it. After an error the caller retries. */
+/* Without a register, the configuration has changed once the primary has saved it. The caller retries an error. */
 static void establish(struct member *member, const struct roster *roster, struct shard_todo *next)
 {
     const struct roster before = member->file.roster;
     member->file.roster = *roster;
-    if (member_save(member) < 0)
+    if (member_save(member) < 0) {
         member->file.roster = before;
-    else
-        publish(member, &before, next);
+        return;
+    }
+    identity_take_roster(member, roster);
+    publish(member, &before, next);
 }
 
 void member_take_roster(struct member *member, const struct roster *roster, bool lost)
@@ -332,6 +342,7 @@ void member_take_roster(struct member *member, const struct roster *roster, bool
     if (roster->config.primary == member->file.node && !roster->home.registers_id)
         member->lost |= lost || was_cut;
     member->lead_failed &= roster->config.primary == member->file.node;
+    identity_take_roster(member, roster);
     member->file.roster = *roster;
     (void)member_save(member);
     publish(member, &before, &todo);
@@ -348,7 +359,7 @@ void member_confirm(struct member *member)
 {
     const struct shard_config *config = &member->file.roster.config;
     struct shard_todo todo = {0};
-    if (member->host->is_loading(member->host))
+    if (member->host->is_loading(member->host) || member->identity.is_unverified)
         return;
     member->poll.cleared = config->version + 1;
     shard_configured(&member->shard, config, member->now_ms, &todo);
@@ -362,6 +373,12 @@ static const char *cause_of(const struct shard_config *config)
     if (config->cause == SHARD_RENEWED)
         return "";
     return config->cause == SHARD_HANDED ? ": the former one has handed over" : ": the former one has failed";
+}
+
+static void step_down(struct member *member)
+{
+    member->identity.first_epoch = 0;
+    member->host->step_down(member->host);
 }
 
 /* After a failure the next tick retries. */
@@ -385,6 +402,7 @@ static void lead(struct member *member, struct shard_todo *next)
     member->lost = false;
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",
                (unsigned long long)shard->epoch, (unsigned long long)index, cause_of(&shard->config));
+    identity_lead(member);
     shard_begun(shard, index, member->now_ms, next);
     member->poll.due_ms = 0;
     if (member_is_watched(member))
@@ -442,7 +460,7 @@ void member_act(struct member *member, const struct shard_todo *first)
         if (todo.sync)
             member->host->sync(member->host);
         if (todo.step_down)
-            member->host->step_down(member->host);
+            step_down(member);
         if (todo.lead)
             lead(member, &next);
         if (todo.propose)
@@ -451,6 +469,7 @@ void member_act(struct member *member, const struct shard_todo *first)
         todo = next;
     }
     check_shortage(member);
+    identity_note_commit(member);
     if (has_proposed && !member_leads(member))
         member->host->heartbeat(member->host); /* carries the roster to the new primary */
 }
@@ -466,42 +485,72 @@ bool member_promise(struct member *member, uint64_t epoch)
 
 /* --- entering and leaving a shard --------------------------------------------------------------------------------- */
 
-/* Resets the shard's state: at a start, and when the end of the log has moved. */
-static void restart_shard(struct member *member, const struct member_log *log)
+static void init_shard(struct member *member, struct shard_place tail, uint64_t synced)
 {
     const struct shard_file *file = &member->file;
-    shard_init(&member->shard, &member->options.times, file->node, file->incarnation, file->promised,
-               file->is_foreign ? (struct shard_place){0} : log->tail, log->synced, member->now_ms);
+    shard_init(&member->shard, &member->options.times, file->node, file->incarnation, file->promised, tail, synced,
+               member->now_ms);
     member->shard.min_in_sync = member->options.min_in_sync;
     shard_restore_promise(&member->shard, file->promised_lease_ms, member->now_ms);
-    member->in_shard = true;
-    member->host->roster_changed(member->host);
-    if (file->roster.config.primary == file->node)
-        return; /* the register or a poll must first confirm that it is still the primary */
+    member->shard.proposes_first = file->next_incarnation && file->roster.home.registers_id;
+}
+
+void member_reset_shard(struct member *member)
+{
+    if (member_leads(member))
+        step_down(member);
+    member->lead_failed = false;
+    member->poll.due_ms = 0;
+    init_shard(member, member->shard.tail, member->shard.synced);
+}
+
+void member_resume(struct member *member)
+{
+    struct shard_file *file = &member->file;
     struct shard_todo todo = {0};
+    if (member->identity.is_unverified)
+        return;
+    set_own_address(member, &file->roster);
+    member->host->roster_changed(member->host);
+    if (file->roster.config.primary == file->node || member->host->is_loading(member->host))
+        return; /* the register or a poll must first confirm that it is still the primary */
     shard_configured(&member->shard, &file->roster.config, member->now_ms, &todo);
     member_act(member, &todo);
+}
+
+/* At a start, and when the end of the log has moved. */
+static void restart_shard(struct member *member, const struct member_log *log)
+{
+    init_shard(member, member->file.is_foreign ? (struct shard_place){0} : log->tail, log->synced);
+    member->in_shard = true;
+    member->host->roster_changed(member->host);
+    member_resume(member);
 }
 
 void member_log_reloaded(struct member *member, const struct member_log *log, int64_t now_ms)
 {
     member->now_ms = now_ms;
     if (!log->is_whole)
-        member->file.incarnation = member_next_incarnation(member, member->file.incarnation, now_ms);
+        identity_lose_log(member);
+    if (shard_is_ahead(member->file.committed, log->tail))
+        member->file.committed = log->tail;
     (void)member_save(member);
     restart_shard(member, log);
 }
 
 void member_log_replaced(struct member *member, int64_t now_ms)
 {
-    member->file.incarnation = member_next_incarnation(member, member->file.incarnation, now_ms);
+    member->now_ms = now_ms;
+    identity_lose_log(member);
     (void)member_save(member);
 }
 
-void member_start(struct member *member, const struct member_log *log, int64_t now_ms)
+void member_start(struct member *member, const struct member_log *log, bool is_file_copy, int64_t now_ms)
 {
-    set_own_address(member, &member->file.roster);
+    member->now_ms = now_ms;
+    identity_start(member, is_file_copy);
     member_log_reloaded(member, log, now_ms);
+    identity_tick(member);
 }
 
 int member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
@@ -546,6 +595,7 @@ void member_leave(struct member *member)
     member->file = (struct shard_file){.incarnation = member->file.incarnation};
     member->shard = (struct shard){0};
     member->blocked[0] = '\0';
+    member->identity = (struct member_identity){0};
     register_client_reset(&member->register_client);
 }
 
@@ -639,12 +689,20 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     member->ticks++;
     if (!member->in_shard || member->host->is_loading(member->host))
         return;
+    if (member->identity.is_unverified) {
+        identity_tick(member);
+        return;
+    }
     tick_register(member);
+    if (member->identity.committed_is_unsaved && member->ticks % TICKS_PER_COMMIT_SAVE == 0) {
+        member->identity.committed_is_unsaved = false;
+        member->host->save_committed(member->host);
+    }
     if (member->unsaved)
         (void)member_save(member);
     todo.lead = member->lead_failed && member_leads(member);
     shard_tick(&member->shard, now_ms, &todo);
-    if (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member))
+    if (member->file.next_incarnation || (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))
         shard_renew(&member->shard, now_ms, &todo);
     member_act(member, &todo);
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)

@@ -5,6 +5,7 @@
  *   member_poll.c         polls of the other members: at a start, before a removal, for a promotion
  *   member_switchover.c   a planned change of primary
  *   member_moves.c        corrects the addresses of members that have moved
+ *   member_identity.c     clones, restored disks, and committed records that must not be discarded
  *   register_client.h     the sentinels' register
  *
  * Effects go through struct member_host, as in sentinel/paxos.h, and not into a list of actions: the next decision
@@ -30,6 +31,16 @@
 #include "replica/shard_file.h"
 #include "replica/wire.h"
 
+#define MEMBER_DIVERGED_TEXT                                                                                           \
+    "the replica has committed records that the primary lacks; an old disk may have been restored. To keep them, "     \
+    "stop the "                                                                                                        \
+    "primary and run `kv promote --force` at the replica. To discard them, run `kv replicaof --force PRIMARY` there"
+
+struct member;
+
+/* Reports the outcome of a status request. `status` NULL: the request failed. */
+typedef void member_on_status(struct member *member, const struct standing *status, int64_t now_ms);
+
 /* A replica that is connected to this node. The strings are borrowed until the step returns. */
 struct member_replica {
     const char *address;
@@ -38,12 +49,19 @@ struct member_replica {
         is_unconfirmed; /* it is the target of a switchover, and has not been reached at its address since that began */
     uint32_t priority;
     struct ack ack; /* the last one */
+    int64_t ack_ms;
 };
 
 /* No function here calls a step of the member. */
 struct member_host {
     /* Writes member->file, and syncs it. -errno. */
     int (*save)(struct member_host *host);
+    /* Writes member->file.committed, without a sync. */
+    void (*save_committed)(struct member_host *host);
+    /* Gives a data directory that was copied file by file the id member->file.node again. -errno. */
+    int (*restore_id)(struct member_host *host);
+    /* Ends the process with this error. */
+    void (*stop)(struct member_host *host, const char *text);
     /* Starts to sync the log; member_log_grew reports the result. */
     void (*sync)(struct member_host *host);
     /* Stops following, and writes the first record of member->shard.epoch. `lost`: acknowledged writes may be missing
@@ -56,9 +74,9 @@ struct member_host {
     void (*heartbeat)(struct member_host *host);
     /* While clients are paused, the server reads no requests, but still sends replies. */
     void (*pause_clients)(struct member_host *host, bool paused);
-    /* Sends a status request. If `is_poll`, member_poll_reply reports the outcome. False: it could not be sent. */
+    /* Sends a status request. on_status may be NULL. False: it could not be sent. */
     bool (*query)(struct member_host *host, const char *address, const struct question *question, uint32_t timeout_ms,
-                  bool is_poll);
+                  member_on_status *on_status);
     /* Reads the register, or replaces version `expected` by `value` if that is not NULL. member_register_reply reports
      * the outcome. False: the call could not be sent. */
     bool (*call_register)(struct member_host *host, uint32_t sentinel, uint64_t expected, const struct roster *value);
@@ -66,8 +84,9 @@ struct member_host {
     void (*admin_done)(struct member_host *host, int error, const char *text);
     void (*log)(struct member_host *host, enum log_level level, const char *text);
 
-    bool (*is_loading)(const struct member_host *host);  /* the end of the log is not known meanwhile */
-    bool (*has_primary)(const struct member_host *host); /* a primary has accepted this node's connection */
+    bool (*is_loading)(const struct member_host *host);     /* the end of the log is not known meanwhile */
+    bool (*has_primary)(const struct member_host *host);    /* a primary has accepted this node's connection */
+    uint64_t (*last_write)(const struct member_host *host); /* index of the last write that this process executed */
     bool (*find_replica)(const struct member_host *host, uint64_t node, struct member_replica *ret_replica);
 };
 
@@ -117,16 +136,32 @@ struct member_switchover {
     int64_t log_switchover_ms; /* when the last switchover for that reason began; 0: never */
 };
 
+struct member_identity {
+    bool is_unverified; /* this node may be a copy of a member, and takes no part in the shard yet */
+    bool is_file_copy, is_clone;
+    char address[ROSTER_ADDRESS_BYTES]; /* where the original would be */
+    bool in_flight;                     /* a status request to that address is */
+    bool is_stale;                      /* ... but was sent before the check last began */
+    int64_t due_ms;
+    bool was_at_own_address;      /* this process has replied at an address that its roster had for it */
+    uint64_t start_epoch;         /* of the roster on disk */
+    uint64_t first_epoch;         /* since which this node has been the primary; 0: it is not */
+    struct shard_place inherited; /* the end of its log before that epoch */
+    bool committed_is_unsaved;
+};
+
 struct member {
     struct member_host *host;
     struct member_options options;
-    bool in_shard; /* `shard` is valid */
+    uint64_t process; /* as in struct standing */
+    bool in_shard;    /* `shard` is valid */
     struct shard_file file;
     struct shard shard;
     bool unsaved;        /* shard.conf could not be written: nothing is promised or acknowledged until it has been */
     bool rejects_writes; /* fewer than min_in_sync members have been in sync for a while */
     char blocked[ERROR_TEXT_BYTES]; /* why this node serves no client; "": no reason is known */
     struct register_client register_client;
+    struct member_identity identity;
     struct member_poll poll;
     struct member_promotion promotion;
     struct member_switchover switchover;
@@ -147,8 +182,8 @@ void member_init(struct member *member, struct member_host *host, const struct m
 
 /* --- entering and leaving a shard --- */
 
-/* The process has started with member->file as it is on disk. */
-void member_start(struct member *member, const struct member_log *log, int64_t now_ms);
+/* The process has started with member->file as it is on disk. `is_file_copy`: the directory was copied. */
+void member_start(struct member *member, const struct member_log *log, bool is_file_copy, int64_t now_ms);
 /* Makes this node the primary of a new shard. -errno: shard.conf could not be written. */
 int member_bootstrap(struct member *member, uint64_t node, const char *address, const struct member_log *log,
                      int64_t now_ms);
@@ -176,15 +211,20 @@ void member_log_reloaded(struct member *member, const struct member_log *log, in
 /* Adopts a roster of this shard if it is later than the current one. */
 void member_adopt(struct member *member, const struct roster *roster, int64_t now_ms);
 
+/* A node of this shard asks to follow. Returns why it is rejected; NULL: it is not. */
+const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms);
+/* The primary's reply to this member's `follow`. Returns why the member does not follow; NULL: it does. If that changes
+ * member->file.incarnation, the owner sends `follow` again. */
+const char *member_accept_primary(struct member *member, const struct welcome *welcome, int64_t now_ms);
 /* A message from a primary. Sets the epoch and the promise in *ret_ack. False: ignore the rest of the message. */
 bool member_accept_feed(struct member *member, const struct fed *fed, int64_t now_ms, struct ack *ret_ack);
+/* The records of that message are written, shard_followed was called, and its roster is adopted. */
+void member_followed(struct member *member, const struct fed *fed);
 /* An acknowledgement from a replica that is not a sub-replica. */
 void member_acknowledged(struct member *member, const struct joining *who, const struct ack *ack, int64_t now_ms);
 /* A status request from a member or a sentinel. */
 void member_status_request(struct member *member, const struct question *question, int64_t now_ms,
                            struct standing *ret_status);
-/* `status` NULL: the request failed. */
-void member_poll_reply(struct member *member, const struct standing *status, int64_t now_ms);
 void member_register_reply(struct member *member, const struct register_reply *reply, int64_t now_ms);
 
 /* --- admin commands; host->admin_done reports the end of each --- */
@@ -196,6 +236,8 @@ const char *member_check_promotion(const struct member *member, bool releases, i
 void member_promote(struct member *member, bool forced, bool releases, int64_t now_ms);
 /* Starts a switchover to `node`; 0: to the best replica. False: there is no such replica that could take over. */
 bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms);
+/* Lets this replica discard committed records that its primary lacks. -errno: shard.conf could not be written. */
+int member_allow_truncation(struct member *member);
 /* Sends the question to all other members of its roster, and ignores the replies. */
 void member_broadcast(struct member *member, uint64_t self, const struct question *question);
 
@@ -216,6 +258,12 @@ static inline bool member_is_promoting(const struct member *member)
 {
     return member->promotion.is_due || member->promotion.is_swapping || member->poll.kind == POLL_PROMOTION ||
            member->poll.kind == POLL_PROMISES;
+}
+
+/* May a connection to the primary stay, which was made with this incarnation? */
+static inline bool member_may_follow(const struct member *member, uint64_t incarnation)
+{
+    return !member->identity.is_unverified && incarnation == member->file.incarnation;
 }
 
 /* Is this primary's state the newest? If not, replies wait until it is, or until there is another primary. */

@@ -26,7 +26,7 @@ void member_find_moved(struct member *member, struct peer_search *search, int64_
 {
     struct roster *roster = &member->file.roster;
     member->now_ms = now_ms;
-    if (!member->in_shard || member->file.is_sub)
+    if (!member->in_shard || member->file.is_sub || member->identity.is_unverified)
         return;
     peer_search_tick(search, roster, has_all_peers(member), now_ms);
     for (uint32_t i = 0; i < roster->config.count; i++) {

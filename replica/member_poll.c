@@ -32,6 +32,8 @@ const char *member_check_promotion(const struct member *member, bool releases, i
     int64_t probed_ms = member->register_client.probed_ms, ago_ms = now_ms - probed_ms;
     if (member->file.is_sub)
         return "a sub-replica never takes over; `kv replicaof none` lets it serve by itself what it has";
+    if (member->identity.is_unverified)
+        return member->blocked[0] ? member->blocked : "this node is still starting; try again";
     if (member->file.is_foreign)
         return "this node has nothing of the shard yet";
     if (!releases || !probed_ms || ago_ms >= RELEASE_WAIT_MS ||
@@ -76,10 +78,15 @@ static void finish_promotion(struct member *member)
 {
     const struct convened *result = &member->promotion.result;
     const struct shard_config *config = &member->file.roster.config;
-    if (config->epoch != result->roster.config.epoch || config->primary != member->file.node)
+    if (config->epoch < result->roster.config.epoch || config->primary != member->file.node) {
         fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows who leads it");
-    else
-        member->host->admin_done(member->host, 0, member->promotion.releases ? result->why : NULL);
+        return;
+    }
+    if (member->promotion.forced) {
+        member->file.forced_epoch = config->epoch;
+        (void)member_save(member);
+    }
+    member->host->admin_done(member->host, 0, member->promotion.releases ? result->why : NULL);
 }
 
 static void promote_without_register(struct member *member)
@@ -177,6 +184,10 @@ static void on_start(struct member *member)
     }
     poll->awaited[0] = '\0';
     member_take_roster(member, &result.roster, result.lost);
+    /* If this disk is an old image, a silent member may have records of the next epoch. */
+    if (result.what == CONVENED_FOLLOWS && result.roster.config.primary == member->file.node &&
+        poll->reply_count < result.roster.config.count)
+        member->shard.promised += 1 + member_random(member) % CONVENE_RESTART_EPOCHS;
     member_confirm(member);
     poll->due_ms = 0; /* if another member was elected, it is notified at once */
 }
@@ -214,10 +225,15 @@ static void finish_poll(struct member *member)
     if (!member->in_shard)
         return;
     poll->replies[0] = member_status(member);
-    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || latest_roster(poll)->home.registers_id) {
+    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || latest_roster(poll)->home.registers_id ||
+        identity_is_superseded_by(member, latest_roster(poll))) {
         member_take_roster(member, latest_roster(poll), false);
         poll->replies[0] = member_status(member);
     }
+    if (member->identity.is_unverified && (kind == POLL_PROMOTION || kind == POLL_PROMISES))
+        fail_promotion(member, "this data directory has turned out to be a copy; see the node's log, and try again");
+    if (member->identity.is_unverified)
+        return;
     if (member_is_watched(member) && (kind == POLL_START || kind == POLL_REMOVAL))
         return; /* sentinels have enrolled the shard meanwhile */
     if (kind == POLL_REMOVAL)
@@ -239,7 +255,7 @@ static bool has_replied(const struct member *member, uint64_t node)
     return node == member->file.node;
 }
 
-void member_poll_reply(struct member *member, const struct standing *status, int64_t now_ms)
+static void on_poll_reply(struct member *member, const struct standing *status, int64_t now_ms)
 {
     struct member_poll *poll = &member->poll;
     member->now_ms = now_ms;
@@ -264,7 +280,8 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
     if (poll->kind != POLL_NONE)
         return;
     const struct roster *roster = &member->file.roster;
-    const struct question question = {.epoch = epoch, .roster = *roster};
+    const struct question question = {
+        .epoch = epoch, .roster = *roster, .sender_serves = member_serves(member, member->now_ms)};
     int64_t timeout_ms = kind == POLL_ROSTER || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
     poll->kind = kind;
     poll->due_ms = member->now_ms + POLL_PERIOD_MS;
@@ -272,8 +289,9 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
     poll->in_flight = 0;
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (needs_request(member, roster->config.members[i].node))
-            poll->in_flight += member->host->query(member->host, roster->addresses[i], &question,
-                                                   (uint32_t)shard_scale_ms(&member->options.times, timeout_ms), true);
+            poll->in_flight +=
+                member->host->query(member->host, roster->addresses[i], &question,
+                                    (uint32_t)shard_scale_ms(&member->options.times, timeout_ms), on_poll_reply);
     if (!poll->in_flight)
         finish_poll(member);
 }
@@ -300,5 +318,5 @@ void member_broadcast(struct member *member, uint64_t self, const struct questio
     const struct roster *roster = &question->roster;
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (roster->config.members[i].node != self)
-            (void)member->host->query(member->host, roster->addresses[i], question, POLL_TIMEOUT_MS, false);
+            (void)member->host->query(member->host, roster->addresses[i], question, POLL_TIMEOUT_MS, NULL);
 }

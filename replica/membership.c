@@ -103,6 +103,30 @@ static int save(struct member_host *host)
     return shard_file_save(membership->engine->disk, &membership->member.file);
 }
 
+/* After an error the file keeps an earlier position, which protects fewer records. */
+static void save_committed(struct member_host *host)
+{
+    struct membership *membership = membership_of(host);
+    (void)shard_file_save_committed(membership->engine->disk, &membership->member.file);
+}
+
+static int restore_id(struct member_host *host)
+{
+    struct membership *membership = membership_of(host);
+    int rc = engine_restore_id(membership->engine, membership->member.file.node);
+    if (rc == 0)
+        log_info("this data directory is a copy of the member that was at this address, and takes its place");
+    return rc;
+}
+
+static void stop(struct member_host *host, const char *text)
+{
+    const struct membership_server *server = &membership_of(host)->server;
+    server->on_error(server->user, text);
+}
+
+static uint64_t last_write(const struct member_host *host) { return membership_of(host)->engine->store.last_write; }
+
 static void sync_log(struct member_host *host) { engine_sync(membership_of(host)->engine); }
 
 static void roster_changed(struct member_host *host)
@@ -146,11 +170,15 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
                                                .obstacle = feeder->refusal,
                                                .is_unconfirmed = member_awaits_call_back(membership_of(host), feeder),
                                                .priority = feeder->who.priority,
-                                               .ack = feeder->ack};
+                                               .ack = feeder->ack,
+                                               .ack_ms = feeder->heard_ms};
     return feeder;
 }
 
 static const struct member_host host_functions = {.save = save,
+                                                  .save_committed = save_committed,
+                                                  .restore_id = restore_id,
+                                                  .stop = stop,
                                                   .sync = sync_log,
                                                   .lead = lead,
                                                   .step_down = step_down,
@@ -163,6 +191,7 @@ static const struct member_host host_functions = {.save = save,
                                                   .log = write_log,
                                                   .is_loading = is_loading,
                                                   .has_primary = has_primary,
+                                                  .last_write = last_write,
                                                   .find_replica = find_replica};
 
 static void release_replies(struct membership *membership)
@@ -190,6 +219,10 @@ void membership_settle(struct membership *membership)
     if (member_leads(&membership->member))
         return;
     feeders_part(&membership->feeders, false);
+    const struct upstream *upstream = membership->upstream;
+    if (upstream && upstream->state != UPSTREAM_LOADS && membership->introduced &&
+        !member_may_follow(&membership->member, membership->introduced))
+        member_stop_following(membership);
     if (!membership->upstream)
         member_seek(membership);
 }
@@ -209,6 +242,7 @@ void member_push(struct membership *membership, bool beats)
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
         head.to_sync = 0;
     }
+    membership->feeders.forced_epoch = membership->member.file.forced_epoch;
     membership->feeders.log_epoch = engine_log_end(membership->engine).epoch;
     feeders_push(&membership->feeders, &head, beats);
 }
@@ -340,7 +374,14 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     engine_watch_log(membership->engine, on_log, membership);
     liveness_observe((struct liveness_observer){member_on_progress, membership});
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
-    if (rc == 0 && file->node != member_id(membership)) {
+    bool is_copy = rc == 0 && file->node != member_id(membership);
+    if (rc == -ENOENT && !membership->engine->store.state.index)
+        membership->empty_since_ms = member_now_ms();
+    if (is_copy && !membership->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
+        file->node = member_id(membership); /* no member knows the original's id, as with a sub-replica */
+        is_copy = false;
+    }
+    if (is_copy && membership->options.is_restored) {
         log_warning("this data directory is a copy of a member's: it belongs to no shard, and serves by itself");
         return start_alone(membership, why, why_bytes);
     }
@@ -349,7 +390,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     if (rc == 0) {
         struct member_log log = membership_log(membership);
         log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
-        member_start(&membership->member, &log, member_now_ms());
+        member_start(&membership->member, &log, is_copy, member_now_ms());
         membership_settle(membership);
         return 0;
     }
@@ -364,6 +405,8 @@ void membership_close(struct membership *membership, void (*on_closed)(void *use
     membership->user = user;
     membership->closing += 3;
     member_identify_expire(membership, INT64_MAX);
+    if (membership->member.identity.committed_is_unsaved)
+        save_committed(&membership->host);
     engine_watch_log(membership->engine, NULL, NULL);
     liveness_observe((struct liveness_observer){0});
     store_remove_info_source(&membership->engine->store, &membership->info);

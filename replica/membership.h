@@ -31,11 +31,14 @@ struct membership_server {
     void (*close_clients)(void *server);
     void (*use_lease)(void *server, bool (*holds)(void *user), void *user);
     void (*lease_back)(void *server);
+    void (*on_error)(void *user, const char *text); /* the node must stop */
+    void *user;
 };
 
 struct membership_options {
     const char *replica_of; /* HOST:PORT of members, separated by commas; NULL or "": none */
     bool is_sub;            /* as a sub-replica (wire.h) */
+    bool is_restored;       /* a copy of a member's directory becomes a store of its own */
     const char *announce;   /* HOST:PORT by which others reach this node; NULL or "": as they see it */
     struct login login;     /* at other members, and at sentinels */
     int port;               /* on which the server listens; 0: on none */
@@ -86,6 +89,11 @@ struct membership {
     char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */
     uint64_t sought_primary;           /* whom `upstream` is to find, or has found */
     char not_let_in[ERROR_TEXT_BYTES]; /* what clients are told while it joins */
+    uint64_t introduced;               /* the incarnation with which `upstream` has asked to follow */
+    int64_t empty_since_ms; /* when the node started without data or shard; 0: it did not, or has joined one */
+    int64_t called_ms;      /* when a serving primary last called this empty node; 0: never */
+    char calling_primary[ROSTER_ADDRESS_BYTES]; /* of the shard that takes this empty node for a member */
+    char suspended[ERROR_TEXT_BYTES];           /* for store->suspended */
     struct register_call register_calls[SENTINELS_MAX][2];
     uint64_t refusals;       /* of the engine, as last seen */
     int64_t follow_until_ms; /* after a switchover, on_handed waits this long for a connection to the new primary */

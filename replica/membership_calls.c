@@ -3,30 +3,40 @@
 #include "replica/membership_parts.h"
 
 #include <errno.h>
+#include <stdlib.h>
 
-static void on_poll_reply(void *user, const struct kv_reply *reply)
+struct query {
+    struct membership *membership;
+    member_on_status *on_status;
+};
+
+static void on_query_reply(void *user, const struct kv_reply *reply)
 {
-    struct membership *membership = user;
+    const struct query query = *(struct query *)user;
     struct standing status;
-    if (membership->on_closed)
+    free(user);
+    if (query.membership->on_closed || !query.on_status)
         return;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &status) == 0;
-    member_poll_reply(&membership->member, is_valid ? &status : NULL, member_now_ms());
-    membership_settle(membership);
+    query.on_status(&query.membership->member, is_valid ? &status : NULL, member_now_ms());
+    membership_settle(query.membership);
 }
 
-static void ignore_reply(void *user, const struct kv_reply *reply) { (void)user, (void)reply; }
-
 bool membership_query(struct member_host *host, const char *address, const struct question *question,
-                      uint32_t timeout_ms, bool is_poll)
+                      uint32_t timeout_ms, member_on_status *on_status)
 {
     struct membership *membership = membership_of(host);
+    struct query *query = malloc(sizeof *query);
     struct buf bytes = {0};
+    if (!query)
+        return false;
+    *query = (struct query){membership, on_status};
     int rc = question_encode(&bytes, question);
     const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
     if (rc == 0)
-        rc = peers_call(&membership->peers, address, &request, timeout_ms, is_poll ? on_poll_reply : ignore_reply,
-                        membership);
+        rc = peers_call(&membership->peers, address, &request, timeout_ms, on_query_reply, query);
+    if (rc < 0)
+        free(query);
     buf_close(&bytes);
     return rc == 0;
 }

@@ -17,6 +17,7 @@ void member_stop_following(struct membership *membership)
 {
     struct upstream *upstream = membership->upstream;
     membership->upstream = NULL;
+    membership->introduced = 0;
     if (!upstream)
         return;
     membership->closing++;
@@ -42,11 +43,13 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
                                     .promised = membership->member.shard.promised,
                                     .tail = member_tail(membership),
                                     .is_sub = membership->member.file.is_sub,
-                                    .priority = membership->options.priority};
+                                    .priority = membership->options.priority,
+                                    .committed = membership->member.file.committed};
+    membership->introduced = ret_joining->incarnation;
     member_announce(membership, uplink_conn(&upstream->uplink), ret_joining->address);
 }
 
-static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
+static const char *on_welcome(struct upstream *upstream, const struct welcome *welcome)
 {
     struct membership *membership = upstream->owner;
     if (!membership->member.in_shard) {
@@ -54,23 +57,22 @@ static bool on_welcome(struct upstream *upstream, const struct welcome *welcome)
             log_error("this node has got data of its own before it was let in, and goes on by itself");
             membership->joins = false;
             member_stop_following(membership);
-            return false;
+            return "it has data of its own";
         }
         const struct member_log log = membership_log(membership);
         if (member_join(&membership->member, &welcome->roster, &log, member_now_ms()) < 0)
-            return false;
+            return SHARD_FILE_NAME " cannot be written";
         engine_follow(membership->engine, member_primary(membership));
         membership->server.close_clients(membership->server.server);
         membership->joins = false;
+        membership_end_suspension(membership);
     } else if (welcome->roster.shard != membership->member.file.roster.shard) {
-        log_error("%s belongs to another shard now", roster_address(&welcome->roster, welcome->roster.config.primary));
-        return false;
-    } else {
-        member_adopt(&membership->member, &welcome->roster, member_now_ms());
+        return "the primary belongs to another shard now";
     }
+    const char *refusal = member_accept_primary(&membership->member, welcome, member_now_ms());
     membership_settle(membership);
     membership->sought_primary = welcome->roster.config.primary;
-    return membership->upstream == upstream;
+    return refusal;
 }
 
 static void take_records(struct membership *membership, const struct fed *fed)
@@ -119,12 +121,15 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
         roster_decode(&decode, &roster);
     if (fed->roster.len && !decode.bad)
         member_adopt(&membership->member, &roster, member_now_ms());
+    if (upstream->state == UPSTREAM_FOLLOWS)
+        member_followed(&membership->member, fed);
     membership_settle(membership);
 }
 
 static void on_reload(struct upstream *upstream, bool loaded, bool copied)
 {
     struct membership *membership = upstream->owner;
+    membership->introduced = 0;
     feeders_part(&membership->feeders, true); /* they may have read what is given up */
     if (loaded) {
         membership->member.file.is_foreign &= !copied;

@@ -195,7 +195,13 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &membership->member.file.roster.config;
     if (!membership->member.in_shard && !membership->joins) {
+        membership_end_suspension(membership);
         say(conn, id, "this node is no replica");
+        return;
+    }
+    if (membership->member.identity.is_unverified) { /* it must not tell the others that the original has left */
+        member_refuse(conn, id, -EBUSY, "replicaof: %s",
+                      membership->member.blocked[0] ? membership->member.blocked : "this node is still starting");
         return;
     }
     if (config->primary == membership->member.file.node && config->count > 1) {
@@ -221,8 +227,18 @@ static void leave(struct membership *membership, struct conn *conn, uint32_t id)
         member_refuse(conn, id, rc, "replicaof: the node cannot leave its shard: %s", error_text(rc));
         return;
     }
+    membership_end_suspension(membership);
     member_broadcast(&membership->member, member_id(membership), &farewell);
     say(conn, id, "this node serves by itself now, with all that it had");
+}
+
+static void allow_truncation(struct membership *membership, struct conn *conn, uint32_t id)
+{
+    int rc = member_allow_truncation(&membership->member);
+    if (rc < 0)
+        member_refuse(conn, id, rc, "replicaof: " SHARD_FILE_NAME " cannot be written: %s", error_text(rc));
+    else
+        say(conn, id, "this node belongs to that shard already; it will discard any records that the primary lacks");
 }
 
 static void replicaof(struct membership *membership, struct conn *conn, const struct message *message)
@@ -247,7 +263,9 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
         return;
     }
     if (membership->member.in_shard) {
-        if (member_is_at(membership, host_port))
+        if (member_is_at(membership, host_port) && force && !member_leads(&membership->member))
+            allow_truncation(membership, conn, message->id);
+        else if (member_is_at(membership, host_port))
             say(conn, message->id, "this node belongs to that shard already");
         else
             member_refuse(conn, message->id, -EEXIST,

@@ -63,12 +63,14 @@ void member_tell_joining(struct membership *membership);
 /* --- membership_calls.c: functions of struct member_host --- */
 
 bool membership_query(struct member_host *host, const char *address, const struct question *question,
-                      uint32_t timeout_ms, bool is_poll);
+                      uint32_t timeout_ms, member_on_status *on_status);
 bool membership_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
                               const struct roster *value);
 
 /* --- membership_serves.c --- */
 
+/* This node has a shard now, or is to be standalone: it no longer counts as a member that has lost its disk. */
+void membership_end_suspension(struct membership *membership);
 /* What the server passes on to its service. */
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);

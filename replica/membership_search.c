@@ -1,7 +1,6 @@
 /* Sends the probes of peer_search.h, and applies its decisions to the roster and to a node that is joining. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/start.h"
 #include "replica/membership_parts.h"
 
 #include <stdio.h>
@@ -115,6 +114,10 @@ static void join_through_seeds(struct membership *membership, int64_t now_ms)
     char why[ERROR_TEXT_BYTES] = "";
     const char *seed;
     enum join_action action = peer_search_join(&membership->search, now_ms, &seed);
+    if (action != JOIN_FOLLOW && membership->engine->store.suspended) { /* its former shard is calling it */
+        action = JOIN_FOLLOW;
+        seed = membership->calling_primary;
+    }
     if (action == JOIN_FOLLOW) {
         if (!membership->upstream || strcmp(seed, membership->member.file.source) != 0)
             (void)membership_join(membership, seed, false, false, why, sizeof why);
@@ -141,10 +144,8 @@ int member_join_seeds(struct membership *membership, char *why, size_t why_bytes
 void member_search_start(struct membership *membership, bool is_member)
 {
     const char *seeds = membership->options.replica_of;
-    uint64_t process = 0;
-    if (start_draw(&process) < 0 || !process)
-        process = uv_hrtime();
-    peer_search_init(&membership->search, member_id(membership), process, seeds ? seeds : "", member_now_ms());
+    uint64_t node = is_member ? membership->member.file.node : member_id(membership);
+    peer_search_init(&membership->search, node, membership->member.process, seeds ? seeds : "", member_now_ms());
     membership->scan_ms = member_now_ms() + LOST_MS;
     membership->seed_check_ms = is_member && membership->search.seed_count ? member_now_ms() : 0;
 }
@@ -152,7 +153,7 @@ void member_search_start(struct membership *membership, bool is_member)
 void member_search_tick(struct membership *membership)
 {
     int64_t now_ms = member_now_ms();
-    if (engine_is_loading(membership->engine))
+    if (engine_is_loading(membership->engine) || membership->member.identity.is_unverified)
         return;
     if (membership->joins && membership->joins_by_seeds)
         join_through_seeds(membership, now_ms);

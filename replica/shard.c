@@ -238,10 +238,12 @@ static void lead(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 {
     if (shard->wanted.version)
         return;
-    if (shard->config.epoch >= shard->promised && shard->tail.epoch < shard->config.epoch)
-        begin(shard, now_ms, todo);
-    else
+    if (shard->config.epoch < shard->promised || shard->tail.epoch >= shard->config.epoch)
         propose_epoch(shard, 0, now_ms, todo);
+    else if (shard->proposes_first)
+        propose(shard, &shard->config, now_ms, todo);
+    else
+        begin(shard, now_ms, todo);
 }
 
 void shard_configured(struct shard *shard, const struct shard_config *config, int64_t now_ms, struct shard_todo *todo)

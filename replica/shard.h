@@ -106,9 +106,10 @@ struct shard {
     struct shard_place tail; /* the last record that write(2) has taken */
     uint64_t synced;         /* up to this index the log is safe from a loss of power */
     enum shard_role role;
-    uint64_t epoch;     /* that it leads, or follows */
-    uint64_t begun;     /* as a primary: the index of the epoch's first record */
-    uint64_t committed; /* up to this index; never falls within an epoch */
+    uint64_t epoch;      /* that it leads, or follows */
+    uint64_t begun;      /* as a primary: the index of the epoch's first record */
+    uint64_t committed;  /* up to this index; never falls within an epoch */
+    bool proposes_first; /* set by the owner: it must change the configuration before it leads any epoch */
     struct shard_config config;
     struct shard_config wanted; /* asked of the register, and without an answer; version 0: nothing */
     int64_t wanted_ms;          /* when it was asked for last */

@@ -15,9 +15,12 @@ enum {
     AT_SAVES = 16,
     HEAD_BYTES = 24,
     CRC_BYTES = 4,
+    SECTOR_BYTES = 512,
+    AT_COMMITTED = HALF_BYTES - SECTOR_BYTES, /* in the second half: saves, epoch, index, CRC */
+    COMMITTED_BYTES = 3 * 8,
 };
 
-static_assert(sizeof(struct shard_file) + (SHARD_MEMBERS_MAX + 2) * 2 * VARINT_BYTES_MAX < HALF_BYTES,
+static_assert(sizeof(struct shard_file) + (SHARD_MEMBERS_MAX + 2) * 2 * VARINT_BYTES_MAX < AT_COMMITTED,
               "the longest fits");
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
@@ -41,7 +44,10 @@ static int encode(const struct shard_file *file, struct buf *out)
         return rc;
     rc = roster_encode(out, &file->roster);
     if (rc == 0)
-        rc = PACKED_PUT(out, (uint64_t)file->promised_lease_ms);
+        rc = PACKED_PUT(out, (uint64_t)file->promised_lease_ms, file->next_incarnation, file->state,
+                        file->committed.epoch, file->committed.index, file->forced_epoch, file->unlisted_count);
+    if (rc == 0)
+        rc = packed_put_numbers(out, file->unlisted, file->unlisted_count);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
@@ -75,6 +81,15 @@ static int decode(const char *half, struct shard_file *ret_file)
         memcpy(ret_file->source, source.data, source.len);
     roster_decode(&in, &ret_file->roster);
     ret_file->promised_lease_ms = packed_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
+    if (packed_has_more(&in)) {
+        ret_file->next_incarnation = decode_varint(&in);
+        ret_file->state = (enum disk_state)decode_varint_to(&in, DISK_OUTDATED);
+        ret_file->committed = shard_place_decode(&in);
+        ret_file->forced_epoch = decode_varint(&in);
+        ret_file->unlisted_count = (uint32_t)decode_varint_to(&in, UNLISTED_MAX);
+        for (uint32_t i = 0; i < ret_file->unlisted_count; i++)
+            ret_file->unlisted[i] = decode_varint(&in);
+    }
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 
@@ -103,7 +118,26 @@ int shard_file_load(struct disk *disk, struct shard_file *ret_file)
     if (first < 0 && second < 0)
         return is_empty(halves[0]) || is_empty(halves[1]) ? -ENOENT : -EBADMSG;
     *ret_file = found[first < 0 || (second == 0 && found[1].saves > found[0].saves)];
+    const char *committed = halves[1] + AT_COMMITTED;
+    if (get_u64(committed) == ret_file->saves &&
+        get_u32(committed + COMMITTED_BYTES) == crc32c(0, committed, COMMITTED_BYTES))
+        ret_file->committed = (struct shard_place){get_u64(committed + 8), get_u64(committed + 16)};
     return 0;
+}
+
+int shard_file_save_committed(struct disk *disk, const struct shard_file *file)
+{
+    char bytes[COMMITTED_BYTES + CRC_BYTES];
+    struct disk_file *on_disk = NULL;
+    put_u64(bytes, file->saves);
+    put_u64(bytes + 8, file->committed.epoch);
+    put_u64(bytes + 16, file->committed.index);
+    put_u32(bytes + COMMITTED_BYTES, crc32c(0, bytes, COMMITTED_BYTES));
+    int rc = disk_open(disk, SHARD_FILE_NAME, DISK_WRITE, &on_disk);
+    if (rc == 0)
+        rc = disk_write(on_disk, HALF_BYTES + AT_COMMITTED, bytes, sizeof bytes);
+    disk_close(on_disk);
+    return rc;
 }
 
 /* Makes the file, with room for both halves. */

@@ -119,8 +119,11 @@ static void on_welcome(struct upstream *upstream, const struct message *message)
         part(upstream, rc, "its answer to `follow` is not valid");
         return;
     }
-    if (!upstream->events->on_welcome(upstream, &welcome)) {
-        explain(upstream, "%s", "it cannot become a member now; the log of this node says why");
+    const char *refusal = upstream->events->on_welcome(upstream, &welcome);
+    if (upstream->closing)
+        return;
+    if (refusal) {
+        explain(upstream, "%s", refusal);
         part(upstream, -ECANCELED, "it is not to be followed");
         return;
     }

@@ -19,8 +19,9 @@ struct upstream;
 struct upstream_events {
     /* Fills in who this node is now. */
     void (*introduce)(struct upstream *upstream, struct joining *ret_joining);
-    /* The primary has welcomed this node. False: it is not to be followed; the connection is closed. */
-    bool (*on_welcome)(struct upstream *upstream, const struct welcome *welcome);
+    /* The primary has welcomed this node. Returns why the node does not follow it; NULL: it does, unless the owner has
+     * closed the upstream. */
+    const char *(*on_welcome)(struct upstream *upstream, const struct welcome *welcome);
     /* Records, a new roster or a heartbeat. Fills the acknowledgement, but for the byte counts. */
     void (*on_fed)(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack);
     /* The store was loaded anew: its log ends elsewhere. `copied`: it is a copy, and what this node has acknowledged

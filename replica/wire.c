@@ -12,7 +12,9 @@ int joining_encode(struct buf *out, const struct joining *joining)
                         joining->tail.epoch, joining->tail.index, joining->is_sub);
     if (rc == 0)
         rc = packed_put_bytes(out, bytes_of(joining->address));
-    return rc < 0 ? rc : PACKED_PUT(out, joining->priority, joining->accepts_parts);
+    return rc < 0 ? rc
+                  : PACKED_PUT(out, joining->priority, joining->accepts_parts, joining->committed.epoch,
+                               joining->committed.index);
 }
 
 int joining_decode(struct bytes bytes, struct joining *ret_joining)
@@ -30,6 +32,8 @@ int joining_decode(struct bytes bytes, struct joining *ret_joining)
     ret_joining->priority =
         packed_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : SHARD_PRIORITY_DEFAULT;
     ret_joining->accepts_parts = packed_has_more(&decode) && decode_varint_to(&decode, 1);
+    if (packed_has_more(&decode))
+        ret_joining->committed = shard_place_decode(&decode);
     decode.bad |= !ret_joining->node || !ret_joining->incarnation;
     return packed_end(&decode);
 }
@@ -38,7 +42,9 @@ int welcome_encode(struct buf *out, const struct welcome *welcome)
 {
     int rc = PACKED_PUT(out, PACKED_VERSION, welcome->start, welcome->common.epoch, welcome->common.index,
                         welcome->copy_bytes, welcome->epoch);
-    return rc < 0 ? rc : roster_encode(out, &welcome->roster);
+    if (rc == 0)
+        rc = roster_encode(out, &welcome->roster);
+    return rc < 0 ? rc : PACKED_PUT(out, welcome->forced_epoch);
 }
 
 int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
@@ -49,6 +55,8 @@ int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
     ret_welcome->copy_bytes = decode_varint(&decode);
     ret_welcome->epoch = decode_varint(&decode);
     roster_decode(&decode, &ret_welcome->roster);
+    ret_welcome->has_forced_epoch = packed_has_more(&decode);
+    ret_welcome->forced_epoch = ret_welcome->has_forced_epoch ? decode_varint(&decode) : 0;
     return packed_end(&decode);
 }
 

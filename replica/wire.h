@@ -18,8 +18,9 @@ struct joining {
     struct shard_place tail; /* the end of its log; 0: it has none, or one that it gives up */
     bool is_sub;             /* a sub-replica: never in sync, never a primary, and any member may feed it */
     char address[ROSTER_ADDRESS_BYTES];
-    uint32_t priority;  /* as in struct standing */
-    bool accepts_parts; /* it can assemble a large record from parts; older versions cannot */
+    uint32_t priority;            /* as in struct standing */
+    bool accepts_parts;           /* it can assemble a large record from parts; older versions cannot */
+    struct shard_place committed; /* as in struct shard_file */
 };
 
 enum welcome_start {
@@ -34,6 +35,8 @@ struct welcome {
     uint64_t copy_bytes;
     uint64_t epoch; /* of the primary */
     struct roster roster;
+    uint64_t forced_epoch; /* as in struct shard_file */
+    bool has_forced_epoch; /* set by welcome_decode: older versions do not send it */
 };
 
 /* Every message of a primary to a replica. */

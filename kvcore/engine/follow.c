@@ -360,6 +360,14 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     return 0;
 }
 
+int engine_restore_id(struct engine *engine, uint64_t node_id)
+{
+    int rc = marks_set_node_id(&engine->marks, node_id);
+    if (rc == 0)
+        engine->store.node_id = engine->loading.conf.node_id = node_id;
+    return rc;
+}
+
 void engine_stand_alone(struct engine *engine) { watches_rename(&engine->watches, engine->loading.conf.node_id); }
 
 /* --- life --------------------------------------------------------------------------------------------------------- */

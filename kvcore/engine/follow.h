@@ -69,6 +69,9 @@ bool engine_is_spoilt(const struct engine *engine);
  * engine_apply, or node.conf cannot be written. */
 int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index);
 
+/* A copied data directory, which was given a new node id, takes the place of the original. -errno. */
+int engine_restore_id(struct engine *engine, uint64_t node_id);
+
 /* The node has left its shard: watchers are told the id that its history will have after a restart. */
 void engine_stand_alone(struct engine *engine);
 

@@ -146,6 +146,14 @@ int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_star
     return 0;
 }
 
+int marks_set_node_id(struct marks *marks, uint64_t node_id)
+{
+    pthread_mutex_lock(&marks->lock);
+    marks->conf.node_id = node_id;
+    pthread_mutex_unlock(&marks->lock);
+    return save(marks, &(struct marks_aim){0});
+}
+
 int marks_open(struct marks *marks, uv_loop_t *loop, struct disk *disk, const struct store *store,
                const struct nodeconf *conf)
 {

@@ -76,6 +76,9 @@ struct epoch_start {
 };
 int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_start *start);
 
+/* Saves node.conf with another node id. -errno. */
+int marks_set_node_id(struct marks *marks, uint64_t node_id);
+
 /* The log could not be written: the next start must not take it for complete, even if the machine has not restarted. */
 void marks_doubt(struct marks *marks);
 

@@ -11,7 +11,9 @@ int question_encode(struct buf *out, const struct question *question)
         rc = roster_home_encode(out, &question->offer);
     if (rc == 0)
         rc = packed_put_bytes(out, bytes_of(question->sender_address));
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(question->target_address));
+    if (rc == 0)
+        rc = packed_put_bytes(out, bytes_of(question->target_address));
+    return rc < 0 ? rc : PACKED_PUT(out, question->sender_serves);
 }
 
 int question_decode(struct bytes bytes, struct question *ret_question)
@@ -28,6 +30,7 @@ int question_decode(struct bytes bytes, struct question *ret_question)
         packed_get_text(&decode, ret_question->sender_address, ROSTER_ADDRESS_BYTES);
         packed_get_text(&decode, ret_question->target_address, ROSTER_ADDRESS_BYTES);
     }
+    ret_question->sender_serves = packed_has_more(&decode) && decode_varint_to(&decode, 1);
     return packed_end(&decode);
 }
 

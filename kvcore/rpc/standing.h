@@ -19,6 +19,7 @@ struct question {
     /* For finding nodes that have moved (replica/peer_search.h); each may be "": */
     char sender_address[ROSTER_ADDRESS_BYTES]; /* of the member that sends this: HOST:PORT, or ":PORT" */
     char target_address[ROSTER_ADDRESS_BYTES]; /* to which a sentinel sends this */
+    bool sender_serves;                        /* it is a primary that serves */
 };
 
 /* What a member knows of itself. */

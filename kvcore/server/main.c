@@ -183,14 +183,26 @@ static void close_clients(void *server) { server_close_clients(server); }
 static void lease_back(void *server) { server_lease_back(server); }
 static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
 
+static void on_membership_error(void *user, const char *text)
+{
+    struct daemon *daemon = user;
+    fprintf(stderr, "kvcored: %s\n", text);
+    daemon->exit_code = 1;
+    if (!daemon->stopping)
+        stop(daemon);
+    daemon->stopping = true;
+}
+
 /* Lets the node be, or become, a member of a shard. */
 static int open_membership(struct daemon *daemon, const struct config *config)
 {
-    const struct membership_server server = {daemon->server, rest, close_clients, use_lease, lease_back};
+    const struct membership_server server = {daemon->server,      rest,  close_clients, use_lease, lease_back,
+                                             on_membership_error, daemon};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
     const struct membership_options options = {
         .replica_of = config->replica_of,
         .is_sub = config->sub_replica,
+        .is_restored = config->restored,
         .announce = config->announce,
         .login = daemon->login,
         .min_in_sync = config->min_in_sync,

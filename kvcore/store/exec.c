@@ -48,6 +48,8 @@ void exec_end(struct exec *exec)
             store->minor_run.after = store->state.index;
         store->minor_run.last = exec->index;
     }
+    if (exec->has_effects)
+        store->last_write = exec->index;
     if (exec->changed)
         state_end(&store->state, exec->index, exec->now_ns);
     for (struct store_sink *sink = store->sinks; exec->changed && sink; sink = sink->next)

@@ -166,6 +166,8 @@ static int check(struct store *store, const struct session *session, const struc
                              "%s: this replica has yet to hear what of its data counts; try again soon", info->name);
     if (!session->authenticated && !(info->flags & KV_OP_A))
         return kv_reply_fail(reply, KV_NOAUTH, "%s: this node has a password: send it by hello first", info->name);
+    if (store->suspended && !store->state.placement.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
+        return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended);
     if (info->flags & KV_OP_M && !store_may_administer(session))
         return kv_reply_fail(reply, -EACCES, "%s: that needs the right admin=/", info->name);
     return 0;

@@ -133,7 +133,10 @@ struct store {
     /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
      * happens here changes the data (kvcore/engine/follow.h). */
     bool follows;
-    bool is_ahead;         /* it follows, and has changes that may never be committed: nobody may read them yet */
+    bool is_ahead; /* it follows, and has changes that may never be committed: nobody may read them yet */
+    /* Why no key may be read or written: a shard takes this node for a member whose disk was lost. NULL: they may. */
+    const char *suspended;
+    uint64_t last_write;   /* index of the last request with effects that this process has executed; 0: none */
     const char *refusal;   /* why clients' changes are refused now; NULL: they are not; borrowed */
     const char *hindrance; /* why the shard serves nobody, and what to do; NULL: nothing is known; borrowed */
     char primary[STORE_PRIMARY_BYTES]; /* while it follows: HOST:PORT of the primary; "": none is known */

@@ -55,6 +55,29 @@ static void what_was_saved_is_there_after_every_power_loss(void **state)
     }
 }
 
+static void the_commit_position_survives_a_kill_and_counts_until_the_next_save(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct shard_file file = some_file(SHARD_MEMBERS_MAX - 1), found;
+    file.next_incarnation = 4;
+    file.unlisted[file.unlisted_count++] = 3;
+    file.state = DISK_OUTDATED;
+    file.forced_epoch = 5;
+    assert_int_equal(shard_file_save(disk, &file), 0);
+    file.committed = (struct shard_place){6, 7};
+    assert_int_equal(shard_file_save_committed(disk, &file), 0);
+    assert_int_equal(shard_file_load(disk, &found), 0);
+    assert_true(found.committed.epoch == 6 && found.committed.index == 7);
+    assert_true(found.next_incarnation == 4 && found.unlisted_count == 1 && found.unlisted[0] == 3);
+    assert_true(found.state == DISK_OUTDATED && found.forced_epoch == 5);
+    file.committed = (struct shard_place){0};
+    assert_int_equal(shard_file_save(disk, &file), 0);
+    assert_int_equal(shard_file_load(disk, &found), 0);
+    assert_int_equal(found.committed.index, 0);
+    disk_free(disk);
+}
+
 static void a_first_save_that_is_broken_off_leaves_nothing(void **state)
 {
     (void)state;
@@ -111,6 +134,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_promised_lease_is_saved),
         cmocka_unit_test(what_was_saved_is_there_after_every_power_loss),
+        cmocka_unit_test(the_commit_position_survives_a_kill_and_counts_until_the_next_save),
         cmocka_unit_test(a_first_save_that_is_broken_off_leaves_nothing),
         cmocka_unit_test(a_full_disk_has_room_for_the_next_one),
         cmocka_unit_test(damage_is_refused_and_one_half_is_enough),

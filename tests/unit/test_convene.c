@@ -89,12 +89,27 @@ static void where_all_may_have_lost_their_ends_the_furthest_leads(void **state)
     convene_start(members, 3, 0, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_true(convened.lost);
-    assert_int_equal(convened.roster.config.primary, B); /* C was not in sync */
-    assert_int_equal(convened.roster.config.members[1].incarnation, SECOND);
+    assert_int_equal(convened.roster.config.primary, C); /* although it was not in sync */
+    assert_int_equal(convened.roster.config.members[2].incarnation, SECOND);
     members[0] = who(A, SECOND, 7, shard_of(1, 1));
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_int_equal(convened.roster.config.primary, A);
+}
+
+static void a_start_elects_no_primary_while_a_silent_member_may_have_been_promoted(void **state)
+{
+    (void)state;
+    struct convened convened;
+    struct standing members[] = {who(A, SECOND, 7, shard_of(3, 1)), who(B, SECOND, 7, shard_of(3, 1))};
+    members[0].min_in_sync = 2;
+    convene_start(members, 1, 0, &convened);
+    assert_int_equal(convened.what, CONVENED_WAITS);
+    convene_start(members, 2, 0, &convened);
+    assert_int_equal(convened.what, CONVENED_NAMES);
+    members[1].promised += 1 << 20;
+    convene_start(members, 2, 0, &convened);
+    assert_int_equal(convened.what, CONVENED_WAITS);
 }
 
 static void a_promotion_is_refused_where_it_might_lose_something(void **state)
@@ -156,6 +171,7 @@ int main(void)
         cmocka_unit_test(who_was_promoted_meanwhile_is_followed),
         cmocka_unit_test(a_primary_that_may_have_lost_its_end_names_one_that_has_not),
         cmocka_unit_test(where_all_may_have_lost_their_ends_the_furthest_leads),
+        cmocka_unit_test(a_start_elects_no_primary_while_a_silent_member_may_have_been_promoted),
         cmocka_unit_test(a_promotion_is_refused_where_it_might_lose_something),
         cmocka_unit_test(a_promotion_is_refused_where_another_has_more),
         cmocka_unit_test(a_promotion_is_refused_where_another_was_just_promoted),
