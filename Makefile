@@ -282,6 +282,10 @@ $(BUILD)/tests/unit/test_server: EXTRA_LIBS += -Wl,--wrap=calloc
 $(BUILD)/tests/unit/test_resolver: EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
 $(BIN)/kvsentinel $(BUILD)/tests/unit/test_etcd: EXTRA_LIBS += $(CURL_LIBS)
+# tests/sim/shard_flaws.c breaks the rules of a shard's members in these.
+$(BUILD)/tests/sim/test_shard $(BUILD)/tests/sim/simulate: EXTRA_LIBS += -Wl,--wrap=register_client_swap \
+	$(foreach name,promise acknowledged hand_over tick configured,-Wl,--wrap=shard_$(name))
+
 # tests/sim/paxos_flaws.c breaks the rules of the built-in registers in these.
 $(BUILD)/tests/sim/test_paxos_search $(BUILD)/tests/sim/test_paxos_storm: EXTRA_LIBS += \
 	$(foreach name,acceptor_answer proposer_take members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names

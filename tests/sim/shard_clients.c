@@ -29,8 +29,8 @@ static void begin_request(int place, struct client *client)
 /* As kv+sentinel:// does, or as kv://a,b,c. */
 static void seek(int place, struct client *client)
 {
-    if (!sim.calm && sim_maybe(300))
-        client->to = (int)sim_below((unsigned)sim.node_count);
+    if (!sim.sentinel_count || (!sim.calm && sim_maybe(300)))
+        client->to = sim.has_clone && sim_maybe(200) ? CLONE : (int)sim_below((unsigned)sim.node_count);
     else
         for (int i = 0; i < sim.sentinel_count; i++)
             sim_send((struct message){.kind = HELLO, .from = place, .to = FIRST_SENTINEL + i, .op = client->op});

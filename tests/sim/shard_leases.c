@@ -5,13 +5,13 @@
 
 enum { RECALL_AGAIN_MS = 20 };
 
-static unsigned sessions_of(const struct node *node) { return sim_record_at(node->tail)->sessions; }
+static unsigned sessions_of(const struct node *node) { return sim_record_at(node->disk.tail)->sessions; }
 
 /* A salvaged log may have lost a session. */
-unsigned sim_leases_begin(int at)
+unsigned sim_leases_begin(int at, bool lost)
 {
     struct node *node = &sim.nodes[at];
-    unsigned sessions = node->shard.config.cause == SHARD_SALVAGED ? (1u << MOUNTS) - 1 : sessions_of(node);
+    unsigned sessions = lost ? (1u << MOUNTS) - 1 : sessions_of(node);
     for (int i = 0; i < MOUNTS; i++) {
         bool waits = sessions >> i & 1 && !sim_flawed(SHARD_NO_TERM_WAIT);
         node->leases[i] = (struct lease){.until_ms = sim_clock_ms(at) + (waits ? sim.term_ms : 0)};
@@ -25,7 +25,7 @@ void sim_leases_open_session(int at, int mount)
     unsigned bit = 1u << (mount - FIRST_MOUNT);
     if (sessions_of(node) & bit || sim_is_full(at))
         return;
-    node->leases[mount - FIRST_MOUNT].session = sim_record_at(node->tail)->index + 1;
+    node->leases[mount - FIRST_MOUNT].session = sim_record_at(node->disk.tail)->index + 1;
     sim_node_append(at, 0, 0, sessions_of(node) | bit);
 }
 
@@ -33,9 +33,9 @@ bool sim_leases_grant(int at, int mount, uint32_t record)
 {
     struct node *node = &sim.nodes[at];
     struct lease *lease = &node->leases[mount - FIRST_MOUNT];
-    bool is_committed = node->shard.committed >= lease->session || sim_flawed(SHARD_LEASE_BEFORE_SESSION);
+    bool is_committed = member_releasable(&node->member, 0) >= lease->session || sim_flawed(SHARD_LEASE_BEFORE_SESSION);
     if (!(sessions_of(node) >> (mount - FIRST_MOUNT) & 1) || !is_committed ||
-        record != sim_record_at(node->tail)->last_write)
+        record != sim_record_at(node->disk.tail)->last_write)
         return false;
     if (lease->until_ms <= sim_clock_ms(at))
         lease->fresh = record;
@@ -57,7 +57,7 @@ bool sim_leases_allow(int at, uint32_t record)
             continue;
         lease->recalled_ms = now_ms;
         sim_send((struct message){
-            .kind = RECALL, .from = at, .to = FIRST_MOUNT + i, .epoch = node->shard.epoch, .record = record});
+            .kind = RECALL, .from = at, .to = FIRST_MOUNT + i, .epoch = node->member.shard.epoch, .record = record});
     }
     return allows;
 }
@@ -65,7 +65,7 @@ bool sim_leases_allow(int at, uint32_t record)
 void sim_leases_dropped(int at, const struct message *message)
 {
     struct lease *lease = &sim.nodes[at].leases[message->from - FIRST_MOUNT];
-    if (message->epoch != sim.nodes[at].shard.epoch || message->record <= lease->fresh)
+    if (message->epoch != sim.nodes[at].member.shard.epoch || message->record <= lease->fresh)
         return;
     lease->fresh = message->record;
     lease->recalled_ms = 0;

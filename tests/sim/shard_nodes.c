@@ -1,487 +1,377 @@
-/* The nodes: each carries out what replica/shard.c says, as replica/membership*.c does, with a log and a disk. */
+/* The nodes. Each runs the product's replica/member.h; this is its host, with a simulated log, disk and network. */
+#include "kvcore/base/check.h"
 #include "tests/sim/shard_parts.h"
 
-enum { TICKS_A_BEAT = 3 };
+#include <errno.h>
+#include <stdio.h>
 
-static void act(int at, const struct shard_todo *first);
+static int place_of(const struct member_host *host) { return (int)((const struct node *)host - sim.nodes); }
 
-static bool is_watched(const struct node *node) { return node->roster->home.registers_id; }
-static bool has_begun(const struct node *node) { return node->shard.role == SHARD_LEADS && node->shard.begun; }
+bool sim_node_has_begun(int at) { return member_leads(&sim.nodes[at].member) && sim.nodes[at].member.shard.begun; }
+bool sim_node_serves(int at) { return member_serves(&sim.nodes[at].member, sim_clock_ms(at)); }
 
-bool sim_node_serves(int at)
+uint64_t sim_synced_index(int at)
 {
-    return has_begun(&sim.nodes[at]) && shard_may_read(&sim.nodes[at].shard, sim_clock_ms(at));
+    const struct disk_image *disk = &sim.nodes[at].disk;
+    return sim_record_at(sim_flawed(SHARD_ALONE_UNSYNCED) ? disk->tail : disk->synced)->index;
 }
 
-static uint64_t synced_index(const struct node *node)
+/* --- the disk --- */
+
+static void save_committed(struct member_host *host)
 {
-    return sim_record_at(sim_flawed(SHARD_ALONE_UNSYNCED) ? node->tail : node->synced)->index;
+    struct node *node = (struct node *)host;
+    node->disk.file.committed = node->member.file.committed;
+    node->disk.knows_committed = node->knows_committed;
 }
 
-static bool save(int at)
+static int save(struct member_host *host)
 {
-    struct node *node = &sim.nodes[at];
-    node->unsaved = sim_is_full(at);
-    if (node->unsaved)
-        return false;
-    node->saved = node->roster;
-    if (!sim_flawed(SHARD_FORGETS_PROMISE))
-        node->promised = node->shard.promised;
-    return true;
-}
-
-/* --- clients --- */
-
-/* What the node reads from its clock, for leases. */
-static int64_t lease_clock_ms(int at)
-{
-    bool is_old = sim_flawed(SHARD_OLD_CLOCK) && sim.now_ms <= sim.processes[at].stopped_until_ms + 5;
-    return is_old ? sim.nodes[at].old_clock_ms : sim_clock_ms(at);
-}
-
-static bool may_leave(int at, const struct waiter *waiter)
-{
-    const struct shard *shard = &sim.nodes[at].shard;
-    bool is_committed = (shard->committed && sim_record_at(waiter->record)->index <= shard->committed) ||
-                        sim_flawed(waiter->reads ? SHARD_READS_EARLY : SHARD_ANSWERS_EARLY);
-    if (!waiter->reads)
-        return is_committed && sim_leases_allow(at, waiter->record);
-    return is_committed && (sim_flawed(SHARD_READS_UNLEASED) || shard_may_read(shard, lease_clock_ms(at)));
-}
-
-static void answer(int at, const struct waiter *waiter)
-{
-    if (waiter->reads)
-        sim_check_read(waiter);
-    sim_expose(waiter->record, waiter->reads ? "a read" : "a write");
-    sim_send(
-        (struct message){.kind = ANSWER,
-                         .from = at,
-                         .to = waiter->client,
-                         .op = waiter->op,
-                         .record = waiter->record,
-                         .sent_ms = waiter->sent_ms,
-                         .yes = waiter->client >= FIRST_MOUNT && sim_leases_grant(at, waiter->client, waiter->record)});
-}
-
-static void answer_all(int at)
-{
-    struct node *node = &sim.nodes[at];
-    int left = 0;
-    if (!has_begun(node))
-        return;
-    for (int i = 0; i < node->waiting; i++)
-        if (may_leave(at, &node->waiters[i]))
-            answer(at, &node->waiters[i]);
-        else
-            node->waiters[left++] = node->waiters[i];
-    node->waiting = left;
-}
-
-static void turn_away(struct node *node, int at)
-{
-    for (int i = 0; i < node->waiting; i++)
-        sim_send((struct message){.kind = MOVED, .from = at, .to = node->waiters[i].client, .op = node->waiters[i].op});
-    node->waiting = 0;
-}
-
-/* The client's last write; 0: there is none. */
-static uint32_t find_write(uint32_t tail, uint32_t client)
-{
-    for (; tail; tail = sim_record_at(tail)->parent)
-        if (sim_record_at(tail)->client == client)
-            return tail;
+    struct node *node = (struct node *)host;
+    uint64_t promised = node->disk.file.promised;
+    if (sim_is_full(place_of(host)))
+        return -ENOSPC;
+    node->disk.file = node->member.file;
+    node->disk.knows_committed = node->knows_committed;
+    node->disk.is_cut = false;
+    if (sim_flawed(SHARD_FORGETS_PROMISE))
+        node->disk.file.promised = promised;
+    const struct roster *roster = &node->disk.file.roster;
+    if (!roster->home.registers_id || roster->config.version == roster->home.since)
+        sim_check_roster(sim_keep(roster), false);
     return 0;
 }
 
-static bool is_waiting(const struct node *node, const struct message *request)
+static int restore_id(struct member_host *host)
 {
-    for (int i = 0; i < node->waiting; i++)
-        if (node->waiters[i].client == request->from && node->waiters[i].op == request->op)
-            return true;
-    return false;
+    ((struct node *)host)->disk.is_file_copy = false;
+    return 0;
 }
 
-static void on_request(int at, const struct message *message)
-{
-    struct node *node = &sim.nodes[at];
-    struct waiter waiter = {.client = message->from,
-                            .op = message->op,
-                            .reads = message->yes,
-                            .floor = message->record,
-                            .sent_ms = message->sent_ms};
-    if (!has_begun(node)) {
-        sim_send((struct message){.kind = MOVED, .from = at, .to = message->from, .op = message->op});
-        return;
-    }
-    if (node->waiting == WAITS_MAX || is_waiting(node, message))
-        return;
-    if (message->from >= FIRST_MOUNT)
-        sim_leases_open_session(at, message->from);
-    waiter.record =
-        waiter.reads ? sim_record_at(node->tail)->last_write : find_write(node->tail, (uint32_t)message->from);
-    bool is_new = !waiter.reads && sim_record_at(waiter.record)->op < message->op;
-    if (is_new ? sim_is_full(at) : !waiter.reads && sim_record_at(waiter.record)->op > message->op)
-        return;
-    if (is_new)
-        waiter.record = sim_node_append(at, (uint32_t)message->from, message->op, sim_record_at(node->tail)->sessions);
-    if (!is_new && !waiter.reads && sim_flawed(SHARD_REPEATS_EARLY))
-        answer(at, &waiter);
-    else
-        node->waiters[node->waiting++] = waiter;
-    answer_all(at);
-}
-
-/* --- as a primary --- */
-
-static void send_log(int at)
-{
-    const struct node *node = &sim.nodes[at];
-    struct message message = {.kind = APPEND,
-                              .from = at,
-                              .epoch = node->shard.epoch,
-                              .record = node->tail,
-                              .roster = node->roster,
-                              .sent_ms = shard_beat_ms(&node->shard, sim_clock_ms(at))};
-    for (message.to = 0; message.to < sim.node_count; message.to++)
-        if (message.to != at)
-            sim_send(message);
-}
+static void start_sync(struct member_host *host) { ((struct node *)host)->is_syncing = true; }
 
 static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
     struct node *node = &sim.nodes[at];
-    node->tail = sim_add_record((struct record){.parent = node->tail,
-                                                .epoch = node->shard.epoch,
-                                                .author = at,
-                                                .client = client,
-                                                .op = op,
-                                                .sessions = sessions});
+    node->disk.tail = sim_add_record((struct record){.parent = node->disk.tail,
+                                                     .epoch = node->member.shard.epoch,
+                                                     .author = at,
+                                                     .client = client,
+                                                     .op = op,
+                                                     .sessions = sessions});
+    if (client)
+        node->last_write = sim_record_at(node->disk.tail)->index;
 }
 
-static void tell_written(int at, struct shard_todo *todo)
+static void report_log(int at)
 {
     struct node *node = &sim.nodes[at];
-    shard_written(&node->shard, sim_record_at(node->tail)->index, synced_index(node), sim_clock_ms(at), todo);
+    member_log_grew(&node->member, sim_record_at(node->disk.tail)->index, sim_synced_index(at), sim_clock_ms(at));
 }
 
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions)
 {
-    struct shard_todo todo = {0};
     add_record(at, client, op, sessions);
-    tell_written(at, &todo);
-    send_log(at);
-    act(at, &todo);
-    return sim.nodes[at].tail;
+    report_log(at);
+    sim_links_send(at);
+    return sim.nodes[at].disk.tail;
 }
 
-/* With a full disk the next tick tries again. */
-static void lead(int at, struct shard_todo *next)
+/* --- roles --- */
+
+static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
 {
+    int at = place_of(host);
     struct node *node = &sim.nodes[at];
-    if (sim_is_full(at) || (node->unsaved && !save(at)))
-        return;
-    sim_say("n%d leads epoch %" PRIu64 " behind index %" PRIu64, at, node->shard.epoch,
-            sim_record_at(node->tail)->index);
+    if (sim_is_full(at))
+        return -ENOSPC;
+    sim_links_leave_primary(at);
     sim_check_primary(at);
-    add_record(at, 0, 0, sim_leases_begin(at));
-    shard_begun(&node->shard, sim_record_at(node->tail)->index, sim_clock_ms(at), next);
-    send_log(at);
-    sim_consult_get(at);
+    add_record(at, 0, 0, sim_leases_begin(at, lost));
+    *ret_index = sim_record_at(node->disk.tail)->index;
+    sim_operator_on_lead(at);
+    return 0;
 }
 
-/* --- rosters --- */
+static void step_down(struct member_host *host)
+{
+    sim_say("n%d does not lead any more", place_of(host));
+    sim_check_step_down(place_of(host));
+    sim_requests_redirect(place_of(host));
+}
 
-static void spread(int at, const struct roster *roster, struct shard_todo *next)
+static void roster_changed(struct member_host *host)
+{
+    struct node *node = (struct node *)host;
+    node->roster = sim_keep(&node->member.file.roster);
+}
+
+static void pause_clients(struct member_host *host, bool paused) { ((struct node *)host)->is_paused = paused; }
+
+static void stop(struct member_host *host, const char *text)
+{
+    sim_say("n%d stops: %s", place_of(host), text);
+    ((struct node *)host)->must_stop = true;
+}
+
+static void admin_done(struct member_host *host, int error, const char *text)
+{
+    sim_say("n%d: admin command: %s%s", place_of(host), error ? "failed: " : "", text ? text : "promoted");
+}
+
+static void write_log(struct member_host *host, enum log_level level, const char *text)
+{
+    (void)level;
+    sim_say("    n%d: %s", place_of(host), text);
+}
+
+/* --- calls --- */
+
+/* Returns the id of the call; 0: too many are in flight. */
+static uint32_t begin_call(int at, struct call call, uint32_t timeout_ms)
 {
     struct node *node = &sim.nodes[at];
-    if (roster->home.since != node->roster->home.since)
-        node->consulting.asked_ms = node->consulting.heard_ms = node->consulting.read_ms = 0;
-    node->roster = roster;
-    save(at);
-    if (has_begun(node))
-        send_log(at);
-    shard_configured(&node->shard, &roster->config, sim_clock_ms(at), next);
+    for (struct call *slot = node->calls; slot < node->calls + CALLS_MAX; slot++) {
+        if (slot->id)
+            continue;
+        *slot = call;
+        slot->deadline_ms = sim_clock_ms(at) + timeout_ms;
+        return slot->id = ++node->last_id;
+    }
+    return 0;
 }
 
-/* Without a home the primary keeps the roster. */
-static void establish(int at, const struct roster *roster, struct shard_todo *next)
+static bool send_question(int at, const char *address, const struct question *question, uint32_t timeout_ms,
+                          struct call call)
 {
-    if (sim_is_full(at))
+    bool is_own_check = !question->roster.shard && call.on_status;
+    uint32_t id = begin_call(at, call, timeout_ms);
+    if (id && !(is_own_check && sim_flawed(SHARD_SKIPS_ADDRESS_CHECK) && at == CLONE))
+        sim_send((struct message){.kind = QUESTION,
+                                  .from = at,
+                                  .to = sim_place_at(address),
+                                  .op = id,
+                                  .reply_run = sim.processes[at].run,
+                                  .epoch = question->epoch,
+                                  .address = call.probed ? sim_address_of(at) : NULL,
+                                  .roster = sim_keep(&question->roster)});
+    return id;
+}
+
+static bool query(struct member_host *host, const char *address, const struct question *question, uint32_t timeout_ms,
+                  member_on_status *on_status)
+{
+    return send_question(place_of(host), address, question, timeout_ms, (struct call){.on_status = on_status});
+}
+
+static void search_for_members(int at)
+{
+    struct node *node = &sim.nodes[at];
+    if (node->member.identity.is_unverified || sim_flawed(SHARD_NO_SEARCH))
         return;
-    sim_check_roster(roster);
-    spread(at, roster, next);
+    member_find_moved(&node->member, &node->search, sim_clock_ms(at));
+    for (const char *address; (address = peer_search_next_probe(&node->search, sim_clock_ms(at)));)
+        send_question(at, address, &(struct question){0}, LOCATOR_PROBE_MS,
+                      (struct call){.probed = sim_intern_address(address)});
 }
 
-static void propose(int at, struct shard_todo *next)
+static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected, const struct roster *value)
 {
-    struct node *node = &sim.nodes[at];
-    struct roster roster = *node->roster;
-    roster.config = node->shard.wanted; /* the members stay, in their order */
-    if (is_watched(node))
-        sim_consult_swap(at, node->shard.config.version, sim_keep(&roster));
-    else
-        establish(at, sim_keep(&roster), next);
-}
-
-void sim_node_adopt(int at, const struct roster *roster)
-{
-    struct shard_todo todo = {0};
-    if (roster->shard != sim.nodes[at].roster->shard ||
-        !roster_is_later(&roster->config, &sim.nodes[at].roster->config))
-        return;
-    spread(at, roster, &todo);
-    act(at, &todo);
-}
-
-void sim_node_confirm(int at)
-{
-    struct node *node = &sim.nodes[at];
-    struct shard_todo todo = {0};
-    if (sim_flawed(SHARD_RESUMES_EPOCH) && node->shard.tail.epoch == node->roster->config.epoch &&
-        node->roster->config.primary == sim_id_of(at))
-        node->shard.tail.epoch--;
-    shard_configured(&node->shard, &node->roster->config, sim_clock_ms(at), &todo);
-    act(at, &todo);
-}
-
-/* --- carrying out --- */
-
-static void check_commit(int at)
-{
-    struct node *node = &sim.nodes[at];
-    uint64_t committed = node->shard.committed;
-    if (node->shard.epoch == node->last_epoch && committed && committed < node->last_committed)
-        sim_fail("what is committed at n%d fell from %" PRIu64 " to %" PRIu64, at, node->last_committed, committed);
-    if (committed && committed != node->last_committed)
-        sim_expose(sim_up_to(node->tail, committed), "a commit");
-    node->last_epoch = node->shard.epoch;
-    node->last_committed = committed;
-}
-
-static void act(int at, const struct shard_todo *first)
-{
-    struct node *node = &sim.nodes[at];
-    for (struct shard_todo todo = *first; todo.save || todo.sync || todo.step_down || todo.lead || todo.propose;) {
-        struct shard_todo next = {0};
-        if (todo.save)
-            save(at);
-        if (todo.sync) {
-            node->synced = node->tail;
-            tell_written(at, &next);
-        }
-        if (todo.step_down) {
-            sim_say("n%d does not lead any more", at);
-            turn_away(node, at);
-        }
-        if (todo.lead)
-            lead(at, &next);
-        if (todo.propose)
-            propose(at, &next);
-        todo = next;
-    }
-    check_commit(at);
-    answer_all(at);
-}
-
-/* --- other nodes --- */
-
-/* Returns the last record that the log shares with the primary's, which ends with `end`. */
-static uint32_t take_records(int at, uint32_t end)
-{
-    struct node *node = &sim.nodes[at];
-    uint32_t shared = sim_common(node->tail, end);
-    if (sim_is_full(at))
-        return shared;
-    if (shared != end && sim_maybe(200)) { /* what is missing comes in pieces */
-        uint64_t from = sim_record_at(shared)->index;
-        end = sim_up_to(end, from + 1 + sim_below((unsigned)(sim_record_at(end)->index - from)));
-    }
-    if (shared == end && !sim_flawed(SHARD_GOES_BACK))
-        return end;
-    bool gives_up = shared != node->tail;
-    node->synced = sim_common(node->synced, end);
-    node->tail = end;
-    if (gives_up) {
-        sim_say("n%d gives up what is behind index %" PRIu64, at, sim_record_at(shared)->index);
-        sim_check_set();
-    }
-    return end;
-}
-
-/* A node that its own roster names follows nobody, and is only told the sender's roster. */
-static void on_append(int at, const struct message *message)
-{
-    struct node *node = &sim.nodes[at];
-    struct shard_todo todo = {0};
-    struct message reply = {.kind = REFUSE, .from = at, .to = message->from, .epoch = message->epoch};
-    if (node->roster->config.primary == sim_id_of(at)) {
-        sim_node_adopt(at, message->roster);
-        return;
-    }
-    node->fed_ms = sim_clock_ms(at);
-    if (shard_heeds(&node->shard, message->epoch, message->sent_ms, sim_clock_ms(at), &todo)) {
-        act(at, &todo);
-        if (node->unsaved && !save(at))
-            return;
-        reply.kind = ACKNOWLEDGE;
-        reply.record = take_records(at, message->record);
-        reply.incarnation = node->incarnation;
-        reply.sent_ms = message->sent_ms;
-        shard_followed(&node->shard, sim_place_of(node->tail), synced_index(node));
-    }
-    reply.promised = node->shard.promised;
-    sim_send(reply);
-    sim_node_adopt(at, message->roster);
-}
-
-static void on_acknowledge(int at, const struct message *message, struct shard_todo *todo)
-{
-    struct shard *shard = &sim.nodes[at].shard;
-    struct shard_peer peer = {.node = sim_id_of(message->from),
-                              .incarnation = message->incarnation,
-                              .matched = sim_record_at(message->record)->index,
-                              .beat_ms = message->sent_ms};
-    const struct shard_member *member = shard_config_find(&shard->config, peer.node);
-    if (sim_flawed(SHARD_COMMITS_BACKWARDS) && shard->committed > peer.matched && peer.matched)
-        shard->committed = peer.matched;
-    if (sim_flawed(SHARD_BACK_EARLY) && member && !member->in_sync && peer.matched < shard->committed)
-        peer.matched = shard->committed;
-    shard_acknowledged(shard, message->epoch, &peer, sim_clock_ms(at), todo);
-}
-
-void sim_node_hand_over(int at, int to)
-{
-    struct shard *shard = &sim.nodes[at].shard;
-    struct shard_todo todo = {0};
-    uint64_t begun = shard->begun, committed = shard->committed;
-    if (!is_watched(&sim.nodes[at]) || !shard_hand_over(shard, sim_id_of(to), sim_clock_ms(at), &todo))
-        return;
-    sim_say("* n%d hands over to n%d", at, to);
-    if (sim_flawed(SHARD_SERVES_HANDING_OVER)) {
-        shard->role = SHARD_LEADS;
-        shard->begun = begun;
-        shard->committed = committed;
-        todo.step_down = false;
-    }
-    act(at, &todo);
-}
-
-/* --- sentinels --- */
-
-static void on_invitation(int at, const struct message *message, struct shard_todo *todo)
-{
+    int at = place_of(host);
     const struct node *node = &sim.nodes[at];
-    if (is_watched(node) || !sim_node_serves(at) || node->shard.wanted.version || node->unsaved)
-        return;
-    struct roster roster = *node->roster;
-    roster.config.version = message->number > roster.config.version ? message->number : roster.config.version + 1;
-    roster.home = message->offer->home;
-    roster.home.since = roster.config.version;
-    establish(at, sim_keep(&roster), todo);
+    uint32_t id =
+        begin_call(at, (struct call){.is_register = true, .sentinel = sentinel, .is_swap = value}, REGISTER_TIMEOUT_MS);
+    if (id && value)
+        sim_faults_on_swap(at, &value->config);
+    if (id)
+        sim_send((struct message){.kind = value ? SWAP : GET,
+                                  .from = at,
+                                  .to = sim_place_at(node->member.file.roster.home.sentinels.addresses[sentinel]),
+                                  .op = id,
+                                  .reply_run = sim.processes[at].run,
+                                  .number = expected,
+                                  .node = node->member.file.node,
+                                  .address = sim_address_of(at),
+                                  .roster = value ? sim_keep(value) : NULL,
+                                  .offer = node->roster});
+    return id;
+}
+
+/* `reply` NULL: the call has timed out. */
+static void end_call(int at, struct call *slot, const struct message *reply)
+{
+    struct member *member = &sim.nodes[at].member;
+    const struct call call = *slot;
+    slot->id = 0;
+    if (call.is_register)
+        member_register_reply(member,
+                              &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
+                              sim_clock_ms(at));
+    else if (call.probed)
+        peer_search_report(&sim.nodes[at].search, member->file.roster.shard, call.probed,
+                           reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
+    else if (call.on_status)
+        call.on_status(member, reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
+}
+
+static void on_reply(int at, const struct message *message)
+{
+    for (struct call *call = sim.nodes[at].calls; call < sim.nodes[at].calls + CALLS_MAX; call++)
+        if (call->id == message->op)
+            end_call(at, call, message);
 }
 
 static void on_question(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
-    struct shard_todo todo = {0};
-    sim_node_adopt(at, message->roster);
-    if (message->number)
-        on_invitation(at, message, &todo);
-    if (sim_flawed(SHARD_PROMISES_AT_ONCE))
-        node->shard.guard_ms = 0;
-    bool is_asked = message->epoch && message->roster->home.registers_id == node->roster->home.registers_id;
-    bool grants = is_asked && (sim_flawed(SHARD_NO_PROMISE) ||
-                               shard_promise(&node->shard, message->epoch, sim_clock_ms(at), &todo));
-    if (grants && todo.save) {
+    struct question question = {.epoch = message->epoch, .roster = *message->roster};
+    struct standing status;
+    uint64_t promised = node->member.shard.promised;
+    if (message->offer)
+        question.offer = message->offer->home;
+    member_status_request(&node->member, &question, sim_clock_ms(at), &status);
+    if (message->address)
+        peer_search_hint(&node->search, message->address, sim_clock_ms(at));
+    if (status.granted && status.promised > promised) {
         sim_say("n%d promises epoch %" PRIu64, at, message->epoch);
         sim_faults_on_promise(at);
     }
-    act(at, &todo);
     sim_send((struct message){.kind = STANDING,
                               .from = at,
                               .to = message->from,
-                              .run = message->op,
+                              .run = message->reply_run,
+                              .op = message->op,
                               .sent_ms = message->sent_ms,
                               .epoch = message->epoch,
-                              .yes = grants && !node->unsaved,
-                              .serves = sim_node_serves(at),
-                              .misses_register = sim_misses_register(at),
-                              .role = node->shard.role,
-                              .promised = node->shard.promised,
-                              .incarnation = node->incarnation,
-                              .record = node->tail,
-                              .roster = node->roster});
+                              .target = message->target,
+                              .address = sim_address_of(at),
+                              .yes = status.granted,
+                              .node = status.node,
+                              .number = status.process,
+                              .serves = status.serves,
+                              .misses_register = status.misses_register,
+                              .role = status.role,
+                              .promised = status.promised,
+                              .incarnation = status.incarnation,
+                              .place = sim_flawed(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
+                              .roster = sim_keep(&status.roster)});
 }
 
-/* --- time --- */
+const struct standing *sim_status_in(const struct message *message)
+{
+    if (!message->roster)
+        return NULL;
+    struct standing *status = sim_standing_of(message->roster);
+    status->node = message->node;
+    status->process = message->number;
+    status->incarnation = message->incarnation;
+    status->role = message->role;
+    status->serves = message->serves;
+    status->granted = message->yes;
+    status->promised = message->promised;
+    status->tail = message->place;
+    status->priority = sim.nodes[message->from].member.options.priority;
+    status->misses_register = message->misses_register;
+    snprintf(status->address, sizeof status->address, "%s", message->address ? message->address : "");
+    return status;
+}
+
+/* --- queries --- */
+
+static bool is_loading(const struct member_host *host) { return (void)host, false; }
+static bool has_primary(const struct member_host *host) { return ((const struct node *)host)->upstream.is_welcomed; }
+static uint64_t last_write(const struct member_host *host) { return ((const struct node *)host)->last_write; }
+static void heartbeat(struct member_host *host) { sim_links_send(place_of(host)); }
+
+static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
+{
+    return sim_links_find(place_of(host), node, ret_replica);
+}
+
+/* --- events --- */
 
 static void on_tick(int at)
 {
     struct node *node = &sim.nodes[at];
-    struct shard_todo todo = {.lead = node->shard.role == SHARD_LEADS && !node->shard.begun};
-    if (node->unsaved)
-        save(at);
-    bool hurries = has_begun(node) && shard_commits_synced(&node->shard) && node->shard.synced < node->shard.tail.index;
-    if (sim_maybe(hurries ? 700 : 60))
-        node->synced = node->tail;
-    if (has_begun(node))
-        tell_written(at, &todo);
-    if (sim_flawed(SHARD_FORGETS_SWAP) && has_begun(node) &&
-        sim_clock_ms(at) - node->shard.wanted_ms >= SHARD_REPEAT_MS)
-        node->shard.wanted.version = 0;
-    shard_tick(&node->shard, sim_clock_ms(at), &todo);
-    act(at, &todo);
-    if (is_watched(node))
-        sim_consult(at);
-    else if (node->shard.role == SHARD_WAITS)
-        sim_node_confirm(at);
-    if (has_begun(node))
+    struct shard *shard = &node->member.shard;
+    for (struct call *call = node->calls; call < node->calls + CALLS_MAX; call++)
+        if (call->id && sim_clock_ms(at) >= call->deadline_ms)
+            end_call(at, call, NULL);
+    if (sim_maybe(node->is_syncing ? 700 : 60)) {
+        node->disk.synced = node->disk.tail;
+        node->is_syncing = false;
+    }
+    report_log(at);
+    member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
+    search_for_members(at);
+    sim_links_tick(at);
+    if (sim_node_has_begun(at))
         sim_leases_tick(at);
-    if (has_begun(node) && (++node->ticks % TICKS_A_BEAT == 0 || node->shard.committed < node->shard.tail.index))
-        send_log(at);
+    if (sim_node_has_begun(at) && shard->committed < shard->tail.index)
+        sim_links_send(at); /* in place of TCP's retransmissions */
+}
+
+void sim_node_settle(int at)
+{
+    sim_check_commit(at);
+    sim_requests_release(at);
+    sim_links_settle(at);
+    if (sim.nodes[at].must_stop)
+        sim_operator_on_refusal(at);
 }
 
 void sim_node_start(int at)
 {
+    static const struct member_host host = {.save = save,
+                                            .save_committed = save_committed,
+                                            .restore_id = restore_id,
+                                            .stop = stop,
+                                            .sync = start_sync,
+                                            .lead = lead,
+                                            .step_down = step_down,
+                                            .roster_changed = roster_changed,
+                                            .heartbeat = heartbeat,
+                                            .pause_clients = pause_clients,
+                                            .query = query,
+                                            .call_register = call_register,
+                                            .admin_done = admin_done,
+                                            .log = write_log,
+                                            .is_loading = is_loading,
+                                            .has_primary = has_primary,
+                                            .last_write = last_write,
+                                            .find_replica = find_replica};
     struct node *node = &sim.nodes[at];
-    *node = (struct node){.tail = node->tail,
-                          .synced = node->synced,
-                          .promised = node->promised,
-                          .incarnation = node->incarnation,
-                          .saved = node->saved,
-                          .priority = node->priority,
-                          .roster = node->saved};
-    sim_say("n%d starts, incarnation %" PRIu64, at, node->incarnation);
-    shard_init(&node->shard, &sim.times, sim_id_of(at), node->incarnation, node->promised, sim_place_of(node->tail),
-               synced_index(node), sim_clock_ms(at));
-    if (sim_flawed(SHARD_PROMISES_AFTER_START))
-        node->shard.guard_ms = 0;
-    if (node->roster->config.primary != sim_id_of(at)) /* else the register has to confirm that */
-        sim_node_confirm(at);
+    const struct disk_image *disk = &node->disk;
+    const struct member_options options = {
+        .announce = sim_address_of(at), .min_in_sync = sim.min_in_sync, .priority = node->priority, .times = sim.times};
+    node->host = host;
+    memset(&node->roster, 0, sizeof *node - offsetof(struct node, roster));
+    node->knows_committed = sim_common(disk->knows_committed, disk->tail);
+    member_init(&node->member, &node->host, &options, chance_next(&sim.chance), WALL_START_MS + sim.now_ms,
+                sim_clock_ms(at));
+    node->member.file = disk->file;
+    peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
+    sim_say("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
+    const struct member_log log = {sim_place_of(disk->tail), sim_synced_index(at),
+                                   !disk->is_cut && !disk->is_file_copy};
+    member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
+    sim_flaws_on_start(&node->member);
+    sim_node_settle(at);
 }
 
 void sim_on_node(int at, const struct message *message)
 {
-    struct shard *shard = &sim.nodes[at].shard;
-    struct shard_todo todo = {0};
     if (message->kind == TICK)
         on_tick(at);
-    else if (message->kind == APPEND)
-        on_append(at, message);
-    else if (message->kind == ACKNOWLEDGE)
-        on_acknowledge(at, message, &todo);
-    else if (message->kind == REFUSE && !sim_flawed(SHARD_IGNORES_REFUSAL))
-        shard_refused(shard, message->epoch, message->promised, sim_clock_ms(at), &todo);
-    else if (message->kind == PARTED)
-        shard_parted(shard, sim_id_of(message->from), sim_clock_ms(at));
     else if (message->kind == QUESTION)
         on_question(at, message);
-    else if (message->kind == VALUE)
-        sim_consult_take(at, message);
+    else if (message->kind == VALUE || message->kind == STANDING)
+        on_reply(at, message);
     else if (message->kind == REQUEST)
-        on_request(at, message);
+        sim_on_request(at, message);
     else if (message->kind == DROPPED)
         sim_leases_dropped(at, message);
-    act(at, &todo);
+    else
+        sim_on_link(at, message);
+    sim_node_settle(at);
 }

@@ -18,6 +18,11 @@ static struct {
     uint32_t used, unused; /* the highest ever, and the list of free ones */
 } calendar;
 
+enum { ADDRESSES = 26 };
+
+static char addresses[ADDRESSES][3];
+static int owners[ADDRESSES]; /* a node's place, NOWHERE or ANOTHER_STORE */
+
 static struct record records[RECORDS_MAX];
 static struct standing standings[ROSTERS_MAX];
 static char kept_bytes[BYTES_MAX];
@@ -33,6 +38,10 @@ void sim_reset(uint64_t seed)
     calendar.used = calendar.unused = standing_count = 0;
     kept_len = 0;
     record_count = 1; /* the root */
+    for (int i = 0; i < ADDRESSES; i++) {
+        snprintf(addresses[i], sizeof addresses[i], "a%c", 'a' + i);
+        owners[i] = i < NODES ? i : NOWHERE;
+    }
 }
 
 void sim_say(const char *format, ...)
@@ -90,14 +99,39 @@ bool sim_next(struct message *ret_message)
     return true;
 }
 
+static void reply_as_another_store(const struct message *question)
+{
+    static const struct roster roster = {
+        .shard = 2,
+        .config = {.version = 1 << 30, .epoch = 1000, .primary = 99, .count = 1, .members = {{99, 1, true}}},
+        .addresses = {"other"}};
+    sim_send((struct message){.kind = STANDING,
+                              .from = CLONE,
+                              .to = question->from,
+                              .run = question->reply_run,
+                              .op = question->op,
+                              .sent_ms = question->sent_ms,
+                              .target = question->target,
+                              .node = roster.config.primary,
+                              .incarnation = 1,
+                              .role = SHARD_LEADS,
+                              .serves = true,
+                              .place = {roster.config.epoch, 1},
+                              .roster = sim_keep(&roster)});
+}
+
 void sim_send(struct message message)
 {
+    if (message.to == ANOTHER_STORE && message.kind == QUESTION)
+        reply_as_another_store(&message);
+    if (message.to < 0)
+        return;
     if (sim.cut_until_ms[message.from][message.to] > sim.now_ms)
         return;
     if (!message.run && message.to < FIRST_CLIENT)
         message.run = sim.processes[message.to].run;
     for (int copies = 1 + sim_maybe(sim.repeats); copies; copies--) {
-        int64_t delay_ms = 1 + sim_below(4);
+        int64_t delay_ms = 1 + sim_below(4) + sim.latency_ms[message.from] + sim.latency_ms[message.to];
         if (sim_maybe(message.kind == SWAP ? 3 * sim.slow : sim.slow))
             delay_ms += sim_below(sim.slowest_ms);
         if (message.kind == SWAP && sim.swaps_held_until_ms > sim.now_ms)
@@ -118,10 +152,10 @@ static bool are_equal(const struct roster *a, const struct roster *b)
                  a->home.sentinels.count == b->home.sentinels.count;
     for (uint32_t i = 0; equal && i < x->count; i++)
         equal = x->members[i].node == y->members[i].node && x->members[i].in_sync == y->members[i].in_sync &&
-                x->members[i].incarnation == y->members[i].incarnation;
+                x->members[i].incarnation == y->members[i].incarnation && strcmp(a->addresses[i], b->addresses[i]) == 0;
     for (uint32_t i = 0; equal && i < a->home.sentinels.count; i++)
         equal = strcmp(a->home.sentinels.addresses[i], b->home.sentinels.addresses[i]) == 0;
-    return equal; /* a node's address follows from its id */
+    return equal;
 }
 
 const struct roster *sim_keep(const struct roster *roster)
@@ -146,13 +180,60 @@ struct bytes sim_keep_bytes(struct bytes bytes)
     return bytes_make(memcpy(kept_bytes + kept_len - bytes.len, bytes.data, bytes.len), bytes.len);
 }
 
-const char *sim_address_of(int place)
+/* --- addresses --- */
+
+static int *owner_entry(int place)
 {
-    static const char *const addresses[FIRST_CLIENT] = {"n0", "n1", "n2", "n3", "n4", "s0", "s1", "s2", "s3", "s4"};
-    return addresses[place];
+    int *owner = owners;
+    while (*owner != place)
+        owner++;
+    return owner;
 }
 
-int sim_place_at(const char *address) { return (address[0] == 's' ? FIRST_SENTINEL : 0) + address[1] - '0'; }
+const char *sim_address_of(int place)
+{
+    static const char *const of_sentinels[SENTINELS] = {"s0", "s1", "s2", "s3", "s4"};
+    return place < NODES ? addresses[owner_entry(place) - owners] : of_sentinels[place - FIRST_SENTINEL];
+}
+
+const char *sim_name_of(int node)
+{
+    static const char *const names[NODES] = {"h0", "h1", "h2", "h3", "h4", "h5"};
+    return names[node];
+}
+
+const char *sim_intern_address(const char *address)
+{
+    return address[0] == 'a'   ? addresses[address[1] - 'a']
+           : address[0] == 'h' ? sim_name_of(address[1] - '0')
+                               : "other";
+}
+
+int sim_place_at(const char *address)
+{
+    if (address[0] == 's' || address[0] == 'h')
+        return (address[0] == 's' ? FIRST_SENTINEL : 0) + address[1] - '0';
+    return address[0] == 'a' ? owners[address[1] - 'a'] : ANOTHER_STORE;
+}
+
+void sim_swap_addresses(int a, int b)
+{
+    int *of_a = owner_entry(a), *of_b = owner_entry(b);
+    *of_a = b;
+    *of_b = a;
+    sim_say("* n%d moves to %s, and n%d to %s", a, sim_address_of(a), b, sim_address_of(b));
+}
+
+void sim_move(int at, bool is_reused)
+{
+    int *old = owner_entry(at), unused = (int)sim_below(ADDRESSES);
+    for (int tries = 0; owners[unused] != NOWHERE; unused = (unused + 1) % ADDRESSES)
+        if (++tries == ADDRESSES)
+            return;
+    owners[unused] = at;
+    *old = is_reused ? ANOTHER_STORE : NOWHERE;
+    sim_say("* n%d moves to %s%s", at, sim_address_of(at), is_reused ? "; another store gets its address" : "");
+}
 
 /* --- logs --- */
 

@@ -2,7 +2,7 @@
 #ifndef TESTS_SIM_SHARD_PARTS_H
 #define TESTS_SIM_SHARD_PARTS_H
 
-#include "replica/shard.h"
+#include "replica/member.h"
 #include "sentinel/monitor.h"
 #include "sentinel/paxos.h"
 #include "tests/sim/shard_world.h"
@@ -13,7 +13,8 @@
 
 /* Places of the network. A world uses the first sim.node_count nodes and sim.sentinel_count sentinels. */
 enum {
-    NODES = 5,
+    NODES = 6,
+    CLONE = NODES - 1, /* the place for a copy of one of the others */
     SENTINELS = 5,
     CLIENTS = 5,
     MOUNTS = 2, /* the last of the clients */
@@ -21,14 +22,21 @@ enum {
     FIRST_CLIENT = FIRST_SENTINEL + SENTINELS,
     PLACES = FIRST_CLIENT + CLIENTS,
     FIRST_MOUNT = PLACES - MOUNTS,
+    NOWHERE = -1,       /* no machine has this address */
+    ANOTHER_STORE = -2, /* a node of another shard has */
 };
 
 enum {
     STORM_MS = 12000,
-    SETTLE_MS = 10000,
+    STEADY_MS = 2200, /* after the storm, until its late messages and its calls have ended */
+    SETTLE_MS = 12000,
     HORIZON_MS = 1 << 15, /* no world lasts so long */
     WAITS_MAX = CLIENTS * 4,
+    CALLS_MAX = 64,
+    FAR_MS_MAX = 400, /* in one direction */
 };
+
+#define WALL_START_MS 1700000000000
 
 #define SIM_NAME "shard"
 
@@ -51,13 +59,16 @@ enum kind {
     KILL,
     RESTART,
     ISOLATE,
+    USE_IMAGE,
+    PROMOTE,
     WIPE,
     /* Between nodes: */
+    FOLLOW,
+    WELCOME,
     APPEND,
     ACKNOWLEDGE,
-    REFUSE,
     PARTED,
-    /* Between sentinels and nodes: */
+    /* Between sentinels or nodes, and nodes: */
     QUESTION,
     STANDING,
     GET,
@@ -81,12 +92,19 @@ enum kind {
 struct message {
     enum kind kind;
     int from, to;
-    uint32_t run; /* of the process that it is for */
+    uint32_t run;       /* of the process that it is for */
+    uint32_t reply_run; /* of the sender */
     uint32_t record, op;
-    uint64_t epoch, promised, incarnation;
-    uint64_t number; /* QUESTION: the invitation's `since`; SWAP: the expected version; OPINION: the sentinel's id */
-    int64_t sent_ms; /* of a heartbeat or a request, by its sender's clock; an answer repeats it */
-    bool yes;        /* STANDING: it promises; REQUEST: it reads; ANSWER: with a lease; STEP: a failover */
+    uint64_t epoch, promised, node, incarnation;
+    /* SWAP: the expected version. OPINION: the sentinel's id. STANDING: the process. WELCOME: the forced epoch. APPEND:
+     * the commit index. ACKNOWLEDGE: the partial bytes. */
+    uint64_t number;
+    struct shard_place place; /* STANDING: the end of the log. FOLLOW: the commit position */
+    const char *address;      /* of the sender; static */
+    const char *target;       /* QUESTION and STANDING: the address that a sentinel has asked at; static */
+    int64_t sent_ms;          /* of a heartbeat or a request, by its sender's clock; an answer repeats it */
+    bool yes;                 /* STANDING: it promises; REQUEST: it reads; ANSWER: with a lease; STEP: a failover;
+ * PARTED: from the primary; USE_IMAGE: as a clone */
     bool serves, misses_register;
     enum shard_role role;
     const struct roster *roster; /* from sim_keep; in VALUE and STANDING NULL is a failure */
@@ -116,34 +134,62 @@ struct lease {
     uint64_t session; /* the index of its session's record */
 };
 
-/* A node's call to a sentinel. */
+/* A node's call to a sentinel or to another node. */
 struct call {
-    uint32_t op; /* 0: none is under way */
-    int64_t sent_ms;
+    uint32_t id; /* 0: the slot is free */
+    int64_t deadline_ms;
+    member_on_status *on_status;
+    const char *probed; /* by the search for members; static */
+    bool is_register, is_swap;
+    uint32_t sentinel;
 };
 
-struct consulting {
-    struct call gets[SENTINELS], swaps[SENTINELS];
-    int64_t asked_ms, heard_ms, read_ms, swap_ms;
-    int64_t answered_ms[SENTINELS], alone_ms;
-    uint64_t swap_version, alone_version;
-    uint32_t preferred, swap_at, ops;
+/* A primary's connection to a replica. */
+struct link {
+    uint32_t id, run; /* of the connection, and of the replica's process; id 0: there is none */
+    struct joining who;
+    struct ack ack;
+    int64_t since_ms, ack_ms;
 };
+
+/* A replica's connection to its primary, or the attempt to make one. */
+struct upstream_model {
+    uint32_t id; /* 0: there is none */
+    bool is_welcomed;
+    int place;
+    uint64_t incarnation, primary; /* that it was made with, and to */
+    int64_t asked_ms, heard_ms;
+};
+
+struct disk_image {
+    uint32_t tail, synced; /* records */
+    struct shard_file file;
+    bool is_cut;       /* the machine has restarted since `file` was saved */
+    bool is_file_copy; /* node.conf shows that */
+    /* Only the checks know these: */
+    uint32_t knows_committed;
+    bool is_old;         /* it is an image, and the node has not caught up since */
+    bool is_rolled_back; /* ... and the roster still lists its incarnation */
+};
+
+enum image_kind { IMAGE_STOPPED, IMAGE_LIVE, IMAGE_FILES, IMAGE_KINDS };
 
 struct node {
-    /* On disk: */
-    uint32_t tail, synced; /* records */
-    uint64_t promised, incarnation;
-    const struct roster *saved;
+    struct member_host host; /* first, so that it points to the whole */
+    struct member member;
+    struct disk_image disk;
     uint32_t priority;
-    /* In memory: */
-    struct shard shard;
-    const struct roster *roster;
-    bool unsaved;
-    int64_t old_clock_ms, fed_ms;
-    uint64_t last_committed, last_epoch;
-    unsigned ticks;
-    struct consulting consulting;
+    /* A start resets the fields below. */
+    const struct roster *roster; /* member.file.roster, from sim_keep */
+    bool is_paused, is_syncing, must_stop;
+    int64_t old_clock_ms;
+    uint64_t last_committed, last_epoch, last_write;
+    uint32_t knows_committed; /* the last record that it was told is committed */
+    uint32_t last_id;         /* of calls and connections */
+    struct peer_search search;
+    struct call calls[CALLS_MAX];
+    struct link links[NODES];
+    struct upstream_model upstream;
     struct waiter waiters[WAITS_MAX];
     int waiting;
     struct lease leases[MOUNTS];
@@ -168,6 +214,8 @@ extern struct sim {
     enum shard_flaw flaw;
     bool tells, calm;
     int node_count, sentinel_count;
+    bool has_clone;
+    uint32_t min_in_sync;
     struct process processes[FIRST_CLIENT];
     struct node nodes[NODES];
     struct client clients[CLIENTS];
@@ -175,17 +223,20 @@ extern struct sim {
     struct monitor_settings settings;
     int64_t term_ms; /* of a mount's lease */
     int64_t cut_until_ms[PLACES][PLACES];
-    int64_t swaps_held_until_ms; /* no node's swap arrives before */
+    int64_t swaps_held_until_ms;      /* no node's swap arrives before */
+    unsigned latency_ms[PLACES];      /* added to each message from or to the place */
+    int64_t transfer_until_ms[NODES]; /* the replica is receiving one large record */
     double clock_rate[PLACES];
     unsigned loss, repeats, slow, slowest_ms; /* per mille of the messages; the longest delay */
     /* What the checks go by: */
-    const struct roster *roster; /* the latest that anybody has been told */
-    uint64_t stored;             /* the latest version that the register has told */
-    uint64_t salvaged_epoch;     /* the last one with that cause */
-    bool may_lose;               /* since a salvage, until its primary commits */
-    uint32_t top;                /* the furthest record that was committed or answered */
-    uint32_t seen, written;      /* the last write that a client has seen, and that its author was told of */
-    int64_t written_ms;          /* when the latest write that has an answer began */
+    const struct roster *roster;  /* the latest that anybody has been told */
+    uint64_t stored;              /* the latest version that the register has told */
+    uint64_t salvaged_epoch;      /* the last one with that cause */
+    bool may_lose;                /* since a salvage, until its primary commits */
+    bool was_promoted, is_forced; /* an operator has run `kv promote`; with --force */
+    uint32_t top;                 /* the furthest record that was committed or answered */
+    uint32_t seen, written;       /* the last write that a client has seen, and that its author was told of */
+    int64_t written_ms;           /* when the latest write that has an answer began */
     struct shard_result *result;
 } sim;
 
@@ -219,8 +270,20 @@ struct standing *sim_standing_of(const struct roster *kept);
 
 static inline uint64_t sim_id_of(int node) { return (uint64_t)node + 1; }
 static inline int sim_node_of(uint64_t id) { return (int)id - 1; }
+/* The place of the node that has this member's incarnation: the original's, unless the clone has it. */
+int sim_holder_of(const struct shard_member *member);
+int sim_primary(void);
+
+/* Addresses are "a" and a letter for nodes, and "s" and a digit for sentinels. The name "h0" resolves to the current
+ * address of node 0, and so on. All that are returned are static. */
 const char *sim_address_of(int place);
+const char *sim_name_of(int node);
+const char *sim_intern_address(const char *address);
+/* May be NOWHERE or ANOTHER_STORE. */
 int sim_place_at(const char *address);
+/* For nodes that are not running. sim_move gives one an unused address; `is_reused`: another store gets the old one. */
+void sim_swap_addresses(int a, int b);
+void sim_move(int at, bool is_reused);
 
 const struct record *sim_record_at(uint32_t record);
 /* Sets the index and the last write. */
@@ -236,12 +299,17 @@ struct shard_place sim_place_of(uint32_t record);
 
 /* This record is committed, or somebody is told of it: from now on it may not be lost. */
 void sim_expose(uint32_t record, const char *how);
-/* The register has told this roster, or the primary of a shard without a home has made it. */
-void sim_check_roster(const struct roster *roster);
+/* The register has returned this roster (`is_stored`), or a member of a shard without sentinels has made it. */
+void sim_check_roster(const struct roster *roster, bool is_stored);
 /* The node is about to write its epoch's first record. */
 void sim_check_primary(int at);
 /* Does each member of the set that has kept its incarnation have all that is committed? */
 void sim_check_set(void);
+/* Call after each event at the node. */
+void sim_check_commit(int at);
+/* The node is about to drop the records after `common`. */
+void sim_check_truncation(int at, uint32_t common);
+void sim_check_step_down(int at);
 /* An answer is checked as it leaves the node, since its client may not wait for it, and as it arrives. */
 void sim_check_read(const struct waiter *waiter);
 void sim_check_answer(const struct client *client, uint32_t record);
@@ -250,27 +318,65 @@ void sim_check_answer(const struct client *client, uint32_t record);
 
 void sim_node_start(int at);
 void sim_on_node(int at, const struct message *message);
-void sim_node_hand_over(int at, int to);
+/* Call after each step of the member. */
+void sim_node_settle(int at);
+bool sim_node_has_begun(int at);
 bool sim_node_serves(int at);
-/* Takes a later roster over. */
-void sim_node_adopt(int at, const struct roster *roster);
-/* The register has confirmed the roster that the node was started with. */
-void sim_node_confirm(int at);
+uint64_t sim_synced_index(int at);
 /* The primary writes a record. */
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions);
+/* The content of a STANDING, valid until the next call; NULL: the connection was refused. */
+const struct standing *sim_status_in(const struct message *message);
 
-/* --- shard_consulting.c: a node asks its sentinels for the register --- */
+/* --- shard_requests.c --- */
 
-void sim_consult(int at);
-void sim_consult_get(int at);
-void sim_consult_swap(int at, uint64_t expected, const struct roster *roster);
-void sim_consult_take(int at, const struct message *message);
-bool sim_misses_register(int at);
+void sim_on_request(int at, const struct message *message);
+/* Sends the replies that may leave. */
+void sim_requests_release(int at);
+/* The node has stepped down: sends the waiting clients away. */
+void sim_requests_redirect(int at);
+
+/* --- shard_links.c --- */
+
+void sim_on_link(int at, const struct message *message);
+void sim_links_tick(int at);
+/* Closes the connections that do not suit the node's role or incarnation. */
+void sim_links_settle(int at);
+/* Sends the log and a heartbeat to each replica. */
+void sim_links_send(int at);
+bool sim_links_find(int at, uint64_t node, struct member_replica *ret_replica);
+void sim_links_leave_primary(int at);
+/* The process ends, and its kernel closes all connections. */
+void sim_links_close(int at);
+
+/* --- shard_flaws.c --- */
+
+void sim_flaws_on_start(struct member *member);
+
+/* --- shard_operator.c --- */
+
+void sim_operator_begin(void);
+/* There is one image at a time. */
+void sim_take_image(int at);
+void sim_restore_image(enum image_kind kind, int64_t start_ms);
+void sim_start_clone(enum image_kind kind);
+/* Does one of the two, as soon as the member has run again since the image was taken. */
+void sim_use_image(bool clones);
+/* A copy replaces a member only at its address, so no node moves meanwhile. */
+bool sim_has_copies(void);
+void sim_switch_over(int at, int to);
+void sim_promote(int at, bool forced);
+void sim_operator_on_lead(int at);
+void sim_operator_on_refusal(int at);
+/* The node and its primary have not connected, for this reason. */
+void sim_operator_on_rejection(int at, const char *reason);
+/* Call periodically after the storm. */
+void sim_operator_repair(void);
 
 /* --- shard_leases.c: what a primary does for mounts; a mount is named by its place --- */
 
 /* Returns the sessions of the new epoch's first record. */
-unsigned sim_leases_begin(int at);
+unsigned sim_leases_begin(int at, bool lost);
 void sim_leases_open_session(int at, int mount);
 /* Gives a lease on this record with the answer to a read, if it may. */
 bool sim_leases_grant(int at, int mount, uint32_t record);
@@ -313,9 +419,19 @@ void sim_on_planned_fault(const struct message *message);
 /* A node is about to send a swap for this configuration. */
 void sim_faults_on_swap(int at, const struct shard_config *wanted);
 void sim_faults_on_promise(int at);
-/* Ends the process, and plans its start. */
+/* The time `ms` from now, but no later than the end of the storm. */
+int64_t sim_after(int64_t ms);
+/* Each ends the process, if it runs, and plans its start. */
+void sim_end_process(int place, bool has_power, int64_t start_ms);
 void sim_crash(int place, bool has_power);
-/* One failure that lasts. Returns within how many milliseconds a write has to be answered. */
-int sim_trial_fault(void);
+/* Cuts the place off from those from `first` up to `end`, in both directions. */
+void sim_cut_off(int place, int first, int end, int64_t end_ms);
+/* One failure that lasts. Returns within how many milliseconds a write must get its reply. */
+int sim_single_failure(void);
+
+/* --- shard_trials.c and shard_world.c --- */
+
+void sim_run_trial(unsigned theme);
+void sim_pass_a_millisecond(void);
 
 #endif

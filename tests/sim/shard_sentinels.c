@@ -25,7 +25,10 @@ struct sentinel {
     struct paxos *paxos;
     struct monitor monitor;
     struct timer tick, step;
-    int64_t unanswered_ms[NODES]; /* since when a question has no answer; 0: none */
+    struct {
+        const char *address; /* NULL: the slot is free */
+        int64_t since_ms;
+    } unanswered[MONITOR_NODES_MAX];
 };
 
 /* A get or swap that has no answer yet. */
@@ -38,6 +41,7 @@ struct pending {
 static struct sentinel sentinels[SENTINELS];
 static struct sentinel_list configured;
 static struct buf scratch;
+static const struct roster *last_stored; /* of the version sim.stored */
 static struct {
     int place; /* 0: no disk is lost */
     bool is_under_way;
@@ -105,8 +109,13 @@ static const struct roster *check_value(const struct pending *pending, const str
         sim.result->counts.failovers++;
         sim.result->counts.salvages += roster->config.cause == SHARD_SALVAGED;
     }
-    sim.stored = value->version > sim.stored ? value->version : sim.stored;
-    sim_check_roster(roster);
+    if (value->version && value->version == sim.stored && roster != last_stored)
+        sim_fail("there are two rosters of version %" PRIu64, value->version);
+    if (value->version > sim.stored) {
+        sim.stored = value->version;
+        last_stored = roster;
+    }
+    sim_check_roster(roster, true);
     return roster;
 }
 
@@ -130,9 +139,10 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     if (sim_flawed(SHARD_ANY_VERSION) && request->yes && roster && roster != request->roster)
         insist(sentinel, request->roster, &roster->config);
     else if (request->kind != STEP)
-        send_from(sentinel,
-                  (struct message){
-                      .kind = VALUE, .to = request->from, .run = request->record, .op = request->op, .roster = roster});
+        send_from(
+            sentinel,
+            (struct message){
+                .kind = VALUE, .to = request->from, .run = request->reply_run, .op = request->op, .roster = roster});
     else if (roster)
         monitor_answered(&sentinel->monitor, roster, sim_clock_ms(sentinel->place));
     else
@@ -155,8 +165,8 @@ static void call_register(struct sentinel *sentinel, const struct message *reque
         on_value(pending, -EBUSY, NULL, "");
     } else if (request->roster) {
         scratch.len = 0;
-        CHECK(roster_to_value(request->roster, request->kind == STEP ? sentinel->id : sim_id_of(request->from),
-                              &scratch, &value) == 0);
+        CHECK(roster_to_value(request->roster, request->kind == STEP ? sentinel->id : request->node, &scratch,
+                              &value) == 0);
         CHECK(registers->ops->swap(registers, SIM_NAME, request->number, &value, on_value, pending) == 0);
     } else if (vote && sim_flawed(SHARD_GETS_LOCALLY)) {
         on_value(pending, 0, &vote->value, "");
@@ -182,21 +192,26 @@ static void on_paxos_request(struct sentinel *sentinel, const struct message *me
 static void ask_node(struct sentinel *sentinel, uint32_t i)
 {
     struct question question;
-    int to = sim_place_at(sentinel->monitor.nodes[i].address);
+    const char *address = sim_intern_address(sentinel->monitor.nodes[i].address);
     int64_t now_ms = sim_clock_ms(sentinel->place);
+    int slot = -1;
     monitor_question(&sentinel->monitor, i, &question);
-    struct message message = {.kind = QUESTION,
-                              .to = to,
-                              .op = sim.processes[sentinel->place].run, /* the answer is for this run */
-                              .sent_ms = now_ms,
-                              .epoch = question.epoch,
-                              .number = question.offer.since,
-                              .roster = sim_keep(&question.roster)};
-    if (question.offer.since)
-        message.offer = sim_keep(&(struct roster){.home = question.offer});
-    if (!sentinel->unanswered_ms[to])
-        sentinel->unanswered_ms[to] = now_ms;
-    send_from(sentinel, message);
+    send_from(sentinel, (struct message){.kind = QUESTION,
+                                         .to = sim_place_at(address),
+                                         .target = address,
+                                         .reply_run = sim.processes[sentinel->place].run,
+                                         .sent_ms = now_ms,
+                                         .epoch = question.epoch,
+                                         .roster = sim_keep(&question.roster),
+                                         .offer = sim_keep(&(struct roster){.home = question.offer})});
+    for (int at = 0; at < MONITOR_NODES_MAX; at++) {
+        if (sentinel->unanswered[at].address == address)
+            return;
+        slot = sentinel->unanswered[at].address ? slot : at;
+    }
+    CHECK(slot >= 0);
+    sentinel->unanswered[slot].address = address;
+    sentinel->unanswered[slot].since_ms = now_ms;
 }
 
 static void on_standing(struct sentinel *sentinel, const struct message *message)
@@ -204,23 +219,14 @@ static void on_standing(struct sentinel *sentinel, const struct message *message
     int64_t now_ms = sim_clock_ms(sentinel->place);
     if (now_ms - message->sent_ms > MONITOR_PATIENCE_MS)
         return;
-    sentinel->unanswered_ms[message->from] = 0;
+    for (int at = 0; at < MONITOR_NODES_MAX; at++)
+        if (sentinel->unanswered[at].address == message->target)
+            sentinel->unanswered[at].address = NULL;
     set_timer(sentinel, STEP, 0);
-    if (!message->roster) {
-        monitor_missed(&sentinel->monitor, sim_address_of(message->from), "connection refused");
-        return;
-    }
-    struct standing *standing = sim_standing_of(message->roster);
-    standing->node = sim_id_of(message->from);
-    standing->incarnation = message->incarnation;
-    standing->role = message->role;
-    standing->serves = message->serves;
-    standing->granted = message->yes;
-    standing->promised = message->promised;
-    standing->tail = sim_place_of(message->record);
-    standing->priority = sim.nodes[message->from].priority;
-    standing->misses_register = message->misses_register;
-    monitor_heard(&sentinel->monitor, sim_address_of(message->from), message->epoch, standing, now_ms);
+    if (message->roster)
+        monitor_heard(&sentinel->monitor, message->target, message->epoch, sim_status_in(message), now_ms);
+    else
+        monitor_missed(&sentinel->monitor, message->target, "connection refused");
 }
 
 /* The flaws that change the roster of a failover. */
@@ -252,10 +258,10 @@ static void swap_register(struct sentinel *sentinel, const struct monitor_todo *
 static void give_up_questions(struct sentinel *sentinel, int64_t now_ms)
 {
     struct monitor *monitor = &sentinel->monitor;
-    for (int i = 0; i < sim.node_count; i++) {
-        if (sentinel->unanswered_ms[i] && now_ms - sentinel->unanswered_ms[i] >= MONITOR_PATIENCE_MS) {
-            sentinel->unanswered_ms[i] = 0;
-            monitor_missed(monitor, sim_address_of(i), "timed out");
+    for (int i = 0; i < MONITOR_NODES_MAX; i++) {
+        if (sentinel->unanswered[i].address && now_ms - sentinel->unanswered[i].since_ms >= MONITOR_PATIENCE_MS) {
+            monitor_missed(monitor, sentinel->unanswered[i].address, "timed out");
+            sentinel->unanswered[i].address = NULL;
         }
         if (sim_flawed(SHARD_SALVAGES_EARLY) && monitor->phase == MONITOR_GATHERS && monitor->nodes[i].failure[0])
             monitor->nodes[i].promise.is_given = true;
@@ -301,6 +307,7 @@ static void on_caller(struct sentinel *sentinel, const struct message *message)
     struct message reply = {
         .to = message->from, .op = message->op, .epoch = message->epoch, .sent_ms = message->sent_ms};
     if (message->kind == GET || message->kind == SWAP) {
+        monitor_located(monitor, message->node, message->address, now_ms);
         call_register(sentinel, message);
     } else if (message->kind == INQUIRY && monitor_misses(monitor, message->epoch)) {
         reply.kind = OPINION;
@@ -309,7 +316,7 @@ static void on_caller(struct sentinel *sentinel, const struct message *message)
     } else if (message->kind == OPINION && now_ms - message->sent_ms <= MONITOR_PATIENCE_MS) {
         monitor_voted(monitor, message->number, message->epoch, now_ms);
         set_timer(sentinel, STEP, 0);
-    } else if (message->kind == HELLO && monitor_primary(monitor)[0]) {
+    } else if (message->kind == HELLO && monitor_primary(monitor)[0] && sim_place_at(monitor_primary(monitor)) >= 0) {
         reply.kind = PRIMARY;
         reply.number = (uint64_t)sim_place_at(monitor_primary(monitor));
         send_from(sentinel, reply);
@@ -417,7 +424,7 @@ void sim_sentinels_calm(void)
 
 bool sim_sentinels_agree(void)
 {
-    const char *primary = sim_address_of(sim_node_of(sim.roster->config.primary));
+    const char *primary = sim_address_of(sim_primary());
     for (int i = 0; i < sim.sentinel_count; i++)
         if (!sentinels[i].paxos || strcmp(monitor_primary(&sentinels[i].monitor), primary) != 0)
             return false;

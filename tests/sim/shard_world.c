@@ -7,7 +7,6 @@
 enum {
     CLIENT_TICK_MS = 20,
     LOOK_MS = 100,          /* period of looking whether all is well */
-    STEADY_MS = 2200,       /* after the storm, until its late messages and its calls have ended */
     EVENTS_MAX_A_MS = 20000 /* more are a loop without end */
 };
 
@@ -26,6 +25,8 @@ const struct shard_flaw_info *shard_flaw_info(enum shard_flaw flaw)
 static void start(int place)
 {
     struct process *process = &sim.processes[place];
+    if (process->alive || (place == CLONE && !sim.has_clone))
+        return;
     process->alive = true;
     process->run++;
     process->stopped_until_ms = 0;
@@ -41,13 +42,16 @@ static void start(int place)
 /* The kernel answers for a process that is gone. */
 static void refuse(const struct message *message)
 {
-    struct message reply = {.from = message->to, .to = message->from, .op = message->op, .sent_ms = message->sent_ms};
+    struct message reply = {.from = message->to,
+                            .to = message->from,
+                            .run = message->reply_run,
+                            .op = message->op,
+                            .sent_ms = message->sent_ms,
+                            .target = message->target};
     if (message->kind == QUESTION) {
         reply.kind = STANDING;
-        reply.run = message->op;
     } else if (message->kind == GET || message->kind == SWAP) {
         reply.kind = VALUE;
-        reply.run = message->record;
     } else if (message->kind == REQUEST) {
         reply.kind = MOVED;
     } else {
@@ -91,10 +95,10 @@ static void deliver(const struct message *message)
 
 static bool has_failed(void) { return sim.result->violation[0]; }
 
-static void pass_a_millisecond(void)
+void sim_pass_a_millisecond(void)
 {
     struct message message;
-    if (sim.now_ms % LOOK_MS == 0)
+    if (sim.now_ms % LOOK_MS == 0 && sim.sentinel_count)
         sim_sentinels_replace();
     for (unsigned count = 0; !has_failed() && sim_next(&message); count++) {
         deliver(&message);
@@ -106,13 +110,16 @@ static void pass_a_millisecond(void)
 
 /* --- the beginning --- */
 
-static void choose_settings(bool are_default)
+static void choose_settings(unsigned theme, bool are_default)
 {
     sim.node_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
     sim.sentinel_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
+    if (theme == SHARD_THEME_NO_SENTINELS)
+        sim.sentinel_count = 0;
+    sim.min_in_sync = !sim.sentinel_count || sim_maybe(200) ? 2 : 1;
     sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
-    snprintf(sim.settings.nodes[0], ROSTER_ADDRESS_BYTES, "%s", sim_address_of((int)sim_below(3)));
+    snprintf(sim.settings.nodes[0], ROSTER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
     sim.term_ms = 300 + sim_below(2000);
     if (are_default)
         return;
@@ -144,11 +151,9 @@ static void found_shard(void)
     sim.top = sim_add_record((struct record){.epoch = 1});
     for (int i = 0; i < sim.node_count; i++) {
         uint32_t priority = ranks ? 50 * (1 + sim_below(3)) : SHARD_PRIORITY_DEFAULT;
-        sim.nodes[i] = (struct node){.tail = sim.top,
-                                     .synced = sim.top,
-                                     .incarnation = 1,
-                                     .saved = sim.roster,
-                                     .priority = ranks && i == 2 && sim_maybe(300) ? 0 : priority};
+        sim.nodes[i].disk = (struct disk_image){
+            .tail = sim.top, .synced = sim.top, .file = {.node = sim_id_of(i), .incarnation = 1, .roster = roster}};
+        sim.nodes[i].priority = ranks && i == 2 && sim_maybe(300) ? 0 : priority;
     }
 }
 
@@ -170,9 +175,10 @@ static void start_all(void)
 static void run_storm(unsigned theme)
 {
     sim_faults_begin(theme);
+    sim_operator_begin();
     while (!has_failed() && sim.now_ms < STORM_MS) {
         sim_faults_tick();
-        pass_a_millisecond();
+        sim_pass_a_millisecond();
     }
 }
 
@@ -180,12 +186,21 @@ static void run_storm(unsigned theme)
 static const char *find_ailment(void)
 {
     const struct shard_config *config = &sim.roster->config;
-    for (int i = 0; i < sim.node_count; i++)
-        if (!config->members[i].in_sync || config->members[i].incarnation != sim.nodes[i].incarnation)
+    if (sim.has_clone)
+        return "the clone is still there";
+    for (int i = 0; i < sim.node_count; i++) {
+        const struct shard_member *member = shard_config_find(config, sim_id_of(i));
+        if (!member || !member->in_sync || member->incarnation != sim.nodes[i].member.file.incarnation ||
+            !sim.processes[i].alive)
             return "a node is not in sync";
+        if (strcmp(roster_address(sim.nodes[sim_primary()].roster, member->node), sim_address_of(i)) != 0)
+            return "the roster has an old address";
+    }
     for (int i = 0; i < CLIENTS; i++)
         if (sim.clients[i].answered_ms < sim.now_ms - 500)
             return "a client has no answers";
+    if (!sim.sentinel_count)
+        return NULL;
     if (!sim_sentinels_are_whole())
         return "a sentinel is no member";
     return sim_sentinels_agree() ? NULL : "a sentinel does not name the primary";
@@ -198,29 +213,16 @@ static void run_calm(void)
     sim.calm = true;
     sim.loss = sim.repeats = sim.slow = 0;
     sim_sentinels_calm();
-    for (int i = 0; i < sim.node_count; i++)
-        sim.nodes[i].priority = sim.nodes[i].priority ? sim.nodes[i].priority : 200;
+    memset(sim.latency_ms, 0, sizeof sim.latency_ms);
+    for (struct node *node = sim.nodes; node < sim.nodes + NODES; node++)
+        node->member.options.priority = node->priority = node->priority ? node->priority : 200;
     while (!has_failed() && (sim.now_ms < STORM_MS + STEADY_MS || sim.now_ms % LOOK_MS || find_ailment())) {
         if (sim.now_ms == STORM_MS + SETTLE_MS)
             sim_fail("long after the last fault %s", find_ailment());
-        pass_a_millisecond();
+        if (sim.now_ms % LOOK_MS == 0)
+            sim_operator_repair();
+        sim_pass_a_millisecond();
     }
-}
-
-static void run_trial(void)
-{
-    struct shard_counts *counts = &sim.result->counts;
-    for (unsigned ms = sim_below(LOOK_MS); ms > 0; ms--)
-        pass_a_millisecond();
-    int64_t begun_ms = sim.now_ms;
-    int limit_ms = sim_trial_fault();
-    while (!has_failed() && sim.written_ms <= begun_ms) {
-        if (sim.now_ms - begun_ms == limit_ms)
-            sim_fail("%d ms after a single failure no write is answered", limit_ms);
-        pass_a_millisecond();
-    }
-    counts->trials++;
-    counts->slowest_trial_ms = (uint64_t)(sim.now_ms - begun_ms);
 }
 
 void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct shard_result *ret_result)
@@ -230,8 +232,9 @@ void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct sha
     sim.flaw = flaw;
     sim.tells = tells;
     sim.result = ret_result;
-    bool are_default = sim_maybe(400);
-    choose_settings(are_default);
+    unsigned theme = (unsigned)(seed % SHARD_THEMES);
+    bool are_default = sim_maybe(theme < SHARD_THEME_DISKS ? 400 : 700);
+    choose_settings(theme, are_default);
     choose_network();
     sim_say("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, silent %" PRId64
             " ms; per mille %u lost, %u late by up to %u ms",
@@ -239,11 +242,11 @@ void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct sha
             sim.times.silent_ms, sim.loss, sim.slow, sim.slowest_ms);
     found_shard();
     start_all();
-    run_storm((unsigned)(seed % SHARD_THEMES));
+    run_storm(theme);
     if (!has_failed())
         run_calm();
     if (!has_failed() && are_default)
-        run_trial();
+        sim_run_trial(theme);
     ret_result->counts.virtual_ms = (uint64_t)sim.now_ms;
     sim_sentinels_close();
 }

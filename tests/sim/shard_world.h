@@ -1,18 +1,20 @@
 /* A shard and its sentinels in one process under virtual time. All of it comes from one seed.
  *
- *   clients and mounts ──> 3 to 5 nodes (replica/shard.c) <──> 3 to 5 sentinels (sentinel/monitor*.c, paxos*.c)
+ *   clients and mounts ──> 3 to 5 nodes (replica/member.h) <──> 0 or 3 to 5 sentinels (sentinel/monitor*.c, paxos*.c)
  *
- * The code named above is the product's. What carries out its decisions is modelled after replica/membership*.c and
- * sentinel/watching.c; logs, clients and mounts are models too. Each world has three parts:
+ * The code named above is the product's, and makes every decision. Its hosts are models: logs, disks, connections,
+ * clients and mounts. Each world has three parts:
  *
  *   STORM   the faults of shard_faults.c, on a network that delays, loses and repeats messages; clocks drift
- *   CALM    no faults: within SETTLE_MS all nodes are in sync and all clients have answers, without a person's help
- *   TRIAL   with default settings, one more failure: a write has to be answered within a second
+ *   CALM    no faults: within SETTLE_MS all nodes are in sync and all clients get replies. An operator acts only where
+ *           the product asks for one (shard_operator.c)
+ *   TRIAL   with default settings, one more fault and a time limit (shard_trials.c)
  *
  * CHECKED after each step (shard_checks.c): an epoch has one primary, which begins when no other has a lease; every
  * member of the in-sync set has all that is committed; no answer and no mount's cache is older than what was answered
  * before; the register is linearizable. Committed changes may be lost only where the roster says SHARD_SALVAGED, and it
- * may say so only when each machine of the set has restarted.
+ * may say so only when each machine of the set has restarted or been restored. No node truncates a record that it knows
+ * is committed, and no old disk image is elected.
  */
 #ifndef TESTS_SIM_SHARD_WORLD_H
 #define TESTS_SIM_SHARD_WORLD_H
@@ -52,6 +54,17 @@
     X(SERVES_HANDING_OVER, "10 hand-over", 21, "a primary serves until it hears that it has handed over")              \
     X(SALVAGES_EARLY, "11 all lost", 11, "a cut log is named before all of the set are back")                          \
     X(SALVAGES_SILENTLY, "11 all lost", 34, "a cut log is named, and the roster does not say so")                      \
+    X(ALONE_AT_ONCE, "3 out and back", 1, "a primary drops its last replica without hearing a majority of sentinels")  \
+    X(SKIPS_ADDRESS_CHECK, "12 copies", 1, "a clone does not look for its original")                                   \
+    X(TRUSTS_FILE_COPY, "12 copies", 1, "a file copy replaces the member at any address")                              \
+    X(ACCEPTS_TWIN, "12 copies", 1, "a primary accepts a second replica with the same id")                             \
+    X(KEEPS_INCARNATION_AT_START, "12 copies", 8, "a restart keeps the incarnation")                                   \
+    X(OUTDATED_SHOWS_LOG, "12 copies", 8, "an outdated node offers its log in an election")                            \
+    X(OUTDATED_PRIMARY_STAYS, "12 copies", 1, "a primary that lacks committed records goes on")                        \
+    X(DISCARDS_COMMITTED, "12 copies", 1, "a replica truncates committed records")                                     \
+    X(ADMITS_FAR_MEMBER, "13 links", 1, "a replica too far for the lease stays in the set")                            \
+    X(COUNTS_ONLY_RECORDS, "13 links", 1, "only a whole record counts as progress")                                    \
+    X(NO_SEARCH, "14 addresses", 10, "members look for each other only at the addresses of the roster")                \
     X(GETS_LOCALLY, "register", 1, "a sentinel answers a get from its own vote")                                       \
     X(BREAKS_PROMISE, "register", 9, "an acceptor accepts a lower ballot than it has promised")                        \
     X(VOTES_UNSYNCED, "register", 52, "an acceptor answers before its vote is on disk")                                \
@@ -71,13 +84,14 @@ struct shard_flaw_info {
 };
 
 /* Worlds whose seeds are equal modulo this favour the same kinds of faults. */
-enum { SHARD_THEMES = 8 };
+enum { SHARD_THEME_DISKS = 8, SHARD_THEME_LINKS, SHARD_THEME_NO_SENTINELS, SHARD_THEMES };
 
 struct shard_counts {
     uint64_t virtual_ms, faults;
     uint64_t failovers, salvages; /* rosters of sentinels that name a primary; those of them that allow a loss */
     uint64_t primaries;           /* changes of primary: by failover or by hand-over */
     uint64_t replacements;        /* of sentinels that have lost their disk */
+    uint64_t images, divergences; /* disks restored or cloned; replicas that kept committed records for an operator */
     uint64_t writes, reads, cached_reads;
     uint64_t trials, slowest_trial_ms;
 };

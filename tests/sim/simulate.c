@@ -30,6 +30,8 @@ static void add(struct shard_counts *sums, const struct shard_counts *counts)
     sums->salvages += counts->salvages;
     sums->primaries += counts->primaries;
     sums->replacements += counts->replacements;
+    sums->images += counts->images;
+    sums->divergences += counts->divergences;
     sums->writes += counts->writes;
     sums->reads += counts->reads;
     sums->cached_reads += counts->cached_reads;
@@ -73,6 +75,8 @@ static void report(uint64_t seeds, const struct sums *sums)
     printf("%" PRIu64 " failovers by sentinels (%" PRIu64 " salvaged), %" PRIu64 " changes of primary, %" PRIu64
            " sentinels replaced\n",
            all->failovers, all->salvages, all->primaries, all->replacements);
+    printf("%" PRIu64 " disks restored or cloned; %" PRIu64 " replicas kept committed records that a primary lacked\n",
+           all->images, all->divergences);
     printf("%" PRIu64 " changes, %" PRIu64 " reads and %" PRIu64 " cached reads answered and checked\n", all->writes,
            all->reads, all->cached_reads);
     printf("%" PRIu64 " single failures with default settings, the slowest healed in %" PRIu64 " ms\n", all->trials,
