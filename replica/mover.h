@@ -37,7 +37,8 @@ enum {
 struct mover;
 
 /* None of these calls the mover before it returns. After `carry` or `consult` has returned 0, exactly one answer
- * follows, in bounded time unless the message is still being transmitted; it may be an error although the other side has done, or will do, what was asked. */
+ * follows, in bounded time unless the message is still being transmitted; it may be an error although the other side
+ * has done, or will do, what was asked. */
 struct mover_io {
     /* Sends the operation `carry` to the primary of a shard, with the option `durability` synced if `syncs`. The answer
      * goes to mover_carried, with the tag. */

@@ -33,7 +33,7 @@ struct record {
     size_t length; /* of the whole record */
 };
 
-/* A large value that is not copied into its record. Its place in the buffer is left untouched, and so takes no memory. */
+/* A large value that is not copied into its record. Its place in the buffer stays untouched and takes no memory. */
 struct record_gap {
     size_t offset;      /* from the start of the record */
     struct bytes value; /* borrowed; empty: there is no gap */

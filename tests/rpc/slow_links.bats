@@ -129,7 +129,8 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c 'the former one has failed')
     start_node n3a
     start_shaped n2a
     kv cluster create --quiet "$(address_of n1a)" "$LINK" "$(address_of n3a)"
-    export KV_STORE=kv://$(address_of n1a)
+    KV_STORE=kv://$(address_of n1a)
+    export KV_STORE
     local source target
     source=$(key_of 1) target=$(key_of 2)
     random_file "$T/value" 700000

@@ -19,7 +19,7 @@ static struct result transfer(uint64_t bytes_per_ms, int64_t first_ms, int64_t l
     struct {
         uint64_t bytes;
         int64_t sent_us, acked_us;
-    } pieces[PIECES_MAX];
+    } pieces[PIECES_MAX] = {0};
     struct send_window window;
     struct result result = {0};
     uint64_t flight_bytes = 0, total_bytes = 0;
