@@ -100,8 +100,6 @@ struct conn_handler {
     /* The batch of messages has been handled; may be NULL. Called before the answers are flushed, also when the batch
      * ended because one of its messages closed the connection or was invalid. */
     void (*on_batch_end)(struct conn *conn);
-    /* More bytes of a long message have arrived, and it is still incomplete. May be NULL. */
-    void (*on_partial)(struct conn *conn);
     /* The connection is closed. `error` is what conn_close was given, or why the connection broke (-ECONNRESET,
      * -EPROTO, -E2BIG, ...; 0: the peer closed it). Fires exactly once. */
     void (*on_close)(struct conn *conn, int error);
@@ -125,6 +123,8 @@ struct conn {
     /* The output leaves at once, whatever holds back that of other connections. To be set while a message from this
      * connection is handled. */
     bool apart;
+    /* While a long message is arriving, sends the peer `ping` notifications, so that it does not time out. */
+    bool reports_arrival;
     uint64_t parked_bytes; /* answers held back by the owner; they count as output that waits to be sent */
     uint64_t bytes_in;     /* read from the socket: a sign of life even if no message is complete yet */
     /* A longer message closes the connection with -E2BIG, and no more is read at a time. 0: MESSAGE_BYTES_MAX. */
@@ -141,6 +141,7 @@ struct conn {
     uv_write_t write;
     struct conn *dirty_next, **dirty_link; /* links in one of the hub's lists; dirty_link is NULL while in none */
     uint64_t owed_bytes;                   /* this connection's part of hub->output_bytes */
+    uint64_t reported_ms;                  /* the last notification for reports_arrival */
     int error;
     bool started, reading, paused, held, writing, closing, in_batch;
     bool sniffs;    /* the first byte is still to come */

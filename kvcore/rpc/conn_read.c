@@ -19,6 +19,7 @@
 enum {
     COPY_BACK_BYTES_MAX = 16384, /* the longest beginning of a message that is copied back to the shared buffer */
     INPUT_STEP_BYTES = 256,
+    REPORT_PERIOD_MS = 200,
     CLAIM_BYTES_MAX = 2 << 20, /* a mount's longest read or write, with its envelope */
     /* A larger buffer is mapped, so that it grows without a copy. realloc would copy a message about three times. */
     MALLOC_BYTES_MAX = 8 << 20,
@@ -238,6 +239,15 @@ void conn_handle(struct conn *conn, const struct message *message)
     conn_flush_soon(conn);
 }
 
+static void report_arrival(struct conn *conn)
+{
+    uint64_t now_ms = uv_now(conn->hub->loop);
+    if (now_ms - conn->reported_ms < REPORT_PERIOD_MS)
+        return;
+    conn->reported_ms = now_ms;
+    conn_notify_if_idle(conn, &(struct kv_request){.op = KV_OP_PING});
+}
+
 static void take(struct conn *conn, const char *data, size_t len)
 {
     if (conn->handler->on_bytes) {
@@ -252,8 +262,8 @@ static void take(struct conn *conn, const char *data, size_t len)
     int rc = is_too_long ? -E2BIG : keep_rest(conn, data, len, taken);
     if (rc < 0)
         conn_close(conn, rc);
-    else if (conn->handler->on_partial && reads_in_place(conn) && !conn->paused)
-        conn->handler->on_partial(conn);
+    else if (conn->reports_arrival && reads_in_place(conn) && !conn->paused)
+        report_arrival(conn);
 }
 
 /* Where the next bytes of plaintext go. */

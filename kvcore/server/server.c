@@ -16,7 +16,6 @@
 
 enum {
     HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
-    RECEIPT_MS = 200,        /* between two notifications that a long request is still arriving */
     SESSION_LOOK_MS = 1000,  /* period of looking for lost sessions if no leases are granted */
 };
 
@@ -27,7 +26,6 @@ struct peer {
     struct session *session; /* `own`, or a lasting session; NULL: the store has forgotten the connection */
     struct session own;
     struct outbox outbox;
-    uint64_t receipt_ms; /* the last notification of on_partial */
     struct lease_waiter waiter;
     struct wait *waits; /* this connection's answers that wait for recalls */
     struct server *server;
@@ -470,6 +468,8 @@ static void execute(struct peer *peer, const struct message *message)
             peer->conn.apart = false;
         if (is_part && !placement->map)
             close_others(peer);
+        if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
+            peer->conn.reports_arrival = strcmp(peer->session->client, "kvcored") == 0;
         if (message->request.op == KV_OP_CANCEL)
             cancel_parked(peer, (uint32_t)message->request.ticket);
     }
@@ -634,19 +634,6 @@ static void on_batch_end(struct conn *conn)
     server->outboxes.asked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
 }
 
-/* Tells another node that its long request is arriving, so that it does not time out on a slow link (peers.h). Other
- * clients do not expect this notification. */
-static void on_partial(struct conn *conn)
-{
-    struct peer *peer = conn->owner;
-    uint64_t now_ms = uv_now(peer->server->loop);
-    if (now_ms - peer->receipt_ms < RECEIPT_MS || !peer->visitor.is_admitted ||
-        strcmp(peer->session->client, "kvcored") != 0)
-        return;
-    peer->receipt_ms = now_ms;
-    conn_notify_if_idle(conn, &(struct kv_request){.op = KV_OP_PING});
-}
-
 /* Ends lost sessions at once, so that no change waits for them. Their connections close in the loop, which tells the
  * clients. */
 static void on_session_timer(uv_timer_t *timer)
@@ -740,11 +727,8 @@ static void on_peer_closed(struct conn *conn, int error)
     finish_if_closed(server);
 }
 
-static const struct conn_handler peer_handler = {.on_message = on_message,
-                                                 .on_ahead = on_ahead,
-                                                 .on_batch_end = on_batch_end,
-                                                 .on_partial = on_partial,
-                                                 .on_close = on_peer_closed};
+static const struct conn_handler peer_handler = {
+    .on_message = on_message, .on_ahead = on_ahead, .on_batch_end = on_batch_end, .on_close = on_peer_closed};
 
 static struct peer *peer_new(struct server *server, bool unix_socket)
 {
