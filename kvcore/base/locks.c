@@ -1,71 +1,41 @@
-/* Each file has a list of owners, and each owner a tree of its locks, which never overlap. So a request looks only at
- * the locks in its range, however many there are. Rejected: one interval tree per file. We would have to write the
- * balancing and augmenting ourselves, and it is better only if thousands of owners lock one file.
- */
+/* The locks that are held. locks_internal.h shows the structures, and locks_queue.c has the waiting requests. */
 #include "kvcore/base/locks.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/locks_internal.h"
 
 #include <search.h>
 #include <stdlib.h>
-#include <uv/tree.h> /* the red-black trees of BSD, of which glibc has none */
 
-enum family { FAMILY_FLOCK, FAMILY_RECORD, FAMILIES };
-
-struct lock {
-    struct lock_claim claim;
-    bool several; /* the lock was merged from requests of several processes */
-    RB_ENTRY(lock) of_owner;
+/* Counts the locks of one process in a session. */
+struct lock_process {
+    uint32_t pid; /* 0: locks without a process, or merged from requests of several; they count for every process */
+    size_t count;
+    RB_ENTRY(lock_process) of_account;
 };
 
-RB_HEAD(lock_tree, lock);
+static int order(uint64_t a, uint64_t b) { return (a > b) - (a < b); }
 
-/* An owner of locks of one family on a file. */
-struct lock_owner {
-    struct lock_claim first; /* the owner's first claim, which identifies it */
-    uint32_t pid;            /* the process that has all these locks; 0: unknown, or several */
-    struct lock_file *file;
-    struct lock_tree locks; /* ordered by their last byte, which suits the search */
-    TAILQ_ENTRY(lock_owner) of_file;
-    LIST_ENTRY(lock_owner) of_locker;
-};
+static int compare_last(const struct lock *a, const struct lock *b) { return order(a->claim.last, b->claim.last); }
 
-TAILQ_HEAD(owner_queue, lock_owner);
-TAILQ_HEAD(wait_queue, lock_wait);
+static int compare_pids(const struct lock_process *a, const struct lock_process *b) { return order(a->pid, b->pid); }
 
-struct lock_file {
-    uint64_t node; /* the key of the search tree, so it comes first */
-    LIST_ENTRY(lock_file) list;
-    struct owner_queue owners[FAMILIES]; /* in order of arrival */
-    struct wait_queue waits[FAMILIES];
-};
-
-static enum family family_of(const struct lock_claim *claim)
+static int compare_owners(const struct lock_owner *a, const struct lock_owner *b)
 {
-    return claim->kind == LOCK_FLOCK ? FAMILY_FLOCK : FAMILY_RECORD;
-}
-
-static bool same_owner(const struct lock_claim *a, const struct lock_claim *b)
-{
-    return a->owner == b->owner && a->locker == b->locker;
-}
-
-static bool conflict(const struct lock_claim *a, const struct lock_claim *b)
-{
-    return !(a->shared && b->shared) && a->start <= b->last && b->start <= a->last && !same_owner(a, b);
-}
-
-static int compare_last(const struct lock *a, const struct lock *b)
-{
-    return (a->claim.last > b->claim.last) - (a->claim.last < b->claim.last);
+    if (a->node != b->node)
+        return order(a->node, b->node);
+    return a->family != b->family ? order(a->family, b->family) : order(a->number, b->number);
 }
 
 RB_GENERATE_STATIC(lock_tree, lock, of_owner, compare_last)
+RB_GENERATE_STATIC(owner_tree, lock_owner, of_account, compare_owners)
+RB_GENERATE_STATIC(process_tree, lock_process, of_account, compare_pids)
 
 /* RB_NEXT takes two or three arguments, depending on libuv's version. */
 static struct lock *next_of_owner(struct lock *lock) { return lock_tree_RB_NEXT(lock); }
+static struct lock_owner *next_of_account(struct lock_owner *owner) { return owner_tree_RB_NEXT(owner); }
 
 /* --- files --- */
 
@@ -73,11 +43,7 @@ void locks_init(struct locks *locks) { *locks = (struct locks){0}; }
 
 void locks_close(struct locks *locks) { CHECK(!locks->held && !locks->waiting && !locks->tree); }
 
-static int compare(const void *a, const void *b)
-{
-    uint64_t first = *(const uint64_t *)a, second = *(const uint64_t *)b;
-    return (first > second) - (first < second);
-}
+static int compare(const void *a, const void *b) { return order(*(const uint64_t *)a, *(const uint64_t *)b); }
 
 static struct lock_file *file_find(const struct locks *locks, uint64_t node)
 {
@@ -102,8 +68,8 @@ static struct lock_file *file_get(struct locks *locks, uint64_t node)
     }
     LIST_INSERT_HEAD(&locks->files, file, list);
     for (int i = 0; i < FAMILIES; i++) {
-        TAILQ_INIT(&file->owners[i]);
-        TAILQ_INIT(&file->waits[i]);
+        TAILQ_INIT(&file->families[i].owners);
+        TAILQ_INIT(&file->families[i].waits);
     }
     return file;
 }
@@ -111,43 +77,99 @@ static struct lock_file *file_get(struct locks *locks, uint64_t node)
 static void file_free_if_idle(struct locks *locks, struct lock_file *file)
 {
     for (int i = 0; i < FAMILIES; i++)
-        if (!TAILQ_EMPTY(&file->owners[i]) || !TAILQ_EMPTY(&file->waits[i]))
+        if (!TAILQ_EMPTY(&file->families[i].owners) || !TAILQ_EMPTY(&file->families[i].waits))
             return;
     tdelete(file, &locks->tree, compare);
     LIST_REMOVE(file, list);
     free(file);
 }
 
-/* --- owners --- */
-
-static struct lock_owner *owner_find(const struct lock_file *file, const struct lock_claim *claim)
+void locks_mark_changed(struct locks *locks, struct lock_file *file)
 {
-    struct lock_owner *owner = TAILQ_FIRST(&file->owners[family_of(claim)]);
-    while (owner && !same_owner(&owner->first, claim))
-        owner = TAILQ_NEXT(owner, of_file);
-    return owner;
+    if (!file->is_changed)
+        SLIST_INSERT_HEAD(&locks->changed, file, changed);
+    file->is_changed = true;
 }
 
-static struct lock_owner *owner_get(struct lock_file *file, const struct lock_claim *claim)
+void locks_finish_change(struct locks *locks)
 {
-    struct lock_owner *owner = owner_find(file, claim);
-    if (owner || !(owner = calloc(1, sizeof *owner)))
+    struct lock_file *file;
+    while ((file = SLIST_FIRST(&locks->changed))) {
+        SLIST_REMOVE_HEAD(&locks->changed, changed);
+        while (file->families[FAMILY_FLOCK].woken || file->families[FAMILY_RECORD].woken)
+            for (int i = 0; i < FAMILIES; i++)
+                lock_queue_serve(locks, &file->families[i]);
+        file->is_changed = false;
+        file_free_if_idle(locks, file);
+    }
+}
+
+/* --- owners and processes --- */
+
+static struct lock_owner *owner_find(uint64_t node, const struct lock_claim *claim)
+{
+    struct lock_owner key = {.node = node, .family = family_of(claim), .number = claim->owner};
+    return claim->locker && claim->locker->account ? RB_FIND(owner_tree, &claim->locker->account->owners, &key) : NULL;
+}
+
+/* The session's first owner on a node, or NULL. */
+static struct lock_owner *first_on_node(const struct locker *locker, uint64_t node)
+{
+    struct lock_owner key = {.node = node};
+    struct lock_owner *owner = locker->account ? RB_NFIND(owner_tree, &locker->account->owners, &key) : NULL;
+    return owner && owner->node == node ? owner : NULL;
+}
+
+static struct lock_owner *owner_get(struct locks *locks, struct lock_file *file, const struct lock_claim *claim)
+{
+    struct locker *locker = claim->locker;
+    struct lock_owner *owner = owner_find(file->node, claim);
+    if (owner || !(owner = malloc(sizeof *owner)))
         return owner;
-    owner->first = *claim;
-    owner->pid = claim->pid;
-    owner->file = file;
-    TAILQ_INSERT_TAIL(&file->owners[family_of(claim)], owner, of_file);
-    LIST_INSERT_HEAD(&claim->locker->owners, owner, of_locker);
+    if (!locker->account && !(locker->account = calloc(1, sizeof *locker->account))) {
+        free(owner);
+        return NULL;
+    }
+    locker->account->locker = locker;
+    *owner = (struct lock_owner){.node = file->node,
+                                 .number = claim->owner,
+                                 .family = family_of(claim),
+                                 .rank = ++locks->arrivals,
+                                 .account = locker->account,
+                                 .file = file};
+    TAILQ_INSERT_TAIL(&file->families[owner->family].owners, owner, of_file);
+    RB_INSERT(owner_tree, &locker->account->owners, owner);
     return owner;
 }
 
+/* Also frees the account with its last owner. */
 static void owner_free_if_idle(struct lock_owner *owner)
 {
+    struct lock_account *account = owner->account;
     if (!RB_EMPTY(&owner->locks))
         return;
-    TAILQ_REMOVE(&owner->file->owners[family_of(&owner->first)], owner, of_file);
-    LIST_REMOVE(owner, of_locker);
+    TAILQ_REMOVE(&owner->file->families[owner->family].owners, owner, of_file);
+    RB_REMOVE(owner_tree, &account->owners, owner);
     free(owner);
+    if (!RB_EMPTY(&account->owners))
+        return;
+    if (account->locker)
+        account->locker->account = NULL;
+    else
+        LIST_REMOVE(account, abandoned);
+    free(account);
+}
+
+static struct lock_process *process_find(struct lock_account *account, uint32_t pid)
+{
+    struct lock_process key = {.pid = pid};
+    return RB_FIND(process_tree, &account->processes, &key);
+}
+
+bool locks_process_has_any(const struct lock_claim *claim)
+{
+    struct lock_account *account = claim->locker->account;
+    return account && (process_find(account, 0) || process_find(account, claim->pid));
 }
 
 /* The owner's first lock that contains this byte or lies behind it. */
@@ -157,75 +179,67 @@ static struct lock *first_from(struct lock_owner *owner, uint64_t byte)
     return RB_NFIND(lock_tree, &owner->locks, &at);
 }
 
-/* --- conflicts --- */
-
-/* The owner's first lock that conflicts with the claim, or NULL. */
-static const struct lock_claim *blocker_of(struct lock_owner *owner, const struct lock_claim *claim)
+struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_claim *claim,
+                                 struct interval_query *query)
 {
-    if (same_owner(&owner->first, claim))
-        return NULL;
-    struct lock *lock = first_from(owner, claim->start);
-    while (lock && lock->claim.start <= claim->last && !conflict(&lock->claim, claim))
-        lock = next_of_owner(lock);
-    return lock && lock->claim.start <= claim->last ? &lock->claim : NULL;
-}
-
-static const struct lock_claim *blocker(const struct lock_file *file, const struct lock_claim *claim)
-{
-    const struct lock_claim *found = NULL;
-    struct lock_owner *owner = TAILQ_FIRST(&file->owners[family_of(claim)]);
-    for (; owner && !found; owner = TAILQ_NEXT(owner, of_file))
-        found = blocker_of(owner, claim);
-    return found;
-}
-
-/* Might this process have one of the owner's locks? A lock without a process may be anybody's. */
-static bool has_part(struct lock_owner *owner, uint32_t pid)
-{
-    if (owner->pid)
-        return owner->pid == pid;
-    struct lock *lock = first_from(owner, 0);
-    while (lock && !lock->several && lock->claim.pid && lock->claim.pid != pid)
-        lock = next_of_owner(lock);
-    return lock;
-}
-
-/* Does the process that asks hold any lock in its session? */
-static bool has_any(const struct lock_claim *claim)
-{
-    struct lock_owner *owner = LIST_FIRST(&claim->locker->owners);
-    while (owner && !has_part(owner, claim->pid))
-        owner = LIST_NEXT(owner, of_locker);
-    return owner;
-}
-
-/* Must the claim wait behind an earlier waiting request? `until`: the claim's own place, if it is in the queue
- * already. */
-static bool held_back(const struct lock_file *file, const struct lock_claim *claim, const struct lock_wait *until)
-{
-    const struct lock_wait *before = TAILQ_FIRST(&file->waits[family_of(claim)]);
-    while (before != until && !conflict(&before->claim, claim))
-        before = TAILQ_NEXT(before, of_file);
-    return before != until && !has_any(claim);
+    const struct lock_family *family = &file->families[family_of(claim)];
+    const struct lock_owner *own = owner_find(file->node, claim);
+    query->start = claim->start;
+    query->last = claim->last;
+    query->skipped_rank = own ? own->rank : 0;
+    struct interval *found = interval_find(family->held[false], query);
+    return (struct lock *)(found || claim->shared ? found : interval_find(family->held[true], query));
 }
 
 /* --- taking and releasing --- */
 
-static void lock_end(struct locks *locks, struct lock_owner *owner, struct lock *lock)
+/* The memory that one change of an owner's locks may need. */
+struct spares {
+    struct lock *own, *rest;
+    struct lock_process *process;
+};
+
+static struct interval **tree_of(const struct lock *lock)
 {
-    RB_REMOVE(lock_tree, &owner->locks, lock);
-    owner->first.locker->count--;
+    return &lock->owner->file->families[lock->owner->family].held[lock->claim.shared];
+}
+
+static void index_lock(struct lock *lock)
+{
+    lock->range = (struct interval){.start = lock->claim.start, .last = lock->claim.last, .rank = lock->owner->rank};
+    interval_insert(tree_of(lock), &lock->range);
+}
+
+static void unindex_lock(struct locks *locks, struct lock *lock)
+{
+    lock_queue_wake_blocked(locks, lock);
+    interval_remove(tree_of(lock), &lock->range);
+    locks->steps++;
+}
+
+static void lock_end(struct locks *locks, struct lock *lock)
+{
+    struct lock_account *account = lock->owner->account;
+    unindex_lock(locks, lock);
+    RB_REMOVE(lock_tree, &lock->owner->locks, lock);
+    if (--lock->process->count == 0) {
+        RB_REMOVE(process_tree, &account->processes, lock->process);
+        free(lock->process);
+    }
+    if (account->locker)
+        account->locker->count--;
     locks->held--;
     free(lock);
 }
 
-static void lock_insert(struct locks *locks, struct lock_owner *owner, struct lock *lock,
+static void lock_insert(struct locks *locks, struct lock_owner *owner, struct lock_process *process, struct lock *lock,
                         const struct lock_claim *claim)
 {
-    lock->claim = *claim;
+    *lock = (struct lock){.claim = *claim, .owner = owner, .process = process};
     RB_INSERT(lock_tree, &owner->locks, lock);
-    owner->pid = owner->pid == claim->pid ? claim->pid : 0;
-    owner->first.locker->count++;
+    index_lock(lock);
+    process->count++;
+    claim->locker->count++;
     locks->held++;
 }
 
@@ -235,23 +249,27 @@ static bool splits(const struct lock *lock, const struct lock_claim *claim)
     return lock->claim.start < claim->start && lock->claim.last > claim->last;
 }
 
-/* Cuts the claim's range out of a lock of the same owner. If that leaves two parts, `spare` becomes the second. */
-static void cut(struct locks *locks, struct lock_owner *owner, struct lock *lock, const struct lock_claim *claim,
-                struct lock **spare)
+/* Cuts the claim's range out of a lock of the same owner. */
+static void cut(struct locks *locks, struct lock *lock, const struct lock_claim *claim, struct spares *spares)
 {
     struct lock_claim rest = lock->claim;
     bool two = splits(lock, claim);
+    if (rest.start >= claim->start && rest.last <= claim->last) {
+        lock_end(locks, lock);
+        return;
+    }
+    if (rest.last < claim->start || rest.start > claim->last) /* the ranges only touch */
+        return;
+    unindex_lock(locks, lock);
     if (rest.start < claim->start)
         lock->claim.last = claim->start - 1;
-    else if (rest.last > claim->last)
-        lock->claim.start = claim->last + 1;
     else
-        lock_end(locks, owner, lock);
+        lock->claim.start = claim->last + 1;
+    index_lock(lock);
     if (two) {
         rest.start = claim->last + 1;
-        (*spare)->several = lock->several;
-        lock_insert(locks, owner, *spare, &rest);
-        *spare = NULL;
+        lock_insert(locks, lock->owner, lock->process, spares->rest, &rest);
+        spares->rest = NULL;
     }
 }
 
@@ -261,304 +279,288 @@ static bool joins(const struct lock_claim *a, const struct lock_claim *b)
     return (a->start <= b->last || a->start - 1 == b->last) && (b->start <= a->last || b->start - 1 == a->last);
 }
 
-/* Adds the claim to the owner's locks, or with `gives` removes its range from them. `own` and `rest` are memory for the
- * two locks that this may need. */
-static void change(struct locks *locks, struct lock_owner *owner, const struct lock_claim *claim, bool gives,
-                   struct lock **own, struct lock **rest)
+/* Adds the claim to the owner's locks and returns the new lock, or with `gives` removes its range from them. */
+static struct lock *change(struct locks *locks, struct lock_owner *owner, const struct lock_claim *claim, bool gives,
+                           struct spares *spares)
 {
     struct lock_claim wanted = *claim;
+    uint32_t pid = claim->pid;
     struct lock *lock = first_from(owner, wanted.start ? wanted.start - 1 : 0), *next;
     for (; lock && joins(&lock->claim, &wanted); lock = next) {
         next = next_of_owner(lock);
         if (gives || lock->claim.shared != wanted.shared) {
-            cut(locks, owner, lock, &wanted, rest);
+            cut(locks, lock, &wanted, spares);
             continue;
         }
         wanted.start = lock->claim.start < wanted.start ? lock->claim.start : wanted.start;
         wanted.last = lock->claim.last > wanted.last ? lock->claim.last : wanted.last;
-        (*own)->several |= lock->several || lock->claim.pid != wanted.pid;
-        lock_end(locks, owner, lock);
+        pid = lock->process->pid == pid ? pid : 0;
+        lock_end(locks, lock);
     }
     if (gives)
-        return;
-    lock_insert(locks, owner, *own, &wanted);
-    *own = NULL;
+        return NULL;
+    struct lock_process *process = process_find(owner->account, pid);
+    if (!process) {
+        process = spares->process;
+        spares->process = NULL;
+        *process = (struct lock_process){.pid = pid};
+        RB_INSERT(process_tree, &owner->account->processes, process);
+        lock_queue_wake_process(locks, claim->locker, pid);
+    }
+    lock = spares->own;
+    spares->own = NULL;
+    lock_insert(locks, owner, process, lock, &wanted);
+    return lock;
 }
 
-/* Applies a claim that conflicts with nothing. Checks the bound and allocates first; after that nothing can fail. */
-static int apply(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, bool gives)
+/* Applies a claim that conflicts with nothing; without `ret_lock` it releases the range. Checks the bound and allocates
+ * first; after that nothing can fail. */
+static int apply(struct locks *locks, struct lock_owner *owner, const struct lock_claim *claim, struct lock **ret_lock)
 {
-    struct lock_owner *owner = gives ? owner_find(file, claim) : owner_get(file, claim);
-    if (!owner)
-        return gives ? 0 : -ENOMEM;
     const struct lock *first = first_from(owner, claim->start);
-    size_t more = (first && splits(first, claim)) + !gives;
-    struct lock *own = calloc(1, sizeof *own), *rest = calloc(1, sizeof *rest);
-    int rc = own && rest ? 0 : -ENOMEM;
+    size_t more = (first && splits(first, claim)) + (ret_lock != NULL);
+    struct spares spares = {malloc(sizeof(struct lock)), malloc(sizeof(struct lock)), malloc(sizeof *spares.process)};
+    int rc = spares.own && spares.rest && spares.process ? 0 : -ENOMEM;
     if (more && locks->held + more > LOCKS_MAX)
         rc = -ENOLCK;
-    if (rc == 0)
-        change(locks, owner, claim, gives, &own, &rest);
+    struct lock *lock = rc == 0 ? change(locks, owner, claim, !ret_lock, &spares) : NULL;
+    if (lock)
+        *ret_lock = lock;
     owner_free_if_idle(owner);
-    free(own);
-    free(rest);
+    free(spares.own);
+    free(spares.rest);
+    free(spares.process);
     return rc;
 }
 
-/* --- the queue --- */
-
-static void wait_end(struct locks *locks, struct lock_wait *wait)
+int locks_add(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock **ret_lock)
 {
-    TAILQ_REMOVE(&wait->file->waits[family_of(&wait->claim)], wait, of_file);
-    LIST_REMOVE(wait, of_locker);
-    locks->waiting--;
+    struct lock_owner *owner = owner_get(locks, file, claim);
+    return owner ? apply(locks, owner, claim, ret_lock) : -ENOMEM;
 }
 
-/* Grants waiting requests, in their order, after a lock was released or has become shared. */
-static void serve(struct locks *locks, struct lock_file *file, enum family family)
+/* Ends up to `max` locks of the owner, and returns how many. */
+static size_t owner_end(struct locks *locks, struct lock_owner *owner, size_t max)
 {
-    for (struct lock_wait *wait = TAILQ_FIRST(&file->waits[family]), *next; wait; wait = next) {
-        next = TAILQ_NEXT(wait, of_file);
-        if (blocker(file, &wait->claim) || held_back(file, &wait->claim, wait))
-            continue;
-        int rc = apply(locks, file, &wait->claim, false);
-        wait_end(locks, wait);
-        wait->on_granted(wait, rc);
-    }
+    size_t ended = 0;
+    for (; ended < max && !RB_EMPTY(&owner->locks); ended++)
+        lock_end(locks, RB_MIN(lock_tree, &owner->locks));
+    owner_free_if_idle(owner);
+    return ended;
 }
-
-/* --- deadlocks --- */
-
-/* Appends the owner's waiting requests to the search's list, each only once. */
-static struct lock_wait **see_waits(const struct locks *locks, const struct lock_owner *owner, struct lock_wait **end)
-{
-    for (struct lock_wait *wait = LIST_FIRST(&owner->first.locker->waits); wait; wait = LIST_NEXT(wait, of_locker)) {
-        if (wait->seen == locks->searches || wait->claim.kind != LOCK_POSIX || !same_owner(&wait->claim, &owner->first))
-            continue;
-        wait->seen = locks->searches;
-        wait->next_seen = NULL;
-        *end = wait;
-        end = &wait->next_seen;
-    }
-    return end;
-}
-
-/* Would the claim, if it waited, wait for its own owner in the end? */
-static bool deadlocks(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim)
-{
-    struct lock_wait *first = NULL, **end = &first;
-    const struct lock_claim *now = claim;
-    if (claim->kind != LOCK_POSIX)
-        return false;
-    locks->searches++;
-    for (;;) {
-        struct lock_owner *owner = TAILQ_FIRST(&file->owners[family_of(now)]);
-        for (; owner; owner = TAILQ_NEXT(owner, of_file)) {
-            if (!blocker_of(owner, now))
-                continue;
-            if (same_owner(&owner->first, claim))
-                return true;
-            end = see_waits(locks, owner, end);
-        }
-        if (!first)
-            return false;
-        now = &first->claim;
-        file = first->file;
-        first = first->next_seen;
-        end = first ? end : &first;
-    }
-}
-
-/* --- public --- */
 
 /* Releases an flock(2) lock that is to change between shared and exclusive. True: the owner already has the lock as
  * claimed. */
-static bool flock_has(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim)
+static bool flock_has(struct locks *locks, uint64_t node, const struct lock_claim *claim)
 {
-    struct lock_owner *owner = claim->kind == LOCK_FLOCK ? owner_find(file, claim) : NULL;
+    struct lock_owner *owner = claim->kind == LOCK_FLOCK ? owner_find(node, claim) : NULL;
     if (!owner)
         return false;
-    struct lock *old = RB_ROOT(&owner->locks);
-    if (old->claim.shared == claim->shared)
+    if (RB_ROOT(&owner->locks)->claim.shared == claim->shared)
         return true;
-    lock_end(locks, owner, old);
-    owner_free_if_idle(owner);
+    owner_end(locks, owner, 1);
     return false;
 }
 
-static void enqueue(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock_wait *wait)
+/* Queues the request. Returns 1, or the result of the grant if releasing the owner's flock(2) lock has cleared the
+ * queue. on_granted must not fire before the caller knows that the request waits. */
+static int enqueue(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock_wait *wait)
 {
-    wait->claim = *claim;
-    wait->file = file;
-    wait->seen = 0;
-    TAILQ_INSERT_TAIL(&file->waits[family_of(claim)], wait, of_file);
-    LIST_INSERT_HEAD(&claim->locker->waits, wait, of_locker);
-    locks->waiting++;
+    struct lock *lock;
+    lock_queue_add(locks, file, claim, wait);
+    locks_finish_change(locks);
+    if (lock_queue_block(locks, wait))
+        return 1;
+    lock_queue_remove(locks, wait);
+    return locks_add(locks, file, claim, &lock);
 }
 
 int locks_take(struct locks *locks, uint64_t node, const struct lock_claim *claim, struct lock_wait *wait)
 {
     struct lock_file *file = file_get(locks, node);
-    int rc = 0;
+    struct lock *lock;
+    int rc;
     if (!file)
         return -ENOMEM;
-    bool behind = wait && held_back(file, claim, NULL);
-    if (flock_has(locks, file, claim))
+    bool behind = wait && lock_queue_find_earlier(locks, file, claim, 0);
+    if (flock_has(locks, node, claim))
         return 0;
-    bool blocked = blocker(file, claim);
+    locks_mark_changed(locks, file);
+    bool blocked = lock_queue_find_blocker(locks, file, claim);
     if (blocked && !wait)
         rc = -EAGAIN;
-    else if (blocked && deadlocks(locks, file, claim))
+    else if (blocked && lock_queue_would_deadlock(locks, file, claim))
         rc = -EDEADLK;
     else if (blocked || behind)
-        rc = 1;
+        rc = enqueue(locks, file, claim, wait);
     else
-        rc = apply(locks, file, claim, false);
-    serve(locks, file, family_of(claim));
-    if (rc == 1)
-        enqueue(locks, file, claim, wait);
-    file_free_if_idle(locks, file);
+        rc = locks_add(locks, file, claim, &lock);
+    locks_finish_change(locks);
     return rc;
 }
 
 int locks_give(struct locks *locks, uint64_t node, const struct lock_claim *claim)
 {
-    struct lock_file *file = file_find(locks, node);
-    int rc = file ? apply(locks, file, claim, true) : 0;
-    if (!file || rc < 0)
-        return rc;
-    serve(locks, file, family_of(claim));
-    file_free_if_idle(locks, file);
-    return 0;
+    struct lock_owner *owner = owner_find(node, claim);
+    int rc = owner ? apply(locks, owner, claim, NULL) : 0;
+    locks_finish_change(locks);
+    return rc;
 }
 
-void locks_leave(struct locks *locks, struct lock_wait *wait)
+int locks_give_part(struct locks *locks, uint64_t node, const struct lock_claim *claim, size_t max)
 {
-    struct lock_file *file = wait->file;
-    wait_end(locks, wait);
-    serve(locks, file, family_of(&wait->claim)); /* the withdrawn request may have held others back */
-    file_free_if_idle(locks, file);
+    struct lock_owner *owner = owner_find(node, claim);
+    struct lock *lock = owner ? first_from(owner, claim->start) : NULL;
+    struct lock_claim part = *claim;
+    for (; lock && lock->claim.start <= claim->last && max > 0; max--)
+        lock = next_of_owner(lock);
+    bool has_more = lock && lock->claim.start <= claim->last;
+    if (has_more)
+        part.last = lock->claim.start - 1;
+    int rc = locks_give(locks, node, &part);
+    return rc < 0 ? rc : has_more;
 }
 
-static void owner_end(struct locks *locks, struct lock_owner *owner)
-{
-    while (!RB_EMPTY(&owner->locks))
-        lock_end(locks, owner, RB_ROOT(&owner->locks));
-    owner_free_if_idle(owner);
-}
+/* --- ending many locks --- */
 
-void locks_end(struct locks *locks, struct locker *locker)
-{
-    CHECK(LIST_EMPTY(&locker->waits));
-    while (locker->count)
-        locks_end_on(locks, locker_any_node(locker), locker);
-}
+void locks_end(struct locks *locks, struct locker *locker) { locks_abandon(locks, locker, SIZE_MAX); }
 
-/* `locker` NULL: the locks of all sessions. */
-static void end_owners(struct locks *locks, struct lock_file *file, const struct locker *locker)
+void locks_abandon(struct locks *locks, struct locker *locker, size_t max)
 {
-    for (int family = 0; family < FAMILIES; family++) {
-        for (struct lock_owner *owner = TAILQ_FIRST(&file->owners[family]), *next; owner; owner = next) {
-            next = TAILQ_NEXT(owner, of_file);
-            if (!locker || owner->first.locker == locker)
-                owner_end(locks, owner);
-        }
-        serve(locks, file, family);
+    CHECK(!locker->waits);
+    while (locker->account && max > 0)
+        max -= owner_end(locks, RB_MIN(owner_tree, &locker->account->owners), max);
+    if (locker->account) {
+        locker->account->locker = NULL;
+        LIST_INSERT_HEAD(&locks->abandoned, locker->account, abandoned);
+        *locker = (struct locker){0};
     }
-    file_free_if_idle(locks, file);
+    locks_finish_change(locks);
+}
+
+void locks_sweep(struct locks *locks, size_t max)
+{
+    while (locks_has_abandoned(locks) && max > 0)
+        max -= owner_end(locks, RB_MIN(owner_tree, &LIST_FIRST(&locks->abandoned)->owners), max);
+    locks_finish_change(locks);
+}
+
+static void end_owners(struct locks *locks, struct lock_file *file, bool only_abandoned)
+{
+    for (int i = 0; file && i < FAMILIES; i++)
+        for (struct lock_owner *owner = TAILQ_FIRST(&file->families[i].owners), *next; owner; owner = next) {
+            next = TAILQ_NEXT(owner, of_file);
+            if (!only_abandoned || !owner->account->locker)
+                owner_end(locks, owner, SIZE_MAX);
+        }
 }
 
 void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker)
 {
-    struct lock_file *file = file_find(locks, node);
-    if (file)
-        end_owners(locks, file, locker);
+    if (!locker)
+        end_owners(locks, file_find(locks, node), true);
+    for (struct lock_owner *owner; locker && (owner = first_on_node(locker, node));)
+        owner_end(locks, owner, SIZE_MAX);
+    locks_finish_change(locks);
 }
 
 void locks_end_node(struct locks *locks, uint64_t node)
 {
     struct lock_file *file = file_find(locks, node);
-    if (!file)
-        return;
-    CHECK(TAILQ_EMPTY(&file->waits[FAMILY_FLOCK]) && TAILQ_EMPTY(&file->waits[FAMILY_RECORD]));
-    end_owners(locks, file, NULL);
-}
-
-struct move {
-    const struct locker *from;
-    struct locks *target;
-    struct locker *to;
-    int rc;
-};
-
-static bool copy_lock(void *user, uint64_t node, const struct lock_claim *claim, bool waits)
-{
-    struct move *move = user;
-    struct lock_claim copy = *claim;
-    copy.locker = move->to;
-    if (!waits && claim->locker == move->from)
-        move->rc = locks_take(move->target, node, &copy, NULL);
-    return move->rc == 0;
+    for (int i = 0; file && i < FAMILIES; i++)
+        CHECK(TAILQ_EMPTY(&file->families[i].waits));
+    end_owners(locks, file, false);
+    locks_finish_change(locks);
 }
 
 void locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target, struct locker *to)
 {
-    struct move move = {from, target, to, 0};
-    locks_each(locks, node, copy_lock, &move);
-    if (move.rc < 0)
+    int rc = 0;
+    struct lock_owner *owner = first_on_node(from, node);
+    for (; rc == 0 && owner && owner->node == node; owner = next_of_account(owner))
+        for (struct lock *lock = first_from(owner, 0); rc == 0 && lock; lock = next_of_owner(lock)) {
+            struct lock_claim copy = lock->claim;
+            copy.locker = to;
+            rc = locks_take(target, node, &copy, NULL);
+        }
+    if (rc < 0)
         locks_end_on(target, node, to);
     locks_end_on(locks, node, from);
 }
 
+/* --- queries --- */
+
 uint64_t locker_any_node(const struct locker *locker)
 {
-    const struct lock_owner *owner = LIST_FIRST(&locker->owners);
-    return owner ? owner->file->node : 0;
+    return locker->account ? RB_MIN(owner_tree, &locker->account->owners)->node : 0;
 }
 
 bool locks_held_by(const struct locks *locks, uint64_t node, const struct locker *locker)
 {
-    const struct lock_file *file = locker->count ? file_find(locks, node) : NULL;
-    const struct lock_owner *owner;
-    for (int family = 0; file && family < FAMILIES; family++)
-        TAILQ_FOREACH(owner, &file->owners[family], of_file)
-            if (owner->first.locker == locker)
-                return true;
+    return locks->held && first_on_node(locker, node);
+}
+
+struct node_visitor {
+    void (*on_node)(void *user, uint64_t node);
+    void *user;
+};
+
+static bool visit_wait(struct interval_query *query, struct interval *entry)
+{
+    const struct node_visitor *visitor = query->user;
+    const struct lock_wait *wait = (struct lock_wait *)((char *)entry - offsetof(struct lock_wait, of_locker));
+    visitor->on_node(visitor->user, wait->file->node);
     return false;
 }
 
 void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user)
 {
-    const struct lock_owner *owner;
-    const struct lock_wait *wait;
-    LIST_FOREACH(owner, &locker->owners, of_locker)
-        on_node(user, owner->file->node);
-    LIST_FOREACH(wait, &locker->waits, of_locker)
-        on_node(user, wait->file->node);
+    struct node_visitor visitor = {on_node, user};
+    struct lock_owner *owner = locker->account ? RB_MIN(owner_tree, &locker->account->owners) : NULL;
+    for (; owner; owner = next_of_account(owner))
+        on_node(user, owner->node);
+    interval_find(locker->waits, &(struct interval_query){.last = UINT64_MAX, .accept = visit_wait, .user = &visitor});
 }
 
 bool locks_has_own(const struct locks *locks, uint64_t node, const struct lock_claim *claim)
 {
-    const struct lock_file *file = file_find(locks, node);
-    struct lock_owner *owner = file ? owner_find(file, claim) : NULL;
+    struct lock_owner *owner = locks->held ? owner_find(node, claim) : NULL;
     const struct lock *lock = owner ? first_from(owner, claim->start) : NULL;
     return lock && lock->claim.start <= claim->last;
 }
 
+static bool note_earlier_owner(struct interval_query *query, struct interval *range)
+{
+    query->rank_below = range->rank;
+    query->user = ((struct lock *)range)->owner;
+    return false;
+}
+
+/* As on Linux, the first lock is the lowest one of the owner that arrived first. */
 const struct lock_claim *locks_test(const struct locks *locks, uint64_t node, const struct lock_claim *claim)
 {
     const struct lock_file *file = file_find(locks, node);
-    return file ? blocker(file, claim) : NULL;
+    struct interval_query query = {.accept = note_earlier_owner};
+    if (file)
+        locks_find_conflict(file, claim, &query);
+    struct lock_owner *owner = query.user;
+    if (!owner)
+        return NULL;
+    struct lock *lock = first_from(owner, claim->start);
+    while (lock->claim.shared && claim->shared)
+        lock = next_of_owner(lock);
+    lock->claim.locker = owner->account->locker;
+    return &lock->claim;
 }
 
 static bool each_of_file(const struct lock_file *file, enum family family,
                          bool (*on_lock)(void *user, uint64_t node, const struct lock_claim *claim, bool waits),
                          void *user)
 {
-    struct lock_owner *owner = TAILQ_FIRST(&file->owners[family]);
-    const struct lock_wait *wait = TAILQ_FIRST(&file->waits[family]);
+    struct lock_owner *owner = TAILQ_FIRST(&file->families[family].owners);
+    const struct lock_wait *wait = TAILQ_FIRST(&file->families[family].waits);
     for (; owner; owner = TAILQ_NEXT(owner, of_file))
-        for (struct lock *lock = first_from(owner, 0); lock; lock = next_of_owner(lock))
+        for (struct lock *lock = first_from(owner, 0); lock && owner->account->locker; lock = next_of_owner(lock))
             if (!on_lock(user, file->node, &lock->claim, false))
                 return false;
     for (; wait; wait = TAILQ_NEXT(wait, of_file))

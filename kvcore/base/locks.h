@@ -15,9 +15,14 @@
  * on Linux, deadlocks of the other kinds are not detected.
  *
  * Locks belong to the node, not to its name, and end with their session. They are not in the log.
+ *
+ * COST. Taking or releasing a lock is logarithmic in the number of locks and requests, for each lock or request that it
+ * changes or wakes. A search for deadlocks visits each lock and request at most once.
  */
 #ifndef KV_BASE_LOCKS_H
 #define KV_BASE_LOCKS_H
+
+#include "kvcore/base/interval_tree.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -26,13 +31,16 @@
 
 enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
+struct lock_account;
 struct lock_file;
 
-/* The locks of one session. Zeroed: none. */
+/* The locks of one session in one table. Zeroed: none. */
 struct locker {
-    LIST_HEAD(, lock_owner) owners;
-    LIST_HEAD(, lock_wait) waits;
     size_t count; /* locks held */
+    /* The fields below are private. */
+    struct lock_account *account;  /* NULL: it holds no lock */
+    struct interval *waits;        /* its waiting requests, by owner */
+    LIST_HEAD(, lock_wait) queued; /* those that were last seen to queue behind another request */
 };
 
 /* A lock that is requested or held. */
@@ -48,20 +56,27 @@ struct lock_claim {
 /* A request that waits for its lock. Embedded by the caller, who keeps it until on_granted or locks_leave. */
 struct lock_wait {
     struct lock_claim claim;
-    struct lock_file *file;
     /* 0: the lock is granted. -ENOLCK, -ENOMEM: no room for the lock any more. Must not call functions of this file. */
     void (*on_granted)(struct lock_wait *wait, int error);
+    /* The fields below are private. */
+    struct lock_file *file; /* NULL: it no longer waits */
+    struct interval range, of_locker;
     TAILQ_ENTRY(lock_wait) of_file;
-    LIST_ENTRY(lock_wait) of_locker;
-    struct lock_wait *next_seen; /* link in the list of a search for deadlocks, and that search's number */
-    uint64_t seen;
+    struct lock_wait *left, *right, **parent_link; /* in the heap of its blocker (locks_queue.c) */
+    struct lock_wait *blocked;                     /* heap of the requests that queue behind this one */
+    bool is_queued;
+    LIST_ENTRY(lock_wait) queued;
+    struct lock_wait *next_unvisited; /* in a search for deadlocks */
 };
 
 struct locks {
     void *tree; /* tsearch(3): files with locks or waiting requests, by node */
     LIST_HEAD(, lock_file) files;
     size_t held, waiting;
-    uint64_t searches;
+    SLIST_HEAD(, lock_file) changed;
+    LIST_HEAD(, lock_account) abandoned;
+    uint64_t arrivals, searches;
+    uint64_t steps; /* locks and requests visited so far, for tests */
 };
 
 void locks_init(struct locks *locks);
@@ -76,13 +91,27 @@ int locks_take(struct locks *locks, uint64_t node, const struct lock_claim *clai
 /* Releases the owner's locks of this family in the range. -ENOLCK, -ENOMEM: if one lock would become two. */
 int locks_give(struct locks *locks, uint64_t node, const struct lock_claim *claim);
 
-/* Withdraws a waiting request. */
+/* The same for the first `max` locks in the range. 1: more remain. */
+int locks_give_part(struct locks *locks, uint64_t node, const struct lock_claim *claim, size_t max);
+
+/* Withdraws a waiting request, unless locks_withdraw_all has done so. */
 void locks_leave(struct locks *locks, struct lock_wait *wait);
+
+/* Withdraws all waiting requests of a session at once, so that none of them is granted because another has left. */
+void locks_withdraw_all(struct locks *locks, struct locker *locker);
 
 /* Ends all locks of a session, which may grant those that others wait for. The session must have no waiting request. */
 void locks_end(struct locks *locks, struct locker *locker);
 
-/* Ends the session's locks on one node. */
+/* The same, but ends at most `max` locks now. The others are ABANDONED: they belong to no session and are not listed,
+ * but conflict with other locks until locks_sweep ends them. */
+void locks_abandon(struct locks *locks, struct locker *locker, size_t max);
+
+/* Ends up to `max` abandoned locks. */
+void locks_sweep(struct locks *locks, size_t max);
+static inline bool locks_has_abandoned(const struct locks *locks) { return !LIST_EMPTY(&locks->abandoned); }
+
+/* Ends the session's locks on one node. `locker` NULL: the abandoned ones. */
 void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker);
 
 /* Moves the locks of `from` on a node into another table, where they belong to `to`. If that fails for any of them, by
@@ -107,7 +136,8 @@ bool locks_has(const struct locks *locks, uint64_t node);
 /* Does the claim's owner hold a lock on any part of its range? */
 bool locks_has_own(const struct locks *locks, uint64_t node, const struct lock_claim *claim);
 
-/* The first lock that conflicts with the claim, or NULL. */
+/* The first lock that conflicts with the claim, or NULL. Its `locker` is NULL if it is abandoned. A claim whose
+ * `locker` is NULL conflicts with the locks of every owner. */
 const struct lock_claim *locks_test(const struct locks *locks, uint64_t node, const struct lock_claim *claim);
 
 /* Calls on_lock for each lock (waits: false) and each waiting request (true), file by file, until on_lock returns
