@@ -1,4 +1,4 @@
-/* The extended attributes of one node: a short list sorted by name, in one allocation. Names carry their
+/* The extended attributes of one node: a list sorted by name, usually in one allocation. Names carry their
  * namespace prefix ("user.color"); limits as in xattr(7). */
 #ifndef KV_TREE_XATTR_H
 #define KV_TREE_XATTR_H

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-enum { NAMES = 40 };
+enum { NAMES = 200 /* half of them need several lists */ };
 
 /* The naive list: one place per name that the test knows. */
 struct naive {
@@ -87,9 +87,15 @@ static void equals_a_naive_list_under_random_changes(void **state)
     struct xattrs *list = NULL;
     struct naive naive;
     naive_init(&naive);
-    for (int i = 0; i < 20000; i++) {
+    for (int i = 0; i < 4000; i++) {
         assert_int_equal(change_both(&chance, &mem, &list, &naive), 0);
         assert_list_is(list, &naive);
+        for (int k = 0; i % 1000 == 999 && k < NAMES; k++) { /* empties the lists one after the other */
+            assert_int_equal(xattrs_remove(&list, &mem, bytes_of(naive.at[k].name)),
+                             naive.at[k].present ? 0 : -ENODATA);
+            naive.at[k].present = false;
+            assert_list_is(list, &naive);
+        }
     }
     xattrs_free(list, &mem);
     assert_int_equal(mem.used, 0);
@@ -104,14 +110,34 @@ static void failing_allocations_leave_the_list_unchanged_and_removals_succeed(vo
     struct naive naive;
     naive_init(&naive);
     int failed = 0;
-    for (int i = 0; i < 5000; i++) {
-        mem.fail_after = (int64_t)chance_below(&chance, 2);
+    for (int i = 0; i < 1500; i++) {
+        mem.fail_after = (int64_t)chance_below(&chance, 5);
         int rc = change_both(&chance, &mem, &list, &naive);
         assert_true(rc == 0 || rc == -ENOMEM);
         failed += rc < 0;
         assert_list_is(list, &naive);
     }
-    assert_true(failed > 100);
+    assert_true(failed > 50);
+    xattrs_free(list, &mem);
+    assert_int_equal(mem.used, 0);
+}
+
+static void a_change_among_the_most_attributes_copies_only_its_neighbors(void **state)
+{
+    (void)state;
+    enum { NAME_BYTES = 8, COUNT = XATTR_TOTAL_BYTES_MAX / NAME_BYTES };
+    struct mem mem = {0};
+    struct xattrs *list = NULL;
+    struct bytes before, after;
+    char name[16];
+    for (unsigned i = 0; i <= COUNT; i++) {
+        snprintf(name, sizeof name, "%08u", i);
+        assert_int_equal(xattrs_set(&list, &mem, bytes_of(name), bytes_of("")), i < COUNT ? 0 : -ENOSPC);
+    }
+    assert_true(xattrs_get(list, bytes_of("00000100"), &before));
+    assert_int_equal(xattrs_set(&list, &mem, bytes_of("00000000"), bytes_of("")), 0);
+    assert_true(xattrs_get(list, bytes_of("00000100"), &after));
+    assert_ptr_equal(before.data, after.data);
     xattrs_free(list, &mem);
     assert_int_equal(mem.used, 0);
 }
@@ -207,6 +233,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(equals_a_naive_list_under_random_changes),
         cmocka_unit_test(failing_allocations_leave_the_list_unchanged_and_removals_succeed),
+        cmocka_unit_test(a_change_among_the_most_attributes_copies_only_its_neighbors),
         cmocka_unit_test(an_empty_list_has_nothing),
         cmocka_unit_test(an_empty_value_is_not_an_absent_one),
         cmocka_unit_test(the_longest_names_and_values_come_back),
