@@ -12,7 +12,7 @@ bool store_is_leaving(const struct store *store, const struct leaving *leaving, 
     if (!leaving->slots)
         return id == leaving->id;
     const struct node *node = tree_find(store->state.tree, id);
-    int slot = id == ROOT_ID ? 0 : node ? tree_home(node) : -1;
+    int slot = id == ROOT_ID ? 0 : node ? tree_home(store->state.tree, node) : -1;
     return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
 }
 

@@ -28,6 +28,7 @@ void exec_stamp(struct exec *exec)
 void exec_renew(struct exec *exec)
 {
     exec->index = exec->store->state.index + 1;
+    exec->last_parent = (struct last_parent){0};
     exec_stamp(exec);
 }
 

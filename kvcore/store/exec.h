@@ -16,12 +16,19 @@ struct clearance {
     bool is_on_the_way; /* it is a directory above what the user may write */
 };
 
+/* The parent directory of the previous key, in a request with many keys. Keys that share it skip the walk to it. */
+struct last_parent {
+    struct bytes key;
+    struct node *dir; /* NULL: not looked up yet */
+};
+
 struct exec {
     struct store *store;
     struct tree *tree;
     struct session *session;
     const struct user *user; /* the session's `restricted` */
     struct clearance clearance;
+    struct last_parent last_parent; /* to be zeroed when a directory or symlink may have been removed */
     const struct kv_request *request;
     struct kv_reply *reply;
     struct store_outcome *outcome; /* NULL for the store's own doings */

@@ -83,13 +83,13 @@ static bool is_arriving(const struct exec *exec, int slot)
 static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {
     const struct node *dir = tree_find(exec->tree, dir_id);
-    return dir && node_is_dir(dir) && is_arriving(exec, tree_home_at(dir, name));
+    return dir && node_is_dir(dir) && is_arriving(exec, tree_home_at(exec->tree, dir, name));
 }
 
 static bool is_arriving_node(const struct exec *exec, uint64_t id)
 {
     const struct node *node = tree_find(exec->tree, id);
-    return node && is_arriving(exec, tree_home(node));
+    return node && is_arriving(exec, tree_home(exec->tree, node));
 }
 
 /* Does the effect change nothing but the arriving slots? */

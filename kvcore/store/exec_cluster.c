@@ -199,11 +199,11 @@ int exec_SLOT_LIST(struct exec *exec)
 static void add_ties(const struct store *store, const struct node *node, struct kv_fields *fields)
 {
     char key[KEY_BYTES_MAX];
-    int slot = tree_home(node), told = slot;
+    int slot = tree_home(store->state.tree, node), told = slot;
     if (slot < 0 || (store->state.placement.map && !slot_set_has(&store->state.placement.owned, (unsigned)slot)))
         return;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        int other = tree_home_at(name->dir, dentry_name(name));
+        int other = tree_home_at(store->state.tree, name->dir, dentry_name(name));
         if (other < 0 || other == slot || other == told)
             continue;
         int len = tree_key_of(node, key);

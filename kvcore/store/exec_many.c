@@ -23,6 +23,8 @@ static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
     rc = exec_check_version(exec, place.node);
     if (rc < 0)
         return rc;
+    if (S_ISLNK(place.node->mode))
+        exec->last_parent = (struct last_parent){0};
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
     effect.dir = place.dir->id;
     effect.name = place.name;
@@ -123,13 +125,39 @@ struct planned {
     struct bytes key; /* first; empty: the ref is not a key */
     size_t
         missing_from; /* offset in the key of the first missing name, if a parent is missing; else the key's length */
-    uint64_t parent_cost; /* the least that one missing parent costs */
+    uint64_t parent_cost;         /* the least that one missing parent costs */
+    const struct planned *prefix; /* after sorting: the longest other key with which this one begins */
 };
 
-/* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
-static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, uint64_t *bytes,
-                    struct planned *ret_planned)
+/* The missing parents of the last key that had any. */
+struct missing_parents {
+    struct bytes key; /* of the lowest one; empty: none yet */
+    struct node *dir; /* the directory in which the highest one would be created */
+    uint64_t bytes;
+    struct planned planned;
+};
+
+/* The memory of a new file below the missing parents, without theirs. */
+static uint64_t file_cost(const struct exec *exec, struct node *dir, struct bytes name, size_t value_len)
 {
+    struct tree_place place; /* no initializer, which would clear 16 KiB */
+    place.dir = dir;
+    place.name = name;
+    place.rest = (struct bytes){0};
+    return exec_create_cost(exec, &place, S_IFREG, value_len);
+}
+
+/* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
+static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, struct missing_parents *missing,
+                    uint64_t *bytes, struct planned *ret_planned)
+{
+    struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
+    if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
+        *bytes += missing->bytes + file_cost(exec, missing->dir, name, value.len);
+        *ret_planned = missing->planned;
+        ret_planned->key = key;
+        return 0;
+    }
     struct tree_place place;
     liveness_report(LIVENESS_ITEM_BYTES);
     int rc = exec_place(exec, ref, true, &place);
@@ -137,12 +165,15 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         return rc;
     if (place.node && !node_is_file(place.node))
         return node_is_dir(place.node) ? -EISDIR : -EINVAL;
-    *bytes += place.node ? tree_set_cost(place.node, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
-    struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0};
+    uint64_t cost =
+        place.node ? tree_set_cost(place.node, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
+    *bytes += cost;
     *ret_planned = (struct planned){.key = key, .missing_from = key.len};
     if (place.rest.len && place.name.data >= key.data && place.name.data < key.data + key.len) { /* no symlink */
         ret_planned->missing_from = (size_t)(place.name.data - key.data);
         ret_planned->parent_cost = exec_parent_cost(&place, 0);
+        *missing = (struct missing_parents){parent, place.dir, cost - file_cost(exec, place.dir, name, value.len),
+                                            *ret_planned};
     }
     return 0;
 }
@@ -153,15 +184,20 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* Is one of the sorted keys a directory above another? Either could be set, but not both. */
-static int check_apart(struct exec *exec, const struct planned *keys, size_t count)
+static int check_apart(struct exec *exec, struct planned *keys, size_t count)
 {
-    for (size_t i = 0; i < count; i++)
-        for (size_t len = 1; len < keys[i].key.len; len++) {
-            struct bytes above = {keys[i].key.data, len};
-            if (above.data[len] == '/' && bsearch(&above, keys, count, sizeof *keys, compare_keys))
-                return kv_reply_fail(exec->reply, -EISDIR, "mset: '%.*s' cannot be a value and a directory", (int)len,
-                                     above.data);
-        }
+    for (size_t i = 1; i < count; i++) {
+        struct bytes key = keys[i].key;
+        const struct planned *prefix = &keys[i - 1];
+        while (prefix &&
+               !(prefix->key.len < key.len && bytes_equal(prefix->key, bytes_make(key.data, prefix->key.len))))
+            prefix = prefix->prefix;
+        keys[i].prefix = prefix;
+        /* Shorter prefixes are followed by the same byte in `prefix`, which has been checked. */
+        if (prefix && key.data[prefix->key.len] == '/')
+            return kv_reply_fail(exec->reply, -EISDIR, "mset: '%.*s' cannot be a value and a directory",
+                                 (int)prefix->key.len, prefix->key.data);
+    }
     return 0;
 }
 
@@ -171,7 +207,8 @@ static uint64_t repeated_parents_cost(const struct planned *keys, size_t count)
     uint64_t bytes = 0;
     for (size_t i = 1; i < count; i++) {
         struct bytes key = keys[i].key, before = keys[i - 1].key;
-        for (size_t at = 0; at < key.len && at < before.len && key.data[at] == before.data[at]; at++)
+        for (size_t at = 0; keys[i].parent_cost && at < key.len && at < before.len && key.data[at] == before.data[at];
+             at++)
             bytes += key.data[at] == '/' && at > keys[i].missing_from ? keys[i].parent_cost : 0;
     }
     return bytes;
@@ -181,12 +218,13 @@ static int admit_mset(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct buf *rows = &exec->store->scratch[0];
+    struct missing_parents missing = {0};
     uint64_t bytes = 0;
     rows->len = 0;
     int rc = buf_reserve(rows, request->node_count * sizeof(struct planned));
     struct planned *keys = (struct planned *)rows->data;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++)
-        rc = plan_set(exec, &request->nodes[i], request->values[i], &bytes, &keys[i]);
+        rc = plan_set(exec, &request->nodes[i], request->values[i], &missing, &bytes, &keys[i]);
     if (rc < 0)
         return rc;
     qsort(keys, request->node_count, sizeof *keys, compare_keys);

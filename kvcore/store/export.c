@@ -88,7 +88,7 @@ static void send_node(struct exporter *exporter, const struct node *node)
 {
     bool is_made = false;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        if (node->flags & NODE_LINKED && tree_home_at(name->dir, dentry_name(name)) < 0)
+        if (node->flags & NODE_LINKED && tree_home_at(exporter->state->tree, name->dir, dentry_name(name)) < 0)
             continue; /* in an expired directory */
         int rc =
             is_made ? parcel_put_name(&exporter->stream, node, name) : parcel_put_node(&exporter->stream, node, name);
@@ -118,7 +118,7 @@ static void ensure(struct exporter *exporter, const struct node *node)
     if (!node || is_sent(exporter, node->id) || placement_intent_for(&exporter->state->placement, node->id))
         return;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        int slot = tree_home_at(name->dir, dentry_name(name));
+        int slot = tree_home_at(exporter->state->tree, name->dir, dentry_name(name));
         if (has_slot(exporter, slot))
             ensure_dir(exporter, name->dir);
         else if (slot >= 0)
@@ -134,7 +134,7 @@ static void ensure(struct exporter *exporter, const struct node *node)
 static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct bytes name, bool *ret_is_there)
 {
     const struct node *dir = find(exporter, dir_id);
-    if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_home_at(dir, name)))
+    if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_home_at(exporter->state->tree, dir, name)))
         return false;
     const struct node *node = tree_lookup(dir, name);
     ensure_dir(exporter, dir);
@@ -158,7 +158,7 @@ void export_before(struct exporter *exporter, const struct effect *effect)
     else
         exporter->replaces = is_there;
     const struct node *linked = effect->kind == EFFECT_LINK ? find(exporter, effect->id) : NULL;
-    if (linked && has_slot(exporter, tree_home(linked)))
+    if (linked && has_slot(exporter, tree_home(exporter->state->tree, linked)))
         ensure(exporter, linked);
 }
 
@@ -178,7 +178,7 @@ static void stamp(struct exporter *exporter, uint64_t id)
 static void unmark_if_gone(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = find(exporter, id);
-    if (id && !(node && has_slot(exporter, tree_home(node))))
+    if (id && !(node && has_slot(exporter, tree_home(exporter->state->tree, node))))
         radix_remove(&exporter->sent, &exporter->mem, id);
 }
 
@@ -272,7 +272,7 @@ void export_after(struct exporter *exporter, const struct effect *effect)
         if (exporter->from_inside)
             follow_name(exporter, effect);
         else if (effect->ret_node && effect->ret_other && is_sent(exporter, effect->ret_other) &&
-                 has_slot(exporter, tree_home(effect->ret_node)))
+                 has_slot(exporter, tree_home(exporter->state->tree, effect->ret_node)))
             stamp(exporter, effect->ret_other); /* it has lost a name in an expired directory */
         return;
     case EFFECT_RELEASE:
@@ -280,7 +280,8 @@ void export_after(struct exporter *exporter, const struct effect *effect)
     case EFFECT_PLACE:
         return;
     default:
-        if (radix_find(&exporter->sent, effect->id) && has_slot(exporter, tree_home(effect->ret_node)))
+        if (radix_find(&exporter->sent, effect->id) &&
+            has_slot(exporter, tree_home(exporter->state->tree, effect->ret_node)))
             follow_node(exporter, effect);
     }
 }
@@ -288,7 +289,7 @@ void export_after(struct exporter *exporter, const struct effect *effect)
 void export_withdraw(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = radix_remove(&exporter->sent, &exporter->mem, id) ? find(exporter, id) : NULL;
-    const struct dentry *name = node && tree_home(node) >= 0 ? node_first_dentry(node) : NULL;
+    const struct dentry *name = node && tree_home(exporter->state->tree, node) >= 0 ? node_first_dentry(node) : NULL;
     if (name)
         put(exporter,
             &(struct effect){
@@ -298,7 +299,7 @@ void export_withdraw(struct exporter *exporter, uint64_t id)
 void export_restore(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = find(exporter, id);
-    if (node && has_slot(exporter, tree_home(node)))
+    if (node && has_slot(exporter, tree_home(exporter->state->tree, node)))
         ensure(exporter, node);
 }
 
@@ -321,7 +322,7 @@ static void walk_step(struct exporter *exporter)
     exporter->work.len -= sizeof work;
     memcpy(&work, exporter->work.data + exporter->work.len, sizeof work);
     const struct node *node = is_sent(exporter, work.id) ? find(exporter, work.id) : NULL;
-    if (!node || (work.id != ROOT_ID && !has_slot(exporter, tree_home(node))))
+    if (!node || (work.id != ROOT_ID && !has_slot(exporter, tree_home(exporter->state->tree, node))))
         return;
     if (node_is_dir(node)) {
         walk_page(exporter, node, work);

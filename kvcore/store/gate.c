@@ -35,7 +35,7 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
     const struct node *node = tree_find(store->state.tree, ref->id);
     if (!node || (node_nlink(node) == 0 && placement_is_incoming(&store->state.placement, node->id)))
         return GATE_ELSEWHERE;
-    int slot = tree_home(node);
+    int slot = tree_home(store->state.tree, node);
     enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.placement, (unsigned)slot);
     *ret_slot = gate == GATE_ELSEWHERE ? -1 : slot;
     return gate;
@@ -46,7 +46,7 @@ bool gate_is_open(const struct store *store, const struct node *node)
     const struct placement *placement = &store->state.placement;
     if (!placement->map)
         return true;
-    int slot = tree_home(node);
+    int slot = tree_home(store->state.tree, node);
     return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
 }
 
@@ -329,7 +329,8 @@ static bool ties_move(struct exec *exec)
     bool found = exec_place(exec, &request->node, false, &from) == 0 && from.node &&
                  exec_place(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
-    int here = found ? tree_home(from.node) : -1, there = found ? tree_home_at(to.dir, to.name) : -1;
+    int here = found ? tree_home(exec->tree, from.node) : -1,
+        there = found ? tree_home_at(exec->tree, to.dir, to.name) : -1;
     if (here < 0 || there < 0 ||
         slot_set_has(&placement->move->slots, (unsigned)here) == slot_set_has(&placement->move->slots, (unsigned)there))
         return false;

@@ -127,38 +127,22 @@ static void note(struct history *history, const struct effect *effect, enum hist
     history->bytes_of_index += bytes;
 }
 
-/* Writes the directory's key to `out`, with a '/' behind it unless it is the root. Returns the length; negative: the
- * directory has no key. */
-static int dir_key(const struct node *dir, char *out)
-{
-    int len = dir ? tree_key_of(dir, out) : -ENOENT;
-    if (len > 0)
-        out[len++] = '/';
-    return len;
-}
-
-/* Finds the key of a name in a directory. Most changes follow one in the same directory, whose key is still in dir_key.
- * False: the name has no key, or one that is too long. */
-static bool find_key(struct history *history, const struct node *dir, struct bytes name, struct key *ret_key)
+/* Finds the key of a name in a directory, borrowed until the next call. False: the name has no key, or one that is too
+ * long. */
+static bool find_key(const struct tree *tree, const struct node *dir, struct bytes name, struct key *ret_key)
 {
     if (!dir)
         return false;
-    if (dir->id != history->dir_id) {
-        int len = dir_key(dir, history->dir_key);
-        history->dir_id = len < 0 ? 0 : dir->id;
-        history->dir_len = len < 0 ? 0 : (size_t)len;
-        if (len < 0)
-            return false;
-    }
-    *ret_key = (struct key){{history->dir_key, history->dir_len}, name};
-    return history->dir_len + name.len <= KEY_BYTES_MAX;
+    const struct dir_path *path = dir_path_of(tree, dir);
+    *ret_key = (struct key){{path->key, path->len}, name};
+    return path->top == tree->root && path->len + name.len <= KEY_BYTES_MAX;
 }
 
 static void note_name(struct history *history, const struct tree *tree, const struct effect *effect,
                       enum history_kind kind, bool dir)
 {
     struct key key;
-    if (find_key(history, tree_find(tree, effect->dir), effect->name, &key))
+    if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
         note(history, effect, kind, dir, &key, (struct bytes){0});
 }
 
@@ -169,7 +153,8 @@ static bool is_told(const struct history *history, const struct node *node, enum
     return history->events_of_index && history->last_id == node->id && history->last_kind <= kind;
 }
 
-static void note_node(struct history *history, const struct effect *effect, enum history_kind kind)
+static void note_node(struct history *history, const struct tree *tree, const struct effect *effect,
+                      enum history_kind kind)
 {
     const struct node *node = effect->ret_node;
     struct key key = {0};
@@ -180,12 +165,12 @@ static void note_node(struct history *history, const struct effect *effect, enum
     if (node->id == ROOT_ID) {
         note(history, effect, kind, true, &key, (struct bytes){0});
     } else if (!(node->flags & NODE_LINKED)) {
-        if (find_key(history, node->dentry.dir, dentry_name(&node->dentry), &key))
+        if (find_key(tree, node->dentry.dir, dentry_name(&node->dentry), &key))
             note(history, effect, kind, false, &key, (struct bytes){0});
     } else {
         const struct link *link = node_ext(node)->links;
         for (int left = HISTORY_NAMES_MAX; link && left > 0; left--, link = link->next)
-            if (find_key(history, link->dentry.dir, dentry_name(&link->dentry), &key))
+            if (find_key(tree, link->dentry.dir, dentry_name(&link->dentry), &key))
                 note(history, effect, kind, node_is_dir(node), &key, (struct bytes){0});
     }
 }
@@ -199,14 +184,11 @@ static void note_rename(struct history *history, const struct tree *tree, const 
     if (effect->ret_node->version != effect->version)
         return; /* both names belong to one file: rename(2) does nothing */
     dir = dir || (other && node_is_dir(other));
-    if (both || dir)
-        history->dir_id = 0; /* the directory's key may have changed */
-    int len = dir_key(to_dir, history->to);
-    if (len < 0 || (size_t)len + effect->to_name.len > KEY_BYTES_MAX)
+    if (!find_key(tree, to_dir, effect->to_name, &key))
         return;
-    memcpy(history->to + len, effect->to_name.data, effect->to_name.len);
-    struct bytes to = {history->to, (size_t)len + effect->to_name.len};
-    if (find_key(history, tree_find(tree, effect->dir), effect->name, &key))
+    memcpy(mempcpy(history->to, key.dir.data, key.dir.len), key.name.data, key.name.len);
+    struct bytes to = {history->to, key.dir.len + key.name.len};
+    if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
         note(history, effect, both ? HISTORY_EXCHANGE : HISTORY_RENAME, dir, &key, to);
 }
 
@@ -220,7 +202,7 @@ static enum history_kind removal(const struct effect *effect)
 void history_note(struct history *history, const struct tree *tree, const struct effect *effect)
 {
     if (effect->flags & EFFECT_MOVED)
-        history->dir_id = history->last_id = 0; /* a directory may come back with another key */
+        history->last_id = 0; /* a directory may come back with another key */
     if (!history->max || effect->flags & EFFECT_MOVED)
         return;
     switch (effect->kind) {
@@ -238,8 +220,6 @@ void history_note(struct history *history, const struct tree *tree, const struct
     case EFFECT_DETACH:
         note_name(history, tree, effect, removal(effect), effect->kind != EFFECT_UNLINK);
         history->last_id = 0;
-        if (effect->kind == EFFECT_DETACH)
-            history->dir_id = 0; /* the directory may have lost its key */
         return;
     case EFFECT_RENAME:
         note_rename(history, tree, effect);
@@ -250,14 +230,14 @@ void history_note(struct history *history, const struct tree *tree, const struct
     case EFFECT_TRUNCATE:
     case EFFECT_PUNCH:
     case EFFECT_COPY:
-        note_node(history, effect, HISTORY_CHANGE);
+        note_node(history, tree, effect, HISTORY_CHANGE);
         return;
     case EFFECT_ATTR:
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
         if (!(effect->flags & EFFECT_QUIET))
-            note_node(history, effect, HISTORY_ATTR);
+            note_node(history, tree, effect, HISTORY_ATTR);
         return;
     case EFFECT_RELEASE:
     case EFFECT_STAMP:

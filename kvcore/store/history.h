@@ -80,9 +80,6 @@ struct history {
     size_t events_of_index, bytes_of_index;
     uint64_t last_id; /* the node of the last event; last_kind is that event's kind */
     enum history_kind last_kind;
-    uint64_t dir_id; /* the directory whose key, with a '/' behind it, is in dir_key; 0: none */
-    size_t dir_len;
-    char dir_key[KEY_BYTES_MAX + 1];
     char to[KEY_BYTES_MAX + 1];
 };
 

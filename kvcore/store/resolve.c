@@ -62,6 +62,17 @@ static int find_id(struct exec *exec, uint64_t id, struct node **ret_node)
     return 0;
 }
 
+static void place_at(const struct exec *exec, struct node *dir, struct bytes name, struct tree_place *ret_place)
+{
+    struct node *node = tree_lookup(dir, name);
+    bool has_expired = node && node_has_expired(node, exec->timeline_ns);
+    ret_place->dir = dir;
+    ret_place->name = name;
+    ret_place->rest = (struct bytes){0};
+    ret_place->node = has_expired ? NULL : node;
+    ret_place->expired = has_expired ? node : NULL;
+}
+
 static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct tree_place *ret_place)
 {
     const char *why;
@@ -76,22 +87,44 @@ static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct tree
         return -ENOTDIR;
     if (exec_is_gone(exec, dir))
         return -ENOENT;
-    ret_place->dir = dir;
-    ret_place->name = ref->name;
-    ret_place->rest = (struct bytes){0};
-    ret_place->node = tree_lookup(dir, ref->name);
-    ret_place->expired = NULL;
-    if (ret_place->node && node_has_expired(ret_place->node, exec->timeline_ns)) {
-        ret_place->expired = ret_place->node;
-        ret_place->node = NULL;
-    }
+    place_at(exec, dir, ref->name, ret_place);
     found(exec, ret_place);
     return 0;
+}
+
+/* Finds the place without a walk if the key has the same parent as the previous one. False: the key must be walked. */
+static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct tree_place *place)
+{
+    struct last_parent *last = &exec->last_parent;
+    struct bytes name, parent = key_parent(key, &name);
+    if (!parent.len || !bytes_equal(parent, last->key)) {
+        *last = (struct last_parent){.key = parent};
+        return false;
+    }
+    if (key.len > KEY_BYTES_MAX || name_check(name, NULL) < 0)
+        return false;
+    if (!last->dir) {
+        const struct placement *placement = &exec->store->state.placement;
+        const struct slot_set *slots = placement->map ? &placement->open : NULL;
+        if (key_check(parent, NULL) < 0 ||
+            tree_walk_within(exec->tree, slots, parent, true, exec->timeline_ns, place) < 0 || !place->node ||
+            !node_is_dir(place->node) || place->node == exec->tree->root)
+            return false;
+        if (place->name.data + place->name.len != parent.data + parent.len) /* through a symlink: see saw_place */
+            exec_saw_all(exec);
+        last->dir = place->node;
+    }
+    place_at(exec, last->dir, name, place);
+    return !(follow && place->node && S_ISLNK(place->node->mode));
 }
 
 static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct tree_place *ret_place)
 {
     const char *why;
+    if (exec->request->node_count > 1 && place_in_last_parent(exec, key, follow, ret_place)) {
+        found(exec, ret_place);
+        return 0;
+    }
     int rc = key.len ? key_check(key, &why) : 0;
     if (rc < 0)
         return bad_name(exec, "key", key, rc, why);
@@ -169,7 +202,7 @@ int exec_check_key(struct exec *exec, const struct tree_place *place)
     if (place->dir->id == ROOT_ID && bytes_equal(place->name, bytes_of(OWN_NAME)))
         return kv_reply_fail(exec->reply, -EPERM, "%s: the key " OWN_NAME " is where mounts show their own files",
                              kv_op_info(exec->request->op)->name);
-    if (tree_key_fits(place->dir, place->name))
+    if (tree_key_fits(exec->tree, place->dir, place->name))
         return 0;
     return kv_reply_fail(exec->reply, -ENAMETOOLONG, "%s: the key would be longer than %d bytes",
                          kv_op_info(exec->request->op)->name, KEY_BYTES_MAX);

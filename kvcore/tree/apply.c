@@ -460,6 +460,8 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
                                           : xattrs_remove(xattrs, &tree->mem, effect->name);
     if (rc < 0)
         return rc;
+    if (dir_policy_is_setting(effect->name))
+        dir_path_invalidate(tree);
     dir_policy_index(tree, node);
     touch_attr(node, effect);
     effect->ret_node = node;

@@ -313,7 +313,7 @@ int build_name(struct build *build, uint64_t dir_id, struct bytes name)
     struct link *link = link_new(mem_of(build), node, dir, name);
     if (!link)
         return -ENOMEM;
-    *build->tail = link;
+    link_insert(build->tail, link);
     build->tail = &link->next;
     build->names--;
     if (node_is_dir(node))

@@ -71,11 +71,14 @@ void dir_policy_index(struct tree *tree, const struct node *node)
         (void)radix_set(&tree->emptied, &tree->mem, node->id, tree);
 }
 
-static enum evict_scope scope_of_name(const struct dentry *name, const struct node **ret_unit)
+static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct node **ret_unit)
 {
-    const struct node *node = dentry_node(name), *child = node;
+    if (!name->dir)
+        return SCOPE_DEFAULT;
+    const struct dir_path *path = dir_path_of(tree, name->dir);
+    const struct node *node = dentry_node(name), *child = path->setting_child ? path->setting_child : node;
     struct bytes value;
-    for (const struct node *dir = name->dir; dir; child = dir, dir = parent_of(dir)) {
+    for (const struct node *dir = path->setting_dir; dir; child = dir, dir = parent_of(dir)) {
         if (!get(dir, XATTR_EVICT, &value))
             continue;
         if (!bytes_equal(value, bytes_of("unit")))
@@ -97,7 +100,7 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *no
         return SCOPE_NEVER;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
         const struct node *unit = node;
-        enum evict_scope of_name = scope_of_name(name, &unit);
+        enum evict_scope of_name = scope_of_name(tree, name, &unit);
         if (of_name > scope) {
             scope = of_name;
             *ret_unit = unit;
@@ -109,7 +112,7 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *no
 const struct node *dir_policy_default_ttl(const struct tree *tree, const struct node *dir, int64_t *ret_ms)
 {
     struct bytes value;
-    for (; tree->has_settings && dir; dir = parent_of(dir))
+    for (dir = tree->has_settings && dir ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = parent_of(dir))
         if (get(dir, XATTR_DEFAULT_TTL, &value) && parse_ttl(value, ret_ms))
             return dir;
     return NULL;

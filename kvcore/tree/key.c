@@ -57,3 +57,11 @@ bool key_next(struct bytes *rest, struct bytes *ret_component)
     *rest = bytes_make(rest->data + cut, rest->len - cut);
     return true;
 }
+
+struct bytes key_parent(struct bytes key, struct bytes *ret_name)
+{
+    const char *slash = key.len ? memrchr(key.data, '/', key.len) : NULL;
+    size_t len = slash ? (size_t)(slash - key.data) : 0;
+    *ret_name = slash ? bytes_make(slash + 1, key.len - len - 1) : key;
+    return bytes_make(key.data, len);
+}

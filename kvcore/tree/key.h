@@ -15,4 +15,7 @@ int name_check(struct bytes name, const char **ret_why);
 /* Cuts the first component off *rest. False: *rest is empty. */
 bool key_next(struct bytes *rest, struct bytes *ret_component);
 
+/* The part of a key before its last '/', which is empty if there is none, and in *ret_name the last component. */
+struct bytes key_parent(struct bytes key, struct bytes *ret_name);
+
 #endif

@@ -36,20 +36,7 @@ static void fresh_drop(struct tree *tree, const struct fresh *fresh)
 
 static void id_map_replace(struct tree *tree, struct node *node) { CHECK(id_map_set(tree, node) == 0); }
 
-static void push_link(struct node *node, struct link *link)
-{
-    link->next = node_ext(node)->links;
-    node_ext(node)->links = link;
-}
-
-static void free_link(struct tree *tree, struct link *link)
-{
-    struct link **at = &node_ext(link->node)->links;
-    while (*at != link)
-        at = &(*at)->next;
-    *at = link->next;
-    mem_free(&tree->mem, link);
-}
+static void push_link(struct node *node, struct link *link) { link_insert(&node_ext(node)->links, link); }
 
 /* Moves the node from its old dentry, which is no longer in a directory, to the fresh one, which now is. Returns the
  * node. */
@@ -61,7 +48,9 @@ static struct node *fresh_commit(struct tree *tree, struct dentry *old, const st
         mem_free(&tree->mem, node);
         return fresh->copy;
     }
-    free_link(tree, link_of(old));
+    if (node_is_dir(node))
+        dir_path_invalidate(tree);
+    link_free(link_of(old), &tree->mem);
     push_link(node, link_of(fresh->dentry));
     return node;
 }
@@ -183,6 +172,8 @@ static void free_node(struct tree *tree, struct node *node)
         expiry_set(tree, node, INT64_MAX);
     if (node_is_dir(node))
         radix_remove(&tree->emptied, &tree->mem, node->id);
+    if (tree->path->dir == node)
+        dir_path_invalidate(tree);
     CHECK(id_map_remove(tree, node->id) == node);
     node_free(node, &tree->mem);
     tree->node_count--;
@@ -207,8 +198,10 @@ static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
     struct node_ext *ext = node_ext(node);
     bool last = node_is_dir(node) || node_nlink(node) == 1;
     bool kept = hold || (ext && ext->holds); /* the node may have been held since before it had a name */
+    if (node_is_dir(node))
+        dir_path_unlink(tree, node);
     if (dentry->kind == DENTRY_LINK)
-        free_link(tree, link_of(dentry));
+        link_free(link_of(dentry), &tree->mem);
     if (!last) {
         ext->nlink--;
     } else if (kept) {

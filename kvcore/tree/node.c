@@ -14,6 +14,8 @@ static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 /* The size of a directory as ls shows it: one block, as on most file systems. */
 enum { DIR_SIZE_BYTES = 4096 };
 
+enum { MOVABLE_LINKS_MAX = 16 };
+
 /* For estimates: an inode's share of its directory's indexes and of the id map; an entry of the expiry heap, which
  * grows by doubling; the index of a directory with one entry, and the directory's marks (dir_policy.h). */
 enum { INDEX_COST_BYTES = 32, EXPIRY_COST_BYTES = 32, DIR_COST_BYTES = 160 };
@@ -71,10 +73,12 @@ static size_t node_bytes(size_t name_len, bool ext, size_t inline_len)
     return bytes > sizeof(struct node) ? bytes : sizeof(struct node); /* the struct may end in padding */
 }
 
-uint64_t node_link_cost(size_t name_len)
+static uint64_t dir_link_cost(size_t name_len)
 {
     return step_up(offsetof(struct link, dentry) + offsetof(struct dentry, name) + name_len) + INDEX_COST_BYTES;
 }
+
+uint64_t node_link_cost(size_t name_len) { return dir_link_cost(name_len + sizeof(struct link **)); }
 
 uint64_t node_ext_cost(const struct node *node)
 {
@@ -84,7 +88,7 @@ uint64_t node_ext_cost(const struct node *node)
 uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
 {
     if (S_ISDIR(mode))
-        return step_up(node_bytes(0, true, 0)) + node_ext_cost(NULL) + node_link_cost(name_len) + DIR_COST_BYTES;
+        return step_up(node_bytes(0, true, 0)) + node_ext_cost(NULL) + dir_link_cost(name_len) + DIR_COST_BYTES;
     bool is_inline = value_len <= INLINE_BYTES_MAX,
          has_ext = !is_inline || expires || !(S_ISREG(mode) || S_ISLNK(mode));
     return step_up(node_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
@@ -162,7 +166,10 @@ static struct node *relay(struct node *node, struct mem *mem, struct bytes name,
                           size_t inline_len)
 {
     size_t bytes = node_bytes(name.len, ext, inline_len);
-    struct node *into = fits(node, bytes) ? node : mem_alloc(mem, bytes);
+    /* A move updates every link. So a file with many links moves once more at most, into a block for any value. */
+    bool is_pinned = ext && !node_is_dir(node) && ext->nlink > MOVABLE_LINKS_MAX;
+    bool stays = is_pinned ? bytes <= malloc_usable_size(node) : fits(node, bytes);
+    struct node *into = stays ? node : mem_alloc(mem, is_pinned ? node_bytes(name.len, ext, INLINE_BYTES_MAX) : bytes);
     if (!into)
         return NULL;
     lay_out(into, node, name, ext, inline_len);
@@ -212,7 +219,8 @@ struct node *node_copy(const struct node *node, struct mem *mem, struct node *di
 struct link *link_new(struct mem *mem, struct node *node, struct node *dir, struct bytes name)
 {
     CHECK(name.len <= NAME_BYTES_MAX);
-    size_t bytes = offsetof(struct link, dentry) + offsetof(struct dentry, name) + name.len;
+    size_t bytes = offsetof(struct link, dentry) + offsetof(struct dentry, name) + name.len +
+                   (node_is_dir(node) ? 0 : sizeof(struct link **));
     struct link *link = mem_alloc(mem, bytes > sizeof *link ? bytes : sizeof *link);
     if (!link)
         return NULL;
@@ -222,4 +230,29 @@ struct link *link_new(struct mem *mem, struct node *node, struct node *dir, stru
     link->dentry.kind = DENTRY_LINK;
     memcpy(link->dentry.name, name.data, name.len);
     return link;
+}
+
+static void set_back_pointer(struct link *link, struct link **at)
+{
+    if (link && !node_is_dir(link->node))
+        memcpy(link->dentry.name + link->dentry.name_len, &at, sizeof at);
+}
+
+void link_insert(struct link **at, struct link *link)
+{
+    link->next = *at;
+    *at = link;
+    set_back_pointer(link, at);
+    set_back_pointer(link->next, &link->next);
+}
+
+void link_free(struct link *link, struct mem *mem)
+{
+    struct link **at = &node_ext(link->node)->links;
+    if (!node_is_dir(link->node))
+        memcpy(&at, link->dentry.name + link->dentry.name_len, sizeof at);
+    CHECK(*at == link);
+    *at = link->next;
+    set_back_pointer(link->next, at);
+    mem_free(mem, link);
 }

@@ -53,7 +53,8 @@ struct node {
     struct dentry dentry; /* must be last: its name, the ext pointer and the inline value follow */
 };
 
-/* One name of a node that has several, or of a directory. */
+/* One name of a node that has several, or of a directory. Unless the node is a directory, which has only one, the name
+ * is followed by the address of the pointer to this link, so that a link leaves its list in constant time. */
 struct link {
     struct node *node;
     struct link *next;    /* the node's next link */
@@ -153,6 +154,11 @@ struct node *node_copy(const struct node *node, struct mem *mem, struct node *di
 
 /* Makes a separate dentry for `node`, which the caller adds to the node's list. NULL: out of memory. */
 struct link *link_new(struct mem *mem, struct node *node, struct node *dir, struct bytes name);
+
+/* Adds a link to its node's list. `at` is ext->links, or `next` of a link in that list. */
+void link_insert(struct link **at, struct link *link);
+/* Removes a link from its node's list, and frees it. */
+void link_free(struct link *link, struct mem *mem);
 
 static inline struct link *link_of(const struct dentry *dentry)
 {

@@ -14,6 +14,9 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
     struct tree *tree = calloc(1, sizeof *tree);
     if (!tree)
         return NULL;
+    tree->path = calloc(1, sizeof *tree->path);
+    if (!tree->path)
+        goto err_tree;
     tree->hash_seed = hash_seed;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 1;
@@ -40,6 +43,7 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
 err_root:
     node_free(root, &tree->mem);
 err_tree:
+    free(tree->path);
     free(tree);
     return NULL;
 }
@@ -72,6 +76,7 @@ void tree_free(struct tree *tree)
     mem_free(&tree->mem, tree->expiry.dirs.entries);
     bulk_free(tree);
     CHECK(tree->mem.used == 0);
+    free(tree->path);
     free(tree);
 }
 
@@ -285,16 +290,18 @@ void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left)
     }
 }
 
+/* The slot of `name` in the directory of a path that begins at the root. */
+static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
+{
+    if (path->len)
+        name = bytes_make(path->key, (size_t)((const char *)rawmemchr(path->key, '/') - path->key));
+    return key_slot(name);
+}
+
 static unsigned slot_of_place(const struct tree *tree, const struct node *dir, struct bytes name)
 {
-    while (dir != tree->root) {
-        struct dentry *dentry = node_dir_dentry(dir);
-        if (!dentry) /* a removed directory that is held */
-            return id_slot(dir->id);
-        name = dentry_name(dentry);
-        dir = dentry->dir;
-    }
-    return key_slot(name);
+    const struct dir_path *path = dir_path_of(tree, dir);
+    return path->top == tree->root ? slot_of_path(path, name) : id_slot(path->top->id);
 }
 
 uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name)
@@ -304,12 +311,9 @@ uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct by
     return id_make(slot, next > tree->first_sequence ? next : tree->first_sequence);
 }
 
-bool tree_key_fits(const struct node *dir, struct bytes name)
+bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes name)
 {
-    size_t len = name.len;
-    for (struct dentry *dentry; (dentry = node_dir_dentry(dir)); dir = dentry->dir)
-        len += dentry->name_len + 1u;
-    return len <= KEY_BYTES_MAX;
+    return dir_path_of(tree, dir)->len + name.len <= KEY_BYTES_MAX;
 }
 
 unsigned tree_slot_of(const struct tree *tree, const struct node *node)
@@ -318,18 +322,17 @@ unsigned tree_slot_of(const struct tree *tree, const struct node *node)
     return dentry ? slot_of_place(tree, dentry->dir, dentry_name(dentry)) : id_slot(node->id);
 }
 
-int tree_home_at(const struct node *dir, struct bytes name)
+int tree_home_at(const struct tree *tree, const struct node *dir, struct bytes name)
 {
-    for (const struct dentry *dentry; (dentry = node_dir_dentry(dir)); dir = dentry->dir)
-        name = dentry_name(dentry);
-    return dir->id == ROOT_ID ? (int)key_slot(name) : -1;
+    const struct dir_path *path = dir_path_of(tree, dir);
+    return path->top == tree->root ? (int)slot_of_path(path, name) : -1;
 }
 
-int tree_home(const struct node *node)
+int tree_home(const struct tree *tree, const struct node *node)
 {
     int slot = -1;
     for (const struct dentry *name = node_first_dentry(node); name && slot < 0; name = node_next_dentry(name))
-        slot = tree_home_at(name->dir, dentry_name(name));
+        slot = tree_home_at(tree, name->dir, dentry_name(name));
     return slot;
 }
 

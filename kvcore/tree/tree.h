@@ -18,6 +18,7 @@
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/slot.h"
+#include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
 #include "kvcore/tree/node.h"
@@ -40,6 +41,7 @@ struct tree {
     struct radix emptied; /* ids of directories with the mark DIR_EMPTIED; those that cannot go may be missing */
     struct bulk *bulk;    /* NULL: no bulk is on */
     struct tree_watcher *watcher; /* NULL: no snapshot is being taken (watcher.h) */
+    struct dir_path *path;        /* a cache, which functions that only read the tree update too */
     struct tree_slot slots[SLOTS];
 };
 
@@ -130,15 +132,15 @@ int tree_bulk_end(struct tree *tree);
 uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name);
 
 /* Is the key of `name` in `dir` within the limit for keys? */
-bool tree_key_fits(const struct node *dir, struct bytes name);
+bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes name);
 
 /* The slot of the node's first name. For the root and nameless nodes: the slot in which they were created. */
 unsigned tree_slot_of(const struct tree *tree, const struct node *node);
 
 /* The slot of the key that a name in `dir` has, or would have; and that of any key of a node. -1: no way leads there
  * from the root, or the node is the root. */
-int tree_home_at(const struct node *dir, struct bytes name);
-int tree_home(const struct node *node);
+int tree_home_at(const struct tree *tree, const struct node *dir, struct bytes name);
+int tree_home(const struct tree *tree, const struct node *node);
 
 /* Applies an effect. Returns 0, or a negative error for the rule that the effect breaks; then nothing has changed. */
 int tree_apply(struct tree *tree, struct effect *effect);

@@ -1,0 +1,96 @@
+#include "kvcore/tree/dir_path.h"
+
+#include "kvcore/tree/dir.h"
+#include "kvcore/tree/dir_policy.h"
+
+static const struct node *parent_of(const struct node *dir)
+{
+    const struct dentry *dentry = node_dir_dentry(dir);
+    return dentry ? dentry->dir : NULL;
+}
+
+static bool has_setting(const struct tree *tree, const struct node *dir)
+{
+    return tree->has_settings && dir_policy_has_setting(dir);
+}
+
+static void put_component(struct dir_path *path, size_t at, const struct dentry *name)
+{
+    if (at + name->name_len >= sizeof path->key)
+        return;
+    memcpy(path->key + at, name->name, name->name_len);
+    path->key[at + name->name_len] = '/';
+}
+
+static void rebuild(const struct tree *tree, struct dir_path *path, const struct node *dir)
+{
+    const struct dentry *name;
+    path->dir = dir;
+    path->setting_dir = path->setting_child = NULL;
+    path->len = 0;
+    for (const struct node *child = NULL, *step = dir; step; child = step, step = name ? name->dir : NULL) {
+        name = node_dir_dentry(step);
+        path->len += name ? name->name_len + 1u : 0;
+        path->top = step;
+        path->steps++;
+        if (!path->setting_dir && has_setting(tree, step)) {
+            path->setting_dir = step;
+            path->setting_child = child;
+        }
+    }
+    for (size_t at = path->len; (name = node_dir_dentry(dir)); dir = name->dir) {
+        at -= name->name_len + 1u;
+        put_component(path, at, name);
+    }
+}
+
+static void descend(const struct tree *tree, struct dir_path *path, const struct node *child)
+{
+    const struct dentry *name = node_dir_dentry(child);
+    put_component(path, path->len, name);
+    path->len += name->name_len + 1u;
+    path->dir = child;
+    path->steps++;
+    if (has_setting(tree, child)) {
+        path->setting_dir = child;
+        path->setting_child = NULL;
+    } else if (path->setting_dir && !path->setting_child) {
+        path->setting_child = child;
+    }
+}
+
+/* Empties the cache if the directory has a setting, since the next one above it is unknown. */
+static void ascend(struct dir_path *path)
+{
+    const struct dentry *name = node_dir_dentry(path->dir);
+    if (path->setting_child == path->dir)
+        path->setting_child = NULL;
+    path->len -= name->name_len + 1u;
+    path->dir = path->setting_dir == path->dir ? NULL : name->dir;
+    path->steps++;
+}
+
+const struct dir_path *dir_path_of(const struct tree *tree, const struct node *dir)
+{
+    struct dir_path *path = tree->path;
+    if (path->dir == dir)
+        return path;
+    const struct node *parent = parent_of(dir), *cached_parent = path->dir ? parent_of(path->dir) : NULL;
+    if (cached_parent && (cached_parent == dir || cached_parent == parent))
+        ascend(path);
+    if (parent && path->dir == parent)
+        descend(tree, path, dir);
+    if (path->dir != dir)
+        rebuild(tree, path, dir);
+    return path;
+}
+
+void dir_path_invalidate(struct tree *tree) { tree->path->dir = NULL; }
+
+void dir_path_unlink(struct tree *tree, const struct node *dir)
+{
+    if (dir_count(node_dir(dir)))
+        dir_path_invalidate(tree);
+    else if (tree->path->dir == dir)
+        ascend(tree->path);
+}
