@@ -4,11 +4,17 @@
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/grants.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/tree/node.h"
 #include "kvcore/tree/tree.h"
 
+/* As the name of a pending entry: any entry of the directory. No real entry has this name. */
+#define ANY_NAME bytes_of("/")
+
 enum {
+    /* After so many steps a request recalls whole directories. A single mount takes two steps for each key. */
+    BULK_STEPS = 2 * REFS_MAX,
     ASK_AT_ONCE_BYTES = 1 << 20,
     PATHS_MAX = 64,  /* hard links of an inode whose paths a write checks one by one */
     ANY_SYMLINK = 0, /* as the directory of a pending entry: a symlink has changed, which may be on any path */
@@ -183,6 +189,7 @@ int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases)
     if (rc < 0)
         return rc;
     leases.max = old->max;
+    leases.leave_max = old->leave_max;
     leases.granted = old->granted;
     leases.recalled = old->recalled;
     leases.damped = old->damped;
@@ -260,6 +267,8 @@ int coherence_begin(struct coherence *coherence, struct lease_client *member)
         return rc;
     coherence->current = member && member->joined ? member : NULL;
     coherence->gathering = true;
+    coherence->request++;
+    coherence->request_steps = coherence->leases.steps;
     coherence->grants.any = false;
     return 0;
 }
@@ -317,6 +326,14 @@ static void add_pending(struct coherence *coherence, struct lease_client *member
         member->broken = true;
 }
 
+static struct dir_memo *memo_of(struct coherence *coherence, uint64_t dir)
+{
+    struct dir_memo *memo = &coherence->memos[(dir * 0x9e3779b97f4a7c15ull >> 32) % DIR_MEMOS];
+    if (memo->dir != dir || memo->request != coherence->request)
+        *memo = (struct dir_memo){.dir = dir, .request = coherence->request};
+    return memo;
+}
+
 /* Recalls a changed entry and its directory's listing, and records the entry as pending for each member that may still
  * show its old state. `linked`: the entry's new inode, or NULL. */
 static void recall_entry(struct coherence *coherence, const struct kv_change *entry, const struct kv_change *listing,
@@ -324,21 +341,33 @@ static void recall_entry(struct coherence *coherence, const struct kv_change *en
 {
     struct leases *leases = &coherence->leases;
     struct lease_client *member;
+    /* Otherwise an mset would cost its keys times the mounts that have leased their directory. */
+    bool is_bulk = coherence->gathering && !by && leases->steps - coherence->request_steps > BULK_STEPS &&
+                   !(linked && S_ISLNK(linked->mode));
     coherence->entry = *entry;
     leases_each_pending(leases, entry->id, entry->name, await_ticket_of_other);
+    if (is_bulk && memo_of(coherence, entry->id)->are_entries_recalled)
+        return;
+    leases_each_pending(leases, entry->id, ANY_NAME, await_ticket_of_other);
     coherence->is_recalling_entry = true;
-    leases_recall(leases, entry, by, now_of(coherence));
-    leases_recall_except(leases, listing, by, is_entry_hidden, now_of(coherence));
+    if (is_bulk) {
+        memo_of(coherence, entry->id)->are_entries_recalled = true;
+        leases_recall_entries(leases, entry->id);
+    } else {
+        leases_recall(leases, entry, by, now_of(coherence));
+    }
+    leases_recall_except(leases, listing, by, is_bulk ? NULL : is_entry_hidden, now_of(coherence));
     coherence->is_recalling_entry = false;
     if (coherence->unknown)
         TAILQ_FOREACH(member, &coherence->members, list)
             if (member->unknown && (!member->cover || cover_has(member->cover, entry->id)))
                 add_stale_member(coherence, member, member->lessee.ticket); /* never acknowledged: it leaves instead */
+    if (linked && S_ISLNK(linked->mode))
+        SLIST_FOREACH(member, &coherence->stale_members, stale_list)
+            add_pending(coherence, member, ANY_SYMLINK, bytes_of(""), member->stale_ticket);
     while ((member = SLIST_FIRST(&coherence->stale_members))) {
         SLIST_REMOVE_HEAD(&coherence->stale_members, stale_list);
-        add_pending(coherence, member, entry->id, entry->name, member->stale_ticket);
-        if (linked && S_ISLNK(linked->mode))
-            add_pending(coherence, member, ANY_SYMLINK, bytes_of(""), member->stale_ticket);
+        add_pending(coherence, member, entry->id, is_bulk ? ANY_NAME : entry->name, member->stale_ticket);
         member->stale_ticket = 0;
     }
     if (linked && by && leases_has_entry(leases, by, entry->id, entry->name) &&
@@ -369,23 +398,45 @@ static bool is_new_name(const struct effect *effect, const struct dentry *name)
     return effect->kind == EFFECT_LINK && name->dir->id == effect->dir && bytes_equal(dentry_name(name), effect->name);
 }
 
+/* One directory of await_paths. False: the request has passed it, and all above it, before. */
+static bool await_dir(struct coherence *coherence, const struct effect *effect, const struct node *dir,
+                      const struct lessee *by)
+{
+    struct dir_memo *memo = memo_of(coherence, dir->id);
+    bool changes_paths = effect->kind == EFFECT_RENAME;
+    if (memo->is_path_awaited && !changes_paths)
+        return false;
+    memo->is_path_awaited = !changes_paths;
+    revalidate_at_linkers(coherence, dir, by);
+    leases_each_pending(&coherence->leases, dir->id, ANY_NAME, await_ticket);
+    return true;
+}
+
 /* Waits for the pending entries on every path from the root to a changed inode. The writer's own pending entries count
  * too: its kernel may have looked up the new name and still have the old listing. */
 static void await_paths(struct coherence *coherence, const struct effect *effect, const struct node *node,
                         const struct lessee *by)
 {
     unsigned paths = 0;
-    revalidate_at_linkers(coherence, node, by);
+    /* The request waits for all earlier recalls already. */
+    if (!node_is_dir(node) && node_nlink(node) > PATHS_MAX && memo_of(coherence, node->id)->is_path_awaited)
+        return;
+    if (!node_is_dir(node))
+        revalidate_at_linkers(coherence, node, by);
+    else if (!await_dir(coherence, effect, node, by))
+        return;
     for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
         if (++paths > PATHS_MAX) {
             coherence_await_visible(coherence);
+            memo_of(coherence, node->id)->is_path_awaited = true;
             return;
         }
         if (is_new_name(effect, name)) /* recall_entry waits for that one */
             continue;
         for (const struct dentry *step = name; step && step->dir; step = node_first_dentry(step->dir)) {
-            revalidate_at_linkers(coherence, step->dir, by);
             leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ticket);
+            if (!await_dir(coherence, effect, step->dir, by))
+                break;
         }
     }
 }
@@ -432,162 +483,12 @@ void coherence_effect(struct coherence *coherence, const struct tree *tree, stru
     }
 }
 
-/* Call it for each node whose attributes or entries the answer may grant. */
-static void note_grant(struct coherence *coherence, uint64_t id)
-{
-    const struct cover *cover = coherence->current->cover;
-    struct grants *grants = &coherence->grants;
-    if (!cover)
-        return;
-    if (!grants->any) {
-        grants->uncovered.len = 0;
-        grants->incomplete = false;
-    }
-    grants->any = true;
-    if (!cover_has(cover, id) && buf_append(&grants->uncovered, &id, sizeof id) < 0)
-        grants->incomplete = true;
-}
-
-static bool grant_entry(struct coherence *coherence, const struct kv_ref *ref, bool always)
-{
-    note_grant(coherence, ref->id);
-    return leases_grant_entry(&coherence->leases, &coherence->current->lessee, ref->id, ref->name, always,
-                              now_of(coherence));
-}
-
-static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, uint64_t id, bool always)
-{
-    note_grant(coherence, id);
-    return leases_grant(&coherence->leases, &coherence->current->lessee, id, always, now_of(coherence)) &&
-           (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, false));
-}
-
-static void take_back_entry(struct coherence *coherence, struct lessee *lessee, const struct kv_ref *ref)
-{
-    struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
-    if (ref->kind == KV_REF_NAME)
-        on_tell(coherence, lessee, &entry, lessee->ticket);
-}
-
-/* Grants the entry of a renamed node, which the client's kernel keeps whatever the answer says. If there is no memory
- * for the lease, the client is told to forget the entry again. */
-static void grant_moved(struct coherence *coherence, const struct kv_ref *ref)
-{
-    if (ref->kind == KV_REF_NAME && !grant_entry(coherence, ref, true))
-        take_back_entry(coherence, &coherence->current->lessee, ref);
-}
-
-/* Grants a node's attributes. A file is always leased, since a kernel caches its bytes by these attributes. `plain` is
- * sent only to clients that ask for it, since others do not expect that field. */
-static void grant_attr(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr, bool tells_plain)
-{
-    attr->leased = grant_named(coherence, ref, attr->id, !S_ISDIR(attr->mode));
-    attr->plain &= tells_plain;
-}
-
-static void grant_touched(struct coherence *coherence, struct kv_reply *reply)
-{
-    /* Points to the store's memory, which may be changed. */
-    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
-    for (size_t i = 0; i < reply->touched_count; i++) {
-        struct kv_ref ref = kv_ref_id(touched[i].id);
-        if (touched[i].mode)
-            touched[i].leased = grant_named(coherence, &ref, touched[i].id, false);
-    }
-}
-
-static void grant_listing(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
-{
-    /* Points to the store's scratch memory, which may be changed. */
-    struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
-    for (size_t i = 0; i < reply->count; i++) {
-        struct kv_ref ref = kv_ref_name(request->node.id, entries[i].name);
-        grant_attr(coherence, &ref, &entries[i].attr, request->options & KV_OPT_LONG);
-    }
-}
-
-/* A stat with the option `traverse` makes a directory's lease a traversal lease, and a listing ends that. */
-static void update_traversal(struct coherence *coherence, const struct kv_request *request,
-                             const struct kv_reply *reply)
-{
-    const struct lessee *lessee = &coherence->current->lessee;
-    if (reply->error || request->node.kind != KV_REF_ID)
-        return;
-    if (request->op == KV_OP_READDIR || request->op == KV_OP_LS)
-        leases_set_traversal(&coherence->leases, lessee, request->node.id, false);
-    else if (request->op == KV_OP_STAT && request->options & KV_OPT_TRAVERSE && S_ISDIR(reply->attr.mode))
-        leases_set_traversal(&coherence->leases, lessee, reply->attr.id, true);
-}
-
-static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
-{
-    bool asks = request->options & KV_OPT_LEASE;
-    if (!reply->error && reply->tells_touched && reply->touched)
-        grant_touched(coherence, reply);
-    switch (request->op) {
-    case KV_OP_STAT:
-        if (reply->error == -ENOENT && request->node.kind == KV_REF_NAME)
-            reply->leased = grant_entry(coherence, &request->node, false);
-        /* fall through */
-    case KV_OP_CREATE:
-    case KV_OP_MKNOD:
-    case KV_OP_MKDIR:
-    case KV_OP_SYMLINK:
-    case KV_OP_SETATTR:
-        if (!reply->error && request->node.kind != KV_REF_KEY)
-            grant_attr(coherence, &request->node, &reply->attr, asks);
-        return;
-    case KV_OP_LINK:
-        if (!reply->error && request->target.kind == KV_REF_NAME)
-            grant_attr(coherence, &request->target, &reply->attr, asks);
-        return;
-    case KV_OP_READDIR:
-        if (!reply->error && request->options & KV_OPT_LEASE && request->node.kind == KV_REF_ID)
-            grant_listing(coherence, request, reply);
-        return;
-    case KV_OP_RENAME:
-        if (!reply->error)
-            grant_moved(coherence, &request->target);
-        if (!reply->error && request->options & KV_OPT_EXCHANGE)
-            grant_moved(coherence, &request->node);
-        return;
-    default:
-        return;
-    }
-}
-
-void coherence_hide_leases(struct kv_reply *reply)
-{
-    struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
-    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
-    reply->leased = false;
-    for (size_t i = 0; !reply->error && reply->tells_touched && touched && i < reply->touched_count; i++)
-        touched[i].leased = false;
-    if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
-        return;
-    if (reply->kind == KV_REPLY_ATTR)
-        reply->attr.leased = false;
-    else if (reply->shape != KV_ENTRY_NAME)
-        for (size_t i = 0; i < reply->count; i++)
-            entries[i].attr.leased = false;
-}
-
-void coherence_take_back_moved(struct coherence *coherence, struct lease_client *member,
-                               const struct kv_request *rename)
-{
-    take_back_entry(coherence, &member->lessee, &rename->target);
-    if (rename->options & KV_OPT_EXCHANGE)
-        take_back_entry(coherence, &member->lessee, &rename->node);
-}
-
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
     CHECK(coherence->gathering);
     coherence->gathering = false;
-    if (coherence->current && request) {
-        grant(coherence, request, reply);
-        update_traversal(coherence, request, reply);
-    }
+    if (coherence->current && request)
+        grants_add(coherence, request, reply);
     coherence->current = NULL;
     return waits_take(&coherence->waits);
 }

@@ -20,6 +20,9 @@
  * the name. Rejected: to let every write wait for all pending entries, by which one dead mount would stop all writers.
  * kvfs(8), CONSISTENCY, lists the exceptions.
  *
+ * LARGE REQUESTS. Each changed entry becomes pending for each mount that has leased its directory. When a request has
+ * spent many steps on that, it recalls all entries of each further directory at once, and makes all of them pending.
+ *
  * WHAT A MOUNT ADDS. A recall makes a kernel ask; it does not give the kernel the new attributes. The answer is from
  * after the change, but the kernel may drop that answer, and serve the program by what the inode had before. So a mount
  * lets an answer leave only where that does no harm, or when the inode has what the answer says (fsd/refresh.h). This
@@ -40,7 +43,7 @@
  * it as usual, but the reply waits only ADVISORY_TIMEOUT_MS, after which that mount may show old times and an old link
  * count. Rejected: a short lease for the mount point, which would cost an active mount a request each second.
  *
- * LEASES GRANTED by each answer (`grant` in coherence.c):
+ * LEASES GRANTED by each answer (grants.c):
  *   stat and what makes nodes, by [directory, name]     the entry and the node
  *   the same by id, setattr                             the node
  *   stat that finds nothing                             the entry
@@ -109,14 +112,26 @@ struct member_sight {
     void *owner;
 };
 
+/* What the running request has done for a directory already. A request with many keys need not repeat it for each. */
+struct dir_memo {
+    uint64_t dir, request;
+    bool is_path_awaited;
+    bool are_entries_recalled;
+};
+
+enum { DIR_MEMOS = 256 };
+
 struct coherence {
     struct leases leases;
     struct waits waits;
     struct farewells farewells; /* nodes without a name that mounts may have open */
     struct clock *clock;
     int64_t term_ms;
-    struct lease_client *current; /* the member whose request is running */
-    bool gathering;               /* a request is running */
+    struct lease_client *current;     /* the member whose request is running */
+    bool gathering;                   /* a request is running */
+    uint64_t request;                 /* its number */
+    uint64_t request_steps;           /* leases.steps at its start */
+    struct dir_memo memos[DIR_MEMOS]; /* by a hash of the id; a collision only repeats work */
     struct grants grants;
     struct member_sight sight;
     struct kv_change entry; /* the name whose change is being recalled */

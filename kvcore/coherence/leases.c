@@ -42,6 +42,11 @@ static struct lease_holder *at(const struct leases *leases, uint32_t index)
     return &leases->slabs[index / SLAB_HOLDERS][index % SLAB_HOLDERS];
 }
 
+static bool is_abandoned(const struct leases *leases, const struct lease_holder *holder)
+{
+    return leases->abandoned && leases->lessees[holder->lessee]->is_abandoned;
+}
+
 static uint64_t mix(uint64_t id)
 {
     id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
@@ -61,28 +66,40 @@ static uint64_t entry_key(const struct leases *leases, uint64_t dir, struct byte
 
 /* --- holders --- */
 
+static uint32_t *bucket_of(const struct leases *leases, uint64_t node)
+{
+    uint32_t bucket = (uint32_t)mix(node) & (leases->bucket_count - 1);
+    return &leases->buckets[bucket < leases->buckets_used ? bucket : bucket - leases->bucket_count / 2];
+}
+
 static void chain_in(struct leases *leases, uint32_t index)
 {
-    uint32_t *bucket = &leases->buckets[mix(at(leases, index)->node) & (leases->bucket_count - 1)];
+    uint32_t *bucket = bucket_of(leases, at(leases, index)->node);
     at(leases, index)->next = *bucket;
     *bucket = index;
 }
 
 static bool buckets_resize(struct leases *leases, uint32_t count)
 {
-    uint32_t *old = leases->buckets, old_count = leases->bucket_count;
-    uint32_t *buckets = calloc(count, sizeof *buckets);
+    uint32_t *buckets = realloc(leases->buckets, count * sizeof *buckets);
     if (!buckets)
         return false;
-    leases->memory_bytes += (count - (uint64_t)old_count) * sizeof *buckets;
+    leases->memory_bytes += (count - (uint64_t)leases->bucket_count) * sizeof *buckets;
     leases->buckets = buckets;
     leases->bucket_count = count;
-    for (uint32_t i = 0; i < old_count; i++)
-        for (uint32_t index = old[i], next; index; index = next) {
-            next = at(leases, index)->next;
-            chain_in(leases, index);
-        }
-    free(old);
+    return true;
+}
+
+static bool bucket_split(struct leases *leases)
+{
+    if (leases->buckets_used == leases->bucket_count && !buckets_resize(leases, leases->bucket_count * 2))
+        return false;
+    uint32_t *old = &leases->buckets[leases->buckets_used - leases->bucket_count / 2], index = *old;
+    *old = leases->buckets[leases->buckets_used++] = 0;
+    for (uint32_t next; index; index = next) {
+        next = at(leases, index)->next;
+        chain_in(leases, index);
+    }
     return true;
 }
 
@@ -103,7 +120,7 @@ static bool slab_new(struct leases *leases)
 
 static uint32_t holder_find(const struct leases *leases, const struct lessee *lessee, uint64_t node)
 {
-    uint32_t index = leases->buckets[mix(node) & (leases->bucket_count - 1)];
+    uint32_t index = *bucket_of(leases, node);
     while (index && (at(leases, index)->node != node || at(leases, index)->lessee != lessee->index))
         index = at(leases, index)->next;
     return index;
@@ -138,7 +155,7 @@ static void unlist(struct leases *leases, uint32_t index)
 
 static uint32_t holder_new(struct leases *leases, struct lessee *lessee, uint64_t node)
 {
-    if (leases->holder_count >= leases->bucket_count && !buckets_resize(leases, leases->bucket_count * 2))
+    if (leases->holder_count >= leases->buckets_used && !bucket_split(leases))
         return 0;
     uint32_t index = leases->free;
     if (index)
@@ -173,7 +190,7 @@ static void holder_free(struct leases *leases, uint32_t index)
         holder->lessee_next;
     if (holder->lessee_next)
         at(leases, holder->lessee_next)->lessee_previous = holder->lessee_previous;
-    uint32_t *link = &leases->buckets[mix(holder->node) & (leases->bucket_count - 1)];
+    uint32_t *link = bucket_of(leases, holder->node);
     while (*link != index)
         link = &at(leases, *link)->next;
     *link = holder->next;
@@ -182,6 +199,7 @@ static void holder_free(struct leases *leases, uint32_t index)
     leases->free = index;
     leases->holder_count--;
     leases->pending_entries -= holder->is_pending_entry;
+    holder->is_pending_entry = false; /* for pending_find */
 }
 
 static void counted(struct leases *leases, struct lessee *lessee, int more)
@@ -194,10 +212,14 @@ static void counted(struct leases *leases, struct lessee *lessee, int more)
 
 int leases_init(struct leases *leases, uint64_t seed, leases_tell *tell, void *user)
 {
-    *leases = (struct leases){.max = LEASES_MAX, .seed = seed, .tell = tell, .advise = tell, .user = user};
+    *leases = (struct leases){
+        .max = LEASES_MAX, .leave_max = SIZE_MAX, .seed = seed, .tell = tell, .advise = tell, .user = user};
     leases->damp = calloc(DAMP_SLOTS, sizeof *leases->damp);
-    if (leases->damp && buckets_resize(leases, BUCKETS_FIRST))
+    if (leases->damp && buckets_resize(leases, BUCKETS_FIRST)) {
+        leases->buckets_used = BUCKETS_FIRST;
+        memset(leases->buckets, 0, BUCKETS_FIRST * sizeof *leases->buckets);
         return 0;
+    }
     leases_close(leases);
     return -ENOMEM;
 }
@@ -208,6 +230,10 @@ void leases_close(struct leases *leases)
         free(at(leases, i)->names);
     for (uint32_t i = 0; i < leases->slab_count; i++)
         free(leases->slabs[i]);
+    for (struct lessee *lessee = leases->abandoned, *next; lessee; lessee = next) {
+        next = lessee->next_abandoned;
+        free(lessee);
+    }
     free(leases->slabs);
     free(leases->buckets);
     free(leases->lessees);
@@ -234,13 +260,49 @@ int leases_join(struct leases *leases, struct lessee *lessee)
     return 0;
 }
 
+static int leases_of(const struct lease_holder *holder)
+{
+    return holder->attributes + (holder->names ? (int)holder->names->count : 0);
+}
+
+/* Frees up to `max` holders of the lessee, and returns how many. */
+static size_t free_holders(struct leases *leases, struct lessee *lessee, size_t max)
+{
+    size_t freed = 0;
+    for (; lessee->first && freed < max; freed++) {
+        counted(leases, lessee, -leases_of(at(leases, lessee->first)));
+        holder_free(leases, lessee->first);
+    }
+    return freed;
+}
+
 void leases_leave(struct leases *leases, struct lessee *lessee)
 {
-    leases->count -= lessee->count;
-    lessee->count = 0;
-    while (lessee->first)
-        holder_free(leases, lessee->first);
-    leases->lessees[lessee->index] = NULL;
+    free_holders(leases, lessee, leases->leave_max);
+    struct lessee *copy = lessee->first ? malloc(sizeof *copy) : NULL;
+    if (copy) {
+        *copy = *lessee;
+        copy->acknowledged = UINT64_MAX; /* so that no change waits for it */
+        copy->is_abandoned = true;
+        copy->next_abandoned = leases->abandoned;
+        leases->abandoned = copy;
+    } else {
+        free_holders(leases, lessee, SIZE_MAX);
+    }
+    leases->lessees[lessee->index] = copy;
+    lessee->count = lessee->first = 0;
+}
+
+void leases_sweep(struct leases *leases, size_t max)
+{
+    for (struct lessee *lessee; max > 0 && (lessee = leases->abandoned);) {
+        max -= free_holders(leases, lessee, max);
+        if (lessee->first)
+            return;
+        leases->abandoned = lessee->next_abandoned;
+        leases->lessees[lessee->index] = NULL;
+        free(lessee);
+    }
 }
 
 void leases_each_node(const struct leases *leases, const struct lessee *lessee,
@@ -357,7 +419,7 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
 
 bool leases_has(const struct leases *leases, uint64_t id)
 {
-    uint32_t index = leases->buckets[mix(id) & (leases->bucket_count - 1)];
+    uint32_t index = *bucket_of(leases, id);
     while (index && (at(leases, index)->node != id || !at(leases, index)->attributes))
         index = at(leases, index)->next;
     return index;
@@ -376,12 +438,26 @@ bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, 
 
 /* --- entries that a lessee may still show in their old state --- */
 
+/* As holder_find. One change makes an entry pending for many lessees in a row, so their chain is walked only once. */
+static uint32_t pending_find(struct leases *leases, const struct lessee *lessee, uint64_t key)
+{
+    for (uint32_t index = leases->hinted_key == key ? 0 : *bucket_of(leases, key); index;
+         index = at(leases, index)->next)
+        if (at(leases, index)->node == key)
+            leases->lessees[at(leases, index)->lessee]->pending_hint = index;
+    leases->hinted_key = key;
+    const struct lease_holder *holder = lessee->pending_hint ? at(leases, lessee->pending_hint) : NULL;
+    bool is_valid = holder && holder->is_pending_entry && holder->node == key && holder->lessee == lessee->index;
+    return is_valid ? lessee->pending_hint : 0;
+}
+
 bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, uint64_t ticket)
 {
     uint64_t key = entry_key(leases, dir, name);
-    uint32_t index = holder_find(leases, lessee, key);
+    uint32_t index = pending_find(leases, lessee, key);
     if (!index && !(index = holder_new(leases, lessee, key)))
         return false;
+    lessee->pending_hint = index;
     struct lease_holder *holder = at(leases, index);
     leases->pending_entries += !holder->is_pending_entry;
     holder->is_pending_entry = true;
@@ -396,7 +472,7 @@ void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes
     if (!leases->pending_entries)
         return;
     uint64_t key = entry_key(leases, dir, name);
-    for (uint32_t index = leases->buckets[mix(key) & (leases->bucket_count - 1)]; index;) {
+    for (uint32_t index = *bucket_of(leases, key); index;) {
         const struct lease_holder *holder = at(leases, index);
         struct lessee *lessee = leases->lessees[holder->lessee];
         if (holder->node == key && holder->ticket > lessee->acknowledged)
@@ -415,9 +491,10 @@ bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t i
 
 struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except)
 {
-    for (uint32_t index = leases->buckets[mix(id) & (leases->bucket_count - 1)]; index;) {
+    for (uint32_t index = *bucket_of(leases, id); index;) {
         struct lease_holder *holder = at(leases, index);
-        if (holder->node == id && holder->is_linker && leases->lessees[holder->lessee] != except) {
+        if (holder->node == id && holder->is_linker && leases->lessees[holder->lessee] != except &&
+            !is_abandoned(leases, holder)) {
             holder->is_linker = false;
             return leases->lessees[holder->lessee];
         }
@@ -462,12 +539,21 @@ static void push_out(struct leases *leases, uint32_t index)
 {
     struct lease_holder *holder = at(leases, index);
     struct kv_change all = {.id = holder->node, .kind = KV_CHANGE_ALL};
-    int count = holder->attributes + (holder->names ? (int)holder->names->count : 0);
-    counted(leases, leases->lessees[holder->lessee], -count);
+    counted(leases, leases->lessees[holder->lessee], -leases_of(holder));
     holder->attributes = false;
     names_drop(leases, holder);
-    told(leases, holder, &all);
+    if (!is_abandoned(leases, holder))
+        told(leases, holder, &all);
     end_if_empty(leases, index);
+}
+
+void leases_recall_entries(struct leases *leases, uint64_t dir)
+{
+    for (uint32_t index = *bucket_of(leases, dir), next; index; index = next) {
+        next = at(leases, index)->next;
+        if (at(leases, index)->node == dir && at(leases, index)->names)
+            push_out(leases, index);
+    }
 }
 
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user)
@@ -522,10 +608,11 @@ void leases_recall_except(struct leases *leases, const struct kv_change *change,
 {
     uint64_t hash = kv_change_is_named(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_CHANGE_ALL);
-    for (uint32_t index = leases->buckets[mix(change->id) & (leases->bucket_count - 1)], next; index; index = next) {
+    for (uint32_t index = *bucket_of(leases, change->id), next; index; index = next) {
         struct lease_holder *holder = at(leases, index);
         next = holder->next;
-        if (holder->node != change->id || (by && holder->lessee == by->index) ||
+        leases->steps += holder->node == change->id;
+        if (holder->node != change->id || (by && holder->lessee == by->index) || is_abandoned(leases, holder) ||
             (is_spared && is_spared(leases->user, leases->lessees[holder->lessee])))
             continue;
         if (holder_recall(leases, holder, change, hash)) {

@@ -50,6 +50,9 @@ struct lessee {
     uint32_t index;                      /* this and the fields below are private */
     uint32_t first;                      /* first of its holders */
     uint32_t oldest_ended, newest_ended; /* holders that only wait for an acknowledgement */
+    uint32_t pending_hint;               /* its holder of leases.hinted_key, unless that holder has been freed */
+    bool is_abandoned;                   /* a copy that outlives its owner until leases_sweep has freed its holders */
+    struct lessee *next_abandoned;
 };
 
 /* Called for each recall: the lessee must be told of `change` under `ticket`. NULL: it was told before, and has not
@@ -61,16 +64,23 @@ struct leases {
     size_t count; /* number of leases */
     uint64_t granted, recalled, damped, pushed_out;
     uint64_t memory_bytes;
-    leases_tell *advise; /* reports the advisory recalls of traversal leases; leases_init sets it to `tell` */
-    /* The fields below are private. */
+    uint64_t steps;           /* holders visited by recalls so far */
+    size_t leave_max;         /* holders that leases_leave frees; leases_init sets it to SIZE_MAX */
+    struct lessee *abandoned; /* a list; NULL: leases_sweep has no work */
+    leases_tell *advise;      /* reports the advisory recalls of traversal leases; leases_init sets it to `tell` */
     leases_tell *tell;
+    /* The fields below are private. */
     void *user;
     uint64_t seed;
     struct lease_holder **slabs; /* all holders, by index; index 0 means none */
     uint32_t slab_count, holder_count, holder_top, free;
     uint32_t pending_entries; /* how many of the holders are pending entries */
     uint32_t *buckets;
-    uint32_t bucket_count; /* a power of two */
+    /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of holders at once
+     * would stall all clients. */
+    uint32_t bucket_count; /* allocated; a power of two */
+    uint32_t buckets_used; /* more than half of them */
+    uint64_t hinted_key;   /* the pending entry whose holders are in lessee.pending_hint */
     uint32_t oldest, newest;
     struct lessee **lessees;
     uint32_t lessee_count;
@@ -83,8 +93,11 @@ void leases_close(struct leases *leases);
 
 /* -ENOMEM. The lessee need not be cleared. */
 int leases_join(struct leases *leases, struct lessee *lessee);
-/* Ends all leases of the lessee without a recall. */
+/* Ends all leases of the lessee without a recall. Beyond leave_max they are abandoned: they have no effect, but are
+ * counted and take memory until leases_sweep frees them. */
 void leases_leave(struct leases *leases, struct lessee *lessee);
+/* Frees up to `max` abandoned holders. */
+void leases_sweep(struct leases *leases, size_t max);
 
 /* False: no lease was granted (damped, or no memory). With `always` damping does not count, and only a lack of memory
  * prevents the lease. */
@@ -123,6 +136,9 @@ void leases_recall(struct leases *leases, const struct kv_change *change, const 
 /* The same, but passes over each lessee for which `is_spared` says so; it gets the table's `user`. */
 void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lessee *by,
                           bool (*is_spared)(void *user, const struct lessee *lessee), int64_t now_ms);
+
+/* Recalls everything about a directory from the lessees that have leased entries in it. */
+void leases_recall_entries(struct leases *leases, uint64_t dir);
 
 /* Recalls everything about each node for which `is_recalled` says so. Looks at all leases. */
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user);

@@ -1,62 +1,18 @@
 #include "kvcore/server/server.h"
 
-#include "kvcore/access/door.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/rpc/listeners.h"
-#include "kvcore/server/lease_queue.h"
-#include "kvcore/server/outbox.h"
-#include "kvcore/server/parked.h"
+#include "kvcore/server/server_internal.h"
+#include "kvcore/store/cleanup.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 enum {
-    HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
-    SESSION_LOOK_MS = 1000,  /* period of looking for lost sessions if no leases are granted */
-};
-
-/* One connection. */
-struct peer {
-    struct conn conn;
-    struct visitor visitor;
-    struct session *session; /* `own`, or a lasting session; NULL: the store has forgotten the connection */
-    struct session own;
-    struct outbox outbox;
-    struct lease_waiter waiter;
-    struct wait *waits; /* this connection's answers that wait for recalls */
-    struct server *server;
-    struct peer *next, *previous;
-};
-
-struct server {
-    uv_loop_t *loop;
-    struct store *store;
-    struct server_options options;
-    struct conn_hub hub;
-    struct outboxes outboxes;
-    struct service *service; /* NULL: none; borrowed */
-    struct lease_queue lease_queue;
-    struct parked parked;
-    uint64_t placed;        /* placement.changes when the parked requests last ran */
-    struct store_sink sink; /* notices that they may go on */
-    struct listeners listeners;
-    struct door *door;
-    struct peer *peers;
-    uint32_t peer_count;
-    uint64_t accepted;
-    struct store_info_source info;
-    struct kv_reply reply; /* scratch: each reply is encoded at once */
-    uint32_t open_handles; /* number of peers and timers that have not closed yet */
-    bool closing;
-    uv_timer_t session_timer; /* looks for lost sessions; runs while any could be lost, or a mount queried */
-    uv_idle_t late_answers;   /* sends deferred answers and recalls; runs while any are ready */
-    uv_timer_t ask_timer;     /* runs while there are nodes without a name to ask the mounts about */
-    void (*on_closed)(void *user);
-    void *user;
+    SESSION_LOOK_MS = 1000, /* period of looking for lost sessions if no leases are granted */
 };
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
@@ -79,39 +35,36 @@ static void before_flush(struct conn_hub *hub)
 
 static void session_timer_start(struct server *server);
 
-static void send_coherence(struct server *server);
 static void resume_requests(struct server *server);
+static bool retry_yielded(struct server *server);
 
-/* Sends the deferred answers that are ready, and recalls of nodes that have expired. It runs from the loop, since an
- * answer becomes ready in the middle of another request. */
+/* Runs a slice of each kind of postponed work, and sends the recalls of nodes that have expired. It runs from the loop,
+ * since such work arises in the middle of another request. */
 static void on_late_answers(uv_idle_t *idle)
 {
     struct server *server = idle->data;
-    struct deferred *deferred;
     uv_idle_stop(idle);
+    time_slices_resume(&server->slices);
     resume_requests(server);
-    store_end_postponed(server->store);
-    while ((deferred = deferred_queue_next(&server->store->deferred))) {
-        deferred_answer(deferred, &server->reply);
-        deferred->on_answer(deferred, &server->reply);
-        deferred_free(deferred);
-    }
-    send_coherence(server);
+    bool has_more = !server->hub.resting && cleanup_step(server->store);
+    has_more |= retry_yielded(server);
+    has_more |= replies_send_deferred(server, false);
+    has_more |= replies_send_deferred(server, true);
+    replies_send_recalls(server);
+    if (has_more)
+        uv_idle_start(idle, on_late_answers);
 }
 
-static void on_deferred_ready(struct deferred_queue *queue)
+static void schedule_late_work(void *user)
 {
-    struct server *server = queue->owner;
+    struct server *server = user;
     if (!server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
 }
 
-static void on_news(struct coherence *coherence)
-{
-    struct server *server = coherence->owner;
-    if (!server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
-}
+static void on_deferred_ready(struct deferred_queue *queue) { schedule_late_work(queue->owner); }
+
+static void on_news(struct coherence *coherence) { schedule_late_work(coherence->owner); }
 
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
@@ -185,6 +138,8 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     }
     store_add_info_source(store, &server->info);
     parked_init(&server->parked);
+    time_slices_init(&server->slices);
+    cleanup_set_callback(store, schedule_late_work, server);
     lease_queue_init(&server->lease_queue, &server->hub);
     server->sink.on_effect = on_effect;
     store_add_sink(store, &server->sink);
@@ -203,6 +158,8 @@ static void finish_if_closed(struct server *server)
     store_remove_info_source(server->store, &server->info);
     store_remove_sink(server->store, &server->sink);
     parked_close(&server->parked);
+    time_slices_close(&server->slices);
+    cleanup_set_callback(server->store, NULL, NULL);
     lease_queue_close(&server->lease_queue);
     store_use_users(server->store, NULL);
     server->store->may_log = NULL;
@@ -273,69 +230,6 @@ void server_lease_back(struct server *server)
         outbox_resume(&peer->outbox);
     if (!server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
-}
-
-/* Sends an answer when the disk allows it. `repeated`: the whole encoded answer, if the request is a repetition. */
-static void answer(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                   const struct store_wait *wait)
-{
-    int rc =
-        repeated.len ? outbox_take(&peer->outbox, id, repeated, wait) : outbox_answer(&peer->outbox, id, reply, wait);
-    if (rc < 0)
-        conn_close(&peer->conn, rc);
-}
-
-/* Holds an answer back, first until no cache has the old state, then until the change is safe on disk. */
-static void answer_when_recalled(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                                 struct wait *wait, const struct store_wait *safe)
-{
-    wait->id = id;
-    wait->safe = *safe;
-    wait_own(wait, peer, &peer->waits);
-    int rc =
-        repeated.len ? buf_append(&wait->answer, repeated.data, repeated.len) : outbox_encode(&wait->answer, id, reply);
-    if (rc < 0)
-        conn_close(&peer->conn, rc);
-    wait->owed_bytes = peer->session->member.joined ? 0 : wait->answer.len + HELD_ANSWER_BYTES;
-    peer->conn.parked_bytes += wait->owed_bytes;
-}
-
-static void answer_recalled(const struct wait *wait)
-{
-    struct peer *peer = wait->owner;
-    peer->conn.apart = false;
-    peer->conn.parked_bytes -= wait->owed_bytes;
-    int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->answer), &wait->safe);
-    if (rc < 0)
-        conn_close(&peer->conn, rc);
-    else
-        conn_flush_soon(&peer->conn);
-}
-
-/* Sends the answer to a deferred request. */
-static void answer_late(struct deferred *deferred, struct kv_reply *reply)
-{
-    struct peer *peer = deferred->owner;
-    struct coherence *coherence = peer->server->store->coherence;
-    struct wait *wait = deferred->news && coherence ? coherence_outstanding(coherence) : NULL;
-    struct store_wait safe = store_wait_least(peer->server->store, deferred->safe);
-    peer->conn.apart = false;
-    if (wait)
-        answer_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);
-    else
-        answer(peer, deferred->id, reply, (struct bytes){0}, &safe);
-    conn_flush_soon(&peer->conn);
-}
-
-/* Prepares a deferred answer. The request's own recalls need not be waited for: they come from expired nodes that it
- * met, not from a change of its own. */
-static void answer_deferred(struct peer *peer, const struct message *message, struct deferred *deferred)
-{
-    deferred->on_answer = answer_late;
-    deferred->owner = peer;
-    deferred->id = message->id;
-    if (message->type != MESSAGE_REQUEST)
-        deferred_drop(deferred);
 }
 
 void server_rest(struct server *server, bool rests)
@@ -436,7 +330,7 @@ static void cancel_parked(struct peer *peer, uint32_t id)
         !lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
         return;
     kv_reply_fail(&reply, -EINTR, "taken back before it was done");
-    answer(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
+    replies_send(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
 }
 
 /* A shard without slots has left its cluster, and is an empty store of its own. Its clients must not take it for the
@@ -448,7 +342,8 @@ static void close_others(struct peer *peer)
             conn_close(&other->conn, 0);
 }
 
-static void execute(struct peer *peer, const struct message *message)
+/* True: the request has yielded, which it does only with `may_yield`. */
+static bool execute(struct peer *peer, const struct message *message, bool may_yield)
 {
     struct server *server = peer->server;
     const struct placement *placement = &server->store->state.placement;
@@ -459,6 +354,7 @@ static void execute(struct peer *peer, const struct message *message)
         kv_reply_fail(&server->reply, message->error, "%s", message->text);
     } else {
         peer->session->message = number_of(message);
+        peer->session->may_yield = may_yield;
         outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
         follow(peer, &outcome);
         /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
@@ -474,15 +370,16 @@ static void execute(struct peer *peer, const struct message *message)
             cancel_parked(peer, (uint32_t)message->request.ticket);
     }
     if (outcome.deferred)
-        answer_deferred(peer, message, outcome.deferred);
+        replies_defer(peer, message, outcome.deferred);
     else if (outcome.parks)
         park(peer, message);
-    else if (message->type != MESSAGE_REQUEST)
-        return;
+    else if (outcome.yields || message->type != MESSAGE_REQUEST)
+        return outcome.yields;
     else if (outcome.recalls)
-        answer_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
+        replies_send_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
     else
-        answer(peer, message->id, &server->reply, outcome.repeated, &outcome.safe);
+        replies_send(peer, message->id, &server->reply, outcome.repeated, &outcome.safe);
+    return false;
 }
 
 static void run_parked(void *owner, const struct message *message)
@@ -492,7 +389,7 @@ static void run_parked(void *owner, const struct message *message)
     if (peer->conn.closing)                          /* its session may have gone on over another connection */
         return;
     if (message)
-        execute(peer, message);
+        execute(peer, message, false);
     else
         conn_close(&peer->conn, -ENOMEM);
     conn_flush_soon(&peer->conn);
@@ -520,7 +417,7 @@ static void unpark(struct server *server)
 }
 
 /* `is_behind`: earlier requests of this connection are still in the lease queue. */
-static void execute_or_queue(struct peer *peer, const struct message *message, bool is_behind)
+static void execute_or_queue(struct peer *peer, const struct message *message, bool is_behind, bool may_yield)
 {
     struct server *server = peer->server;
     bool waits = (is_behind || !has_lease(server)) && !message->error &&
@@ -528,8 +425,8 @@ static void execute_or_queue(struct peer *peer, const struct message *message, b
                   (is_behind && message->request.op == KV_OP_BYE));
     if (waits)
         lease_queue_add(&server->lease_queue, &peer->waiter, message);
-    else
-        execute(peer, message);
+    else if (execute(peer, message, may_yield))
+        time_slice_yield(&server->slices, &peer->slice, message);
 }
 
 static void run_queued(void *owner, const struct message *message)
@@ -541,7 +438,7 @@ static void run_queued(void *owner, const struct message *message)
     if (!message)
         conn_close(&peer->conn, -ENOMEM);
     else if (!peer->conn.closing)
-        execute_or_queue(peer, message, false);
+        execute_or_queue(peer, message, false, false);
     conn_flush_soon(&peer->conn);
 }
 
@@ -553,6 +450,29 @@ static void resume_requests(struct server *server)
         lease_queue_run(&server->lease_queue, run_queued);
 }
 
+/* Returns the time. */
+static int64_t note_activity(struct peer *peer)
+{
+    struct store *store = peer->server->store;
+    if (peer->session->member.joined)
+        coherence_heard(store->coherence, &peer->session->member);
+    return peer->session->heard_ms = clock_mono_ms(store->options.clock);
+}
+
+static bool execute_again(struct conn *conn, const struct message *message)
+{
+    note_activity(conn->owner);
+    conn_flush_soon(conn);
+    return execute(conn->owner, message, true);
+}
+
+/* True: more requests can continue at once. */
+static bool retry_yielded(struct server *server)
+{
+    return !TAILQ_EMPTY(&server->slices.yielded) && !server->hub.resting && has_lease_now(server) &&
+           time_slices_retry(&server->slices, execute_again);
+}
+
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
@@ -561,9 +481,7 @@ static void on_message(struct conn *conn, const struct message *message)
         conn_close(conn, -EPROTO);
         return;
     }
-    peer->session->heard_ms = clock_mono_ms(server->store->options.clock);
-    if (peer->session->member.joined)
-        coherence_heard(server->store->coherence, &peer->session->member);
+    int64_t now_ms = note_activity(peer);
     if (!door_passes(&peer->visitor, message))
         return;
     if (is_for_service(peer, message)) {
@@ -572,65 +490,17 @@ static void on_message(struct conn *conn, const struct message *message)
     }
     resume_requests(server);
     if (!conn->closing)
-        execute_or_queue(peer, message, peer->waiter.count);
+        execute_or_queue(peer, message, peer->waiter.count, !peer->waiter.count && !conn->held);
+    if (time_slice_check(&server->slices, &peer->slice, now_ms))
+        schedule_late_work(server);
 }
 
-/* --- recalls --- */
-
-/* NULL: the session has no connection. */
-static struct peer *peer_of_member(struct lease_client *member)
-{
-    return ((struct session *)((char *)member - offsetof(struct session, member)))->connection;
-}
-
-static void append(struct peer *peer, const struct buf *bytes)
-{
-    int rc = buf_append(&peer->conn.out, bytes->data, bytes->len);
-    if (rc < 0)
-        conn_close(&peer->conn, rc);
-    else
-        conn_flush_soon(&peer->conn);
-}
-
-static void on_ask_timer(uv_timer_t *timer);
-
-/* Sends pending recalls, and the answers whose recalls are done. Also releases nodes without a name that no mount uses,
- * and schedules the question about others. */
-static void send_coherence(struct server *server)
-{
-    struct coherence *coherence = server->store->coherence;
-    struct lease_client *member;
-    struct wait *wait;
-    struct buf messages;
-    if (!coherence)
-        return;
-    store_part(server->store);
-    if (farewells_waiting(&coherence->farewells) && !server->closing &&
-        !uv_is_active((uv_handle_t *)&server->ask_timer))
-        uv_timer_start(&server->ask_timer, on_ask_timer, FAREWELL_GATHER_MS, 0);
-    while ((member = coherence_next_to_tell(coherence, &messages))) {
-        if (peer_of_member(member))
-            append(peer_of_member(member), &messages);
-        buf_close(&messages);
-    }
-    while ((wait = waits_next_ready(&coherence->waits))) {
-        if (wait->owner)
-            answer_recalled(wait);
-        wait_free(wait);
-    }
-}
-
-static void on_ask_timer(uv_timer_t *timer)
-{
-    struct server *server = timer->data;
-    coherence_ask(server->store->coherence);
-    send_coherence(server);
-}
+/* --- batches and sessions --- */
 
 static void on_batch_end(struct conn *conn)
 {
     struct server *server = ((struct peer *)conn->owner)->server;
-    send_coherence(server);
+    replies_send_recalls(server);
     server->outboxes.asked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
 }
 
@@ -645,7 +515,7 @@ static void on_session_timer(uv_timer_t *timer)
             conn_close(&((struct peer *)session->connection)->conn, -ETIMEDOUT);
     store_review_covers(server->store);
     open_inodes_refresh(server->store);
-    send_coherence(server);
+    replies_send_recalls(server);
     if (!server->store->coherence && !server->store->keeper && !sessions_any_away(&server->store->state.sessions))
         uv_timer_stop(timer);
 }
@@ -677,6 +547,7 @@ static void peer_leave(struct peer *peer)
 {
     outbox_close(&peer->outbox);
     lease_queue_drop(&peer->server->lease_queue, &peer->waiter);
+    time_slice_drop(&peer->server->slices, &peer->slice);
     parked_drop(&peer->server->parked, peer);
     count_parked(peer->server);
     store_session_leave(peer->server->store, peer->session);
@@ -687,7 +558,7 @@ static void peer_leave(struct peer *peer)
 /* Some peers have left. */
 static void after_leaving(struct server *server)
 {
-    send_coherence(server);
+    replies_send_recalls(server);
     if (sessions_any_away(&server->store->state.sessions))
         session_timer_start(server);
 }
@@ -740,7 +611,7 @@ static struct peer *peer_new(struct server *server, bool unix_socket)
         return NULL;
     }
     peer->server = server;
-    peer->waiter.conn = &peer->conn;
+    peer->waiter.conn = peer->slice.conn = &peer->conn;
     outbox_init(&peer->outbox, &server->outboxes, &peer->conn);
     store_session_begin(server->store, &peer->own);
     peer->session = &peer->own;

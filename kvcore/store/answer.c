@@ -35,7 +35,8 @@ static uint32_t nlink_of(const struct exec *exec, const struct node *node)
 {
     if (node_nlink(node) == 0 || node_has_expired(node, exec->timeline_ns))
         return 0; /* a detached directory may still have subdirectories */
-    uint32_t hidden = node_is_dir(node) ? expiry_due_subdirs(exec->tree, node, exec->timeline_ns) : 0;
+    uint32_t hidden =
+        node_is_dir(node) ? expiry_due_subdirs(exec->tree, node, exec->timeline_ns, &exec->store->nlink_steps) : 0;
     return node_nlink(node) - hidden;
 }
 

@@ -7,7 +7,8 @@
 void deferred_queue_init(struct deferred_queue *queue)
 {
     *queue = (struct deferred_queue){0};
-    TAILQ_INIT(&queue->ready);
+    TAILQ_INIT(&queue->ready[false]);
+    TAILQ_INIT(&queue->ready[true]);
 }
 
 int deferred_begin(struct deferred_queue *queue, struct deferred_list *list, struct deferred *deferred,
@@ -25,9 +26,9 @@ void deferred_ready(struct deferred *deferred)
 {
     struct deferred_queue *queue = deferred->queue;
     CHECK(!deferred->ready);
-    bool first = TAILQ_EMPTY(&queue->ready);
+    bool first = TAILQ_EMPTY(&queue->ready[deferred->is_bulk]);
     deferred->ready = true;
-    TAILQ_INSERT_TAIL(&queue->ready, deferred, in_ready);
+    TAILQ_INSERT_TAIL(&queue->ready[deferred->is_bulk], deferred, in_ready);
     if (first && queue->on_ready)
         queue->on_ready(queue);
 }
@@ -42,10 +43,15 @@ static void leave_session(struct deferred *deferred)
 
 struct deferred *deferred_queue_next(struct deferred_queue *queue)
 {
-    struct deferred *deferred = TAILQ_FIRST(&queue->ready);
+    return deferred_queue_next_of(queue, TAILQ_EMPTY(&queue->ready[false]));
+}
+
+struct deferred *deferred_queue_next_of(struct deferred_queue *queue, bool is_bulk)
+{
+    struct deferred *deferred = TAILQ_FIRST(&queue->ready[is_bulk]);
     if (!deferred)
         return NULL;
-    TAILQ_REMOVE(&queue->ready, deferred, in_ready);
+    TAILQ_REMOVE(&queue->ready[deferred->is_bulk], deferred, in_ready);
     leave_session(deferred);
     return deferred;
 }
@@ -82,7 +88,7 @@ void deferred_list_cancel(struct deferred_list *list, uint32_t id)
 void deferred_drop(struct deferred *deferred)
 {
     if (deferred->ready)
-        TAILQ_REMOVE(&deferred->queue->ready, deferred, in_ready);
+        TAILQ_REMOVE(&deferred->queue->ready[deferred->is_bulk], deferred, in_ready);
     else
         deferred->kind->leave(deferred);
     leave_session(deferred);

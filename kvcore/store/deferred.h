@@ -36,6 +36,7 @@ struct deferred {
     struct deferred_queue *queue;
     struct deferred_list *list; /* the session's list */
     bool ready;
+    bool is_bulk; /* to be set before deferred_ready: the reply takes long to build, so others may overtake it */
     bool cancelled;
     LIST_ENTRY(deferred) of_session;
     TAILQ_ENTRY(deferred) in_ready;
@@ -55,8 +56,8 @@ struct deferred_list {
 
 /* The answers of a whole store that are ready, in the order in which they became ready. */
 struct deferred_queue {
-    TAILQ_HEAD(, deferred) ready;
-    void (*on_ready)(struct deferred_queue *queue); /* called when the queue is no longer empty; may be NULL */
+    TAILQ_HEAD(, deferred) ready[2];                /* by is_bulk */
+    void (*on_ready)(struct deferred_queue *queue); /* called when a list is no longer empty; may be NULL */
     void *owner;
 };
 
@@ -71,6 +72,8 @@ void deferred_ready(struct deferred *deferred);
 
 /* Removes the next answer from the queue. The caller sends it and calls deferred_free. */
 struct deferred *deferred_queue_next(struct deferred_queue *queue);
+/* The same among the bulk replies, or among the others. */
+struct deferred *deferred_queue_next_of(struct deferred_queue *queue, bool is_bulk);
 /* Fills the reply. */
 void deferred_answer(struct deferred *deferred, struct kv_reply *reply);
 void deferred_free(struct deferred *deferred);

@@ -17,6 +17,7 @@ enum {
     /* After this many steps of the hand a request is admitted up to 1/SMALL_SHARE over the limit, and later requests
      * continue the search. So crossing a million hot or protected files stalls no request. */
     REQUEST_STEPS = 4096,
+    FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
     GRACE_SHARE = 4,   /* while locks are unknown, the store grows by this part before it evicts */
     BATCH_SHARE = 512, /* this part of the limit is freed beyond the need, so that not every small write runs twice */
@@ -32,6 +33,7 @@ struct chooser {
     struct evict_owner owner; /* first */
     struct store *store;
     const struct room_need *need; /* NULL: the hand only surveys */
+    uint64_t reserved_bytes;      /* for another request; they count as used */
     uint64_t subject_bytes;       /* of the request's own inodes, unless they count as protected */
     uint64_t growing_id;          /* the file or unit that the request extends; 0: none */
     uint64_t displaced_bytes;     /* evicted for it so far */
@@ -289,6 +291,8 @@ static bool is_too_large(struct chooser *chooser)
 
 /* --- making room --- */
 
+static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
 /* Frees inodes that no request can reach any more. False: there are none. */
 static bool free_unreachable(struct store *store)
 {
@@ -297,14 +301,21 @@ static bool free_unreachable(struct store *store)
     return store->state.placement.map && !store->cluster.is_swept && store_sweep(store, REMOVED_AT_ONCE);
 }
 
+static uint64_t used_with_need(const struct chooser *chooser)
+{
+    return store_used(chooser->store) + chooser->reserved_bytes + chooser->need->bytes;
+}
+
 /* Removes victims until the need fits below `goal`, or the steps are used up. */
 static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
 {
     struct store *store = chooser->store;
     int rc = 0;
-    while (rc == 0 && steps > 0 && store_used(store) + chooser->need->bytes > goal) {
-        if (store_reap(store, REMOVED_AT_ONCE))
+    while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
+        if (store_reap(store, REMOVED_AT_ONCE)) {
+            steps -= chooser->need->slice_steps ? lower(steps, REMOVED_AT_ONCE) : 0;
             continue;
+        }
         if (is_too_large(chooser))
             return -EFBIG;
         struct node *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
@@ -316,20 +327,37 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     return rc;
 }
 
+/* Evicts until the need fits below `goal`, or for one slice. Only a search that is not interrupted can find that there
+ * is no victim at all, so after several passes without one the slice lasts until the next victim. */
+static int evict_or_yield(struct chooser *chooser, uint64_t goal)
+{
+    struct store *store = chooser->store;
+    struct eviction *eviction = &store->eviction;
+    uint64_t steps = chooser->need->slice_steps, index = store->state.index;
+    if (!steps || used_with_need(chooser) <= goal)
+        return evict_until(chooser, goal, UINT64_MAX);
+    bool is_fruitless = eviction->fruitless_steps > FRUITLESS_PASSES * store->state.tree->node_count;
+    int rc = is_fruitless ? evict_until(chooser, used_with_need(chooser) - 1, UINT64_MAX)
+                          : evict_until(chooser, goal, steps);
+    bool yields = rc == 0 && used_with_need(chooser) > goal;
+    eviction->fruitless_steps = yields && store->state.index == index ? eviction->fruitless_steps + steps : 0;
+    return yields ? -EINPROGRESS : rc;
+}
+
 /* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. */
 static int evict_for(struct chooser *chooser, uint64_t used_before)
 {
     const struct store *store = chooser->store;
     uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
     int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
-    if (store_used(store) + chooser->need->bytes <= limit)
+    if (used_with_need(chooser) <= limit)
         return 0;
     /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
     uint64_t ceiling = limit + (store->evict.last.candidates ? limit / SMALL_SHARE : 0);
-    return rc < 0 ? rc : evict_until(chooser, used_before > ceiling ? used_before : ceiling, UINT64_MAX);
+    return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 
-int eviction_make_room(struct store *store, const struct room_need *need)
+static int make_room(struct store *store, const struct room_need *need)
 {
     struct eviction *eviction = &store->eviction;
     struct chooser chooser = chooser_of(store, need);
@@ -338,11 +366,13 @@ int eviction_make_room(struct store *store, const struct room_need *need)
     if (need->bytes > limit)
         return evicts ? -EFBIG : -ENOSPC;
     end_draining_periods(store);
-    uint64_t before = store_used(store);
-    while (store_used(store) + need->bytes > limit && free_unreachable(store))
-        continue;
+    chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
+    uint64_t before = store_used(store) + chooser.reserved_bytes;
+    for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVED_AT_ONCE)
+        if (need->slice_steps && freed > need->slice_steps)
+            return -EINPROGRESS;
     uint64_t used = store_used(store);
-    if (used + need->bytes <= limit)
+    if (used_with_need(&chooser) <= limit)
         return 0;
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
@@ -360,6 +390,19 @@ int eviction_make_room(struct store *store, const struct room_need *need)
     if (chooser.growing_id)
         record_displaced(&chooser, used > store_used(store) ? used - store_used(store) : 0);
     return rc;
+}
+
+int eviction_make_room(struct store *store, const struct room_need *need)
+{
+    struct eviction *eviction = &store->eviction;
+    int rc = make_room(store, need);
+    uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
+    if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
+        eviction->reserved_for = need->session;
+        eviction->reserved_bytes = free_bytes;
+    }
+    /* A reservation makes a write evict or yield, but never fail. */
+    return rc < 0 && rc != -EINPROGRESS && eviction->reserved_bytes && need->bytes <= free_bytes ? 0 : rc;
 }
 
 void eviction_prepare(struct store *store)

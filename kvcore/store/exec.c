@@ -4,6 +4,9 @@
 #include "kvcore/store/export.h"
 #include "kvcore/store/logins.h"
 
+/* While more directories than this have expired and are not removed yet, a link count may still include some. */
+enum { NLINK_STEPS = 16384 };
+
 enum { EFFECT_BASE_BYTES = 64 }; /* about what an effect takes in a record, beside its name and value */
 
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
@@ -21,6 +24,7 @@ void exec_stamp(struct exec *exec)
     struct store *store = exec->store;
     int64_t real_ns = clock_real_ns(store->options.clock), mono_ms = clock_mono_ms(store->options.clock);
     timeline_look(&store->timeline, mono_ms, real_ns);
+    store->nlink_steps = NLINK_STEPS;
     exec->now_ns = timeline_stamp(store->state.last_time_ns, real_ns);
     exec->timeline_ns = timeline_now_ns(&store->timeline, mono_ms);
 }

@@ -48,7 +48,7 @@ struct exec {
 };
 
 /* A handler fills exec->reply and returns 0, or returns a negative error. It may first set a text for the error by
- * kv_reply_fail. */
+ * kv_reply_fail. With session->may_yield it may return -EINPROGRESS, for store_outcome.yields. */
 typedef int exec_handler(struct exec *exec);
 
 #define X(symbol, name, args, options, flags, reply) exec_handler exec_##symbol;
@@ -190,7 +190,9 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind);
 int exec_drop(struct exec *exec, struct node *node, enum effect_flag why);
 /* Removes one name by an UNLINK, RMDIR or DETACH with these flags. */
 int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags);
-/* Removes an expired node with all its names, and a directory with everything below it. */
+/* Removes an expired node with all its names, and a directory with everything below it. Of a file with more than
+ * EXPIRED_NAMES_MAX names it removes so many, and the timer of expiry removes the rest. */
+enum { EXPIRED_NAMES_MAX = 4096 };
 int exec_expire(struct exec *exec, struct node *node);
 /* Has everything in this directory expired? 0, or -ENOTEMPTY: no, or there is too much in it to tell in short time.
  * Then the caller can try again when the timer of expiry has removed some. */
@@ -236,6 +238,8 @@ void exec_reserve_answered(struct exec *exec, struct lasting *lasting);
 void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id);
 /* Releases what is still reserved for sessions that have been connected for a term. */
 void store_end_reservations(struct store *store, int64_t now_ms);
+/* Releases up to `max` nodes of a session's `held`, and removes them from it. Returns how many. */
+size_t exec_release_held(struct exec *exec, struct radix *held, size_t max);
 /* Releases all nodes that the session keeps. */
 void exec_release_session(struct exec *exec, struct session *session);
 /* May the request's session know of this node? */

@@ -23,13 +23,14 @@ int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_k
     return exec_remove(exec, &effect);
 }
 
-int exec_drop(struct exec *exec, struct node *node, enum effect_flag why)
+/* As exec_drop, for so many names. */
+static int drop_names(struct exec *exec, struct node *node, enum effect_flag why, uint32_t names)
 {
     struct session *session = exec->session;
     uint64_t id = node->id;
     int rc = 0;
     exec->session = NULL; /* the node goes for lack of time or memory, not because of the session that met it */
-    for (uint32_t names = node_is_dir(node) ? 1 : node_nlink(node); rc == 0 && names > 0; names--) {
+    for (; rc == 0 && names > 0; names--) {
         const struct dentry *name = node_first_dentry(node);
         struct node *dir = name->dir;
         rc = node_is_dir(node) ? exec_detach(exec, node, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
@@ -40,10 +41,18 @@ int exec_drop(struct exec *exec, struct node *node, enum effect_flag why)
     return rc;
 }
 
+static uint32_t names_of(const struct node *node) { return node_is_dir(node) ? 1 : node_nlink(node); }
+
+int exec_drop(struct exec *exec, struct node *node, enum effect_flag why)
+{
+    return drop_names(exec, node, why, names_of(node));
+}
+
 int exec_expire(struct exec *exec, struct node *node)
 {
-    int rc = exec_drop(exec, node, EFFECT_EXPIRED);
-    exec->store->expired += rc == 0;
+    uint32_t names = names_of(node);
+    int rc = drop_names(exec, node, EFFECT_EXPIRED, names < EXPIRED_NAMES_MAX ? names : EXPIRED_NAMES_MAX);
+    exec->store->expired += rc == 0 && names <= EXPIRED_NAMES_MAX;
     return rc;
 }
 
@@ -98,9 +107,10 @@ size_t store_expire(struct store *store, size_t max)
     while (removed < max && (id = expiry_due_among(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
         struct node *node = tree_find(store->state.tree, id);
         CHECK(node);
+        bool ends_slice = names_of(node) > EXPIRED_NAMES_MAX;
         if ((exec_outlives_ttl(&exec, node) ? exec_prolong_ttl(&exec, node) : exec_expire(&exec, node)) < 0)
             break;
-        removed++;
+        removed = ends_slice ? max : removed + 1;
     }
     exec_end(&exec);
     return removed;

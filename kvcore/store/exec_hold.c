@@ -299,16 +299,20 @@ int exec_RELEASE(struct exec *exec)
 
 /* --- ends --- */
 
-void exec_release_session(struct exec *exec, struct session *session)
+size_t exec_release_held(struct exec *exec, struct radix *held, size_t max)
 {
     struct store *store = exec->store;
-    uint64_t id;
-    void *times;
-    bool may = session->held.count && store_may_shrink(store, session->held.count * RELEASE_RECORD_BYTES);
-    for (uint64_t from = 0; (times = radix_next(&session->held, from, &id)); from = id + 1)
-        for (uintptr_t left = (uintptr_t)times; left > 0; left--)
+    size_t count = held->count < max ? held->count : max;
+    bool may = count && store_may_shrink(store, count * RELEASE_RECORD_BYTES);
+    for (uint64_t i = 0, id = 0; i < count && radix_next(held, id, &id); i++)
+        for (uintptr_t left = (uintptr_t)radix_remove(held, &exec->tree->mem, id); left > 0; left--)
             if (count_down(exec, &store->keepers, id) && may)
                 exec_release(exec, id);
-    radix_close(&session->held, &store->state.tree->mem);
+    return count;
+}
+
+void exec_release_session(struct exec *exec, struct session *session)
+{
+    exec_release_held(exec, &session->held, SIZE_MAX);
     release_reserved(exec, session);
 }

@@ -1,5 +1,6 @@
 /* Handlers of the operations on locks. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/cleanup.h"
 #include "kvcore/store/companions.h"
 #include "kvcore/store/fencing.h"
 #include "kvcore/store/logins.h"
@@ -328,7 +329,9 @@ int exec_UNLOCK(struct exec *exec)
     int rc = read_claim(exec, &claim);
     if (rc == 0)
         rc = lock_node(exec, &id);
-    return rc < 0 ? rc : refuse(exec, locks_give(&exec->store->locks, id, &claim));
+    if (rc == 0)
+        rc = locks_give_part(&exec->store->locks, id, &claim, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+    return rc > 0 ? -EINPROGRESS : refuse(exec, rc);
 }
 
 /* --- listing locks --- */
@@ -362,8 +365,8 @@ int exec_GETLOCK(struct exec *exec)
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     const struct lock_claim *lock = locks_test(&exec->store->locks, id, &claim);
     if (lock) {
-        bool tells_holder =
-            holder_of(lock)->user == exec->session->user || is_admin_of(exec, tree_find(exec->tree, id));
+        bool tells_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
+                                             is_admin_of(exec, tree_find(exec->tree, id)));
         add_lock(&fields, lock, tells_holder ? holder_of(lock) : NULL);
     }
     return fields_finish(&fields, exec->reply);
@@ -381,11 +384,11 @@ static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, boo
     const struct user *restricted = list->exec->user;
     struct way way;
     const struct node *node = tree_find(list->exec->tree, id);
-    int len = node ? tree_key_of(node, way.key) : -ENOENT;
     if (!list->left)
         return false;
     if (!is_admin_of(list->exec, node))
         return true;
+    int len = node ? tree_key_of(node, way.key) : -ENOENT;
     if (restricted && len >= 0) /* the first name may be a hidden one */
         len = reach_find_key(restricted, node, RIGHT_ADMIN, &way) ? (int)way.len : 0;
     list->left--;

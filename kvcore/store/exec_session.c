@@ -4,6 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/host.h"
 #include "kvcore/base/version.h"
+#include "kvcore/store/cleanup.h"
 #include "kvcore/store/fencing.h"
 
 #include <sys/random.h>
@@ -38,10 +39,11 @@ void store_log_session(struct store *store, const struct lasting *lasting)
     exec_end(&exec);
 }
 
-/* Without the primary's lease, keeps the unlinked inodes of a session that ends, since releasing them is a record. */
+/* Without the primary's lease, keeps the unlinked inodes of a session that ends, since releasing them is a record.
+ * Also if they are too many to release at once. */
 static void postpone_release(struct store *store, struct session *session)
 {
-    if (session->held.count && !store_may_log(store) &&
+    if (session->held.count && (session->held.count > cleanup_limit(store) || !store_may_log(store)) &&
         buf_append(&store->ended_holds, &session->held, sizeof session->held) == 0)
         session->held = (struct radix){0};
 }
@@ -64,13 +66,20 @@ void store_drop_ended_holds(struct store *store)
         radix_close(&held, &store->state.tree->mem);
 }
 
+static void drop_deferred(struct store *store, struct session *session)
+{
+    locks_withdraw_all(&store->locks, &session->locker);
+    deferred_list_drop(&session->deferred);
+}
+
 /* Takes everything that the session holds. */
 static void let_go(struct store *store, struct session *session, enum session_event event)
 {
     bool had_locks = session->locker.count || (session->lasting && session->lasting->expected);
-    deferred_list_drop(&session->deferred);
+    drop_deferred(store, session);
+    eviction_end_reservation(&store->eviction, session->id);
     if (event == SESSION_LAPSES && session->lasting)
-        fencing_expire_locks(store, session);
+        fencing_expire_locks(store, session, cleanup_limit(store));
     else
         fencing_end_locks(store, session);
     hash_set_free(&session->lost);
@@ -81,12 +90,12 @@ static void let_go(struct store *store, struct session *session, enum session_ev
     exec_stamp(&exec);
     if (session->lasting)
         tell(&exec, event, session->lasting);
-    else
-        postpone_release(store, session);
+    postpone_release(store, session);
     exec_release_session(&exec, session);
     exec_end(&exec);
     if (had_locks && exec.changed)
         store->revoked_index = exec.index;
+    cleanup_schedule(store);
 }
 
 void store_session_end(struct store *store, struct session *session)
@@ -107,17 +116,21 @@ void store_end_postponed(struct store *store)
 {
     if ((!store->has_postponed_ends && !store->ended_holds.len) || store->follows || !store_may_log(store))
         return;
+    struct lasting *first = store->has_postponed_ends ? TAILQ_FIRST(&store->state.sessions.away) : NULL;
     store->has_postponed_ends = false;
-    for (struct lasting *lasting = TAILQ_FIRST(&store->state.sessions.away), *next; lasting; lasting = next) {
+    for (struct lasting *lasting = first, *next; lasting; lasting = next) {
         next = TAILQ_NEXT(lasting, list);
         if (lasting->leaves)
             forget(store, lasting);
     }
-    for (struct session ended = {0}; pop_ended_holds(store, &ended.held);) {
+    size_t left = cleanup_limit(store);
+    for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
         struct exec exec = exec_begin(store, NULL, NULL, NULL);
         exec_stamp(&exec);
-        exec_release_session(&exec, &ended);
+        left -= exec_release_held(&exec, &held, left);
         exec_end(&exec);
+        if (held.count)
+            CHECK(buf_append(&store->ended_holds, &held, sizeof held) == 0); /* into the room that it has just left */
     }
 }
 
@@ -136,7 +149,7 @@ void store_drop_sessions(struct store *store)
     struct lasting *lasting;
     store_drop_ended_holds(store);
     while ((lasting = sessions_any(&store->state.sessions))) {
-        deferred_list_drop(&lasting->session.deferred);
+        drop_deferred(store, &lasting->session);
         fencing_end_locks(store, &lasting->session);
         if (store->coherence)
             coherence_end_session(store->coherence, &lasting->session.member);
@@ -155,7 +168,8 @@ void store_session_leave(struct store *store, struct session *session)
 {
     struct lasting *lasting = session->lasting;
     session->connection = NULL;
-    deferred_list_drop(&session->deferred); /* the client sends these requests again */
+    eviction_end_reservation(&store->eviction, session->id);
+    drop_deferred(store, session); /* the client sends these requests again */
     if (!lasting) {
         store_session_end(store, session);
     } else if (store->follows) {
@@ -193,6 +207,7 @@ static struct session *next_silent(struct store *store)
         if (!session->lasting || !session->lasting->away)
             return session;
         coherence_leave(store->coherence, member);
+        cleanup_schedule(store);
     }
     return NULL;
 }
@@ -270,9 +285,12 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
     *ret_resumed = lasting;
     *ret_lapsed = lasting && lasting->lapsed;
     if (lasting) {
-        deferred_list_drop(&lasting->session.deferred);
+        drop_deferred(store, &lasting->session);
         if (store->coherence)
             coherence_leave(store->coherence, &lasting->session.member);
+        if (lasting->session.is_expiring)
+            fencing_expire_locks(store, &lasting->session, SIZE_MAX);
+        cleanup_schedule(store);
         sessions_return(&store->state.sessions, lasting, clock_mono_ms(store->options.clock));
         if (lasting->expected && lasting->lease_ms)
             exec_reserve_answered(exec, lasting);
@@ -298,6 +316,8 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     int rc = is_known ? 0 : lasting_new(store, key, &lasting);
     if (rc < 0)
         return rc;
+    if (lasting->session.is_expiring)
+        fencing_expire_locks(store, &lasting->session, SIZE_MAX);
     sessions_before_change(sessions, lasting);
     lasting->was_lapsed = is_known;
     lasting->locks_unchecked |= is_known;
@@ -450,7 +470,7 @@ int exec_CLAIM(struct exec *exec)
     if (request->options & KV_OPT_CHECKED)
         return fencing_note_checked(exec);
     if (!request->node_count)
-        locks_end(&exec->store->expired_locks, &session->expired_locker);
+        fencing_end_expired_locks(exec->store, session);
     if (!session->lasting || !session->lasting->expected)
         return 0; /* a repeated claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->node_count; i++) {

@@ -210,7 +210,7 @@ static int call_after_eviction(struct exec *exec)
     for (int round = 0; round < EVICTION_ROUNDS && !exec->changed; round++) {
         int rc = exec_evict(exec);
         if (rc < 0)
-            return exec_reject_full(exec, rc);
+            return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
         exec->clearance.may_lapse = is_rechecked;
         if (rc == 0)
@@ -242,6 +242,11 @@ static void run(struct exec *exec, enum durability level)
     if (rc == 0 && exec->changed && remembers)
         remember(exec);
     exec_end(exec);
+    if (rc == -EINPROGRESS) {
+        exec->outcome->yields = true;
+        store->requests--; /* its last run counts */
+        store->op_counts[request->op]--;
+    }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
     if (reply->error == -ESTALE)
@@ -261,6 +266,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     store->requests++;
     store->op_counts[request->op]++;
     enum durability level = DURABILITY_MEMORY;
+    eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews it */
     if (check(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
     if (store->coherence && coherence_begin(store->coherence, &session->member) < 0) {
@@ -293,8 +299,11 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         if (exec.has_effects)
             eviction_prepare(store);
     }
+    if (session->owes_recalls && !outcome.yields)
+        coherence_await_visible(store->coherence);
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
+    session->owes_recalls = outcome.yields && (session->owes_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
         store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
     if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))

@@ -1,6 +1,7 @@
 #include "kvcore/store/fencing.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/cleanup.h"
 #include "kvcore/store/logins.h"
 
 /* --- requests under a lock --- */
@@ -107,17 +108,34 @@ int fencing_note_checked(struct exec *exec)
 
 /* --- losses --- */
 
-void fencing_expire_locks(struct store *store, struct session *session)
+static void set_expiring(struct store *store, struct session *session, bool is_expiring)
 {
-    while (session->locker.count)
+    if (is_expiring && !session->is_expiring)
+        LIST_INSERT_HEAD(&store->expiring_sessions, session, expiring);
+    else if (!is_expiring && session->is_expiring)
+        LIST_REMOVE(session, expiring);
+    session->is_expiring = is_expiring;
+}
+
+void fencing_expire_locks(struct store *store, struct session *session, size_t max)
+{
+    for (size_t before = session->locker.count; session->locker.count && before - session->locker.count < max;)
         locks_move(&store->locks, locker_any_node(&session->locker), &session->locker, &store->expired_locks,
                    &session->expired_locker);
+    set_expiring(store, session, session->locker.count);
 }
 
 void fencing_end_locks(struct store *store, struct session *session)
 {
-    locks_end(&store->locks, &session->locker);
-    locks_end(&store->expired_locks, &session->expired_locker);
+    set_expiring(store, session, false);
+    locks_abandon(&store->locks, &session->locker, cleanup_limit(store));
+    fencing_end_expired_locks(store, session);
+}
+
+void fencing_end_expired_locks(struct store *store, struct session *session)
+{
+    locks_abandon(&store->expired_locks, &session->expired_locker, cleanup_limit(store));
+    cleanup_schedule(store);
 }
 
 void fencing_note_revoked(struct store *store, struct session *session)

@@ -46,8 +46,10 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *cla
 /* Runs `claim` with the option `checked`. */
 int fencing_note_checked(struct exec *exec);
 
-/* Both end all locks of a session that has no waiting request. After fencing_expire_locks it may reclaim them. */
-void fencing_expire_locks(struct store *store, struct session *session);
+/* These end the locks of a session that has no waiting request; cleanup.h continues with a large number. After
+ * fencing_expire_locks, which handles whole files with about `max` locks in all, the session may reclaim them. */
+void fencing_expire_locks(struct store *store, struct session *session, size_t max);
+void fencing_end_expired_locks(struct store *store, struct session *session);
 void fencing_end_locks(struct store *store, struct session *session);
 
 /* The session has lost a lock and continues. May be called inside a request, so the record is written later, by

@@ -2,6 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/gate.h"
+#include "kvcore/tree/dir.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/key.h"
 
@@ -212,7 +213,13 @@ int exec_clear(struct exec *exec, struct tree_place *place)
 {
     struct node *expired = place->expired;
     place->expired = NULL;
-    return expired ? exec_expire(exec, expired) : 0;
+    if (!expired || node_is_dir(expired) || node_nlink(expired) <= EXPIRED_NAMES_MAX)
+        return expired ? exec_expire(exec, expired) : 0;
+    struct session *session = exec->session;
+    exec->session = NULL; /* as in exec_drop */
+    int rc = exec_remove_name(exec, dir_find(node_dir(place->dir), place->name), EFFECT_UNLINK, EFFECT_EXPIRED);
+    exec->session = session;
+    return rc;
 }
 
 uint64_t exec_parent_cost(const struct tree_place *place, size_t name_len)

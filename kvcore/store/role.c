@@ -7,6 +7,7 @@
  * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
  */
 #include "kvcore/base/check.h"
+#include "kvcore/store/cleanup.h"
 #include "kvcore/store/fencing.h"
 
 #include <stdio.h>
@@ -68,6 +69,7 @@ void store_lead(struct store *store)
     CHECK(store->follows);
     store->follows = store->is_ahead = false;
     store->primary[0] = '\0';
+    locks_sweep(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
     cluster_lead(&store->cluster);
     expect_all(store);
 }
@@ -120,6 +122,7 @@ void store_follow(struct store *store, const char *primary)
     if (store->coherence)
         farewells_close(&store->coherence->farewells);
     store_drop_ended_holds(store);
+    cleanup_schedule(store);
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);

@@ -2,12 +2,14 @@
  * anything changes. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec.h"
+#include "kvcore/tree/key.h"
 
 enum {
     /* About the most that a record takes: a fixed part, and a part for each byte of a key, which may name directories
      * that have to be made. */
     RECORD_BASE_BYTES = 4096,
     RECORD_KEY_FACTOR = 32,
+    EVICTION_SLICE_STEPS = 4096,
 };
 
 /* --- in memory --- */
@@ -22,7 +24,8 @@ int exec_admit(struct exec *exec, uint64_t bytes)
                              kv_op_info(exec->request->op)->name);
     if (!exec->is_admitted && bytes > exec->granted_bytes) {
         uint64_t limit = store_limit(exec->store);
-        if (bytes > limit || store_used(exec->store) > limit - bytes) {
+        uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);
+        if (bytes > limit || store_used(exec->store) + reserved > limit - bytes) {
             exec->need.bytes = bytes;
             return -ENOSPC;
         }
@@ -71,6 +74,11 @@ int exec_evict(struct exec *exec)
     struct store *store = exec->store;
     struct store_note note = store->note; /* belongs to the request's record, not to those of the evictions */
     store->note = (struct store_note){0};
+    if (exec->session) {
+        /* Each slice checks all keys of the request again, so a request with many has longer slices. */
+        exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->node_count / 2 : 0;
+        exec->need.session = exec->session->id;
+    }
     int rc = eviction_make_room(store, &exec->need);
     store->note = note;
     exec_renew(exec);
@@ -113,8 +121,15 @@ static uint64_t record_bytes(const struct kv_request *request)
 {
     uint64_t bytes = RECORD_BASE_BYTES + growth_of(request) + request->name.len + ref_bytes(&request->node) +
                      ref_bytes(&request->target);
-    for (size_t i = 0; i < request->node_count; i++)
+    struct bytes previous = {0};
+    for (size_t i = 0; i < request->node_count; i++) {
+        struct bytes name, parent = key_parent(request->nodes[i].name, &name);
         bytes += ref_bytes(&request->nodes[i]);
+        /* Shared parents are created once. An unlinked inode may keep the beginning of its key (reach.h). */
+        if (bytes_equal(parent, previous))
+            bytes -= parent.len * RECORD_KEY_FACTOR - (parent.len < PREFIX_BYTES_MAX ? parent.len : PREFIX_BYTES_MAX);
+        previous = parent;
+    }
     return bytes;
 }
 

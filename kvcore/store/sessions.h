@@ -55,18 +55,22 @@ struct session {
     struct hash_set *lost;         /* ids of nodes that it has cached, and has no right for any more (logins.h) */
     bool user_is_known; /* false until a client logs in, which for a lasting session is since the last restart */
     bool authenticated;
-    bool reads_replica;            /* the client has said that it only reads, and may do so from a replica */
-    char client[64];               /* the client's name for itself */
-    struct radix held;             /* ids of nameless nodes that the session keeps -> how often (as a pointer) */
-    struct radix reserved;         /* ids of nameless nodes in its stored answers after a restart (exec_hold.c) */
-    struct lease_client member;    /* the session's leases */
-    struct locker locker;          /* the session's locks */
-    struct locker expired_locker;  /* its locks in store->expired_locks */
+    bool reads_replica;           /* the client has said that it only reads, and may do so from a replica */
+    char client[64];              /* the client's name for itself */
+    struct radix held;            /* ids of nameless nodes that the session keeps -> how often (as a pointer) */
+    struct radix reserved;        /* ids of nameless nodes in its stored answers after a restart (exec_hold.c) */
+    struct lease_client member;   /* the session's leases */
+    struct locker locker;         /* the session's locks */
+    struct locker expired_locker; /* its locks in store->expired_locks */
+    LIST_ENTRY(session) expiring; /* in store->expiring_sessions, if is_expiring */
+    bool is_expiring;
     struct deferred_list deferred; /* the session's requests with a deferred answer */
     struct lasting *lasting;       /* NULL: the session ends with its connection */
     uint64_t message;              /* number of the request that is running; 0: it has none */
-    void *connection;              /* for the server; NULL: not connected */
-    char address[48];              /* the client's last address, filled in by the server */
+    bool may_yield;                /* that request may end with store_outcome.yields */
+    bool owes_recalls; /* an earlier slice of that request has caused recalls, for which its reply has to wait */
+    void *connection;  /* for the server; NULL: not connected */
+    char address[48];  /* the client's last address, filled in by the server */
     int64_t begun_ms, heard_ms;
     struct open_report open_report;
     TAILQ_ENTRY(session) all; /* in store->all_sessions */

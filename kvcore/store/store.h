@@ -147,12 +147,15 @@ struct store {
     bool (*may_log)(void *user); /* see store_may_log; NULL: the node needs no lease */
     void *may_log_user;
     bool has_postponed_ends;     /* lasting sessions have said bye and disconnected while store_may_log was false */
-    struct buf ended_holds;      /* likewise: `held` of each connection-bound session that has ended, as struct radix */
+    struct buf ended_holds;      /* `held` of ended sessions, as struct radix: likewise, or if large (cleanup.h) */
     struct coherence *coherence; /* NULL: no leases are granted; borrowed */
     struct deferred_queue deferred;
     struct locks locks;
-    struct locks expired_locks; /* of expired sessions, until a conflicting lock is granted (fencing.h) */
-    uint64_t revoked_index;     /* the last record by which a session has lost locks; grants wait for it */
+    struct locks expired_locks;             /* of expired sessions, until a conflicting lock is granted (fencing.h) */
+    LIST_HEAD(, session) expiring_sessions; /* those whose locks are still being moved there */
+    void (*on_cleanup)(void *user);         /* see cleanup.h */
+    void *cleanup_user;
+    uint64_t revoked_index; /* the last record by which a session has lost locks; grants wait for it */
     bool has_unlogged_revocations;
     struct lock_requests early_locks; /* requested while sessions of the last run may still claim their locks */
     struct touched touched;           /* nodes that the running request has changed */
@@ -167,6 +170,7 @@ struct store {
     uint64_t session_count; /* number of sessions of all kinds */
     struct session_list all_sessions;
     struct bytes request_value; /* of the running request: it stays valid until the sinks' on_end has returned */
+    size_t nlink_steps;         /* what the running request may still spend on expiry_due_subdirs */
     struct store_note note;     /* for the record of the running request; cleared when that ends */
     uint64_t requests;          /* counts all requests so far */
     uint64_t expired;           /* counts nodes removed because they expired */
@@ -193,6 +197,9 @@ struct store_outcome {
      * repeat. The caller executes it again when state.placement.changes has moved, before any newer request, and then
      * calls store_unparked. A caller that cannot do that sends the reply, which is KV_BUSY. */
     bool parks;
+    /* Only with session->may_yield: the request has done a slice of long preparatory work, and has no reply yet. The
+     * caller serves other clients, and executes it again before any later request of this session. */
+    bool yields;
     struct lasting *session; /* the connection's session from now on; NULL: unchanged */
     void *killed;            /* a connection to close; NULL: none */
 };
@@ -219,7 +226,7 @@ static inline bool store_may_log(const struct store *store)
 }
 /* Must the request wait while store_may_log is false? Not if it logs nothing and reads no data, or is rejected. */
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
-/* Completes the ends of sessions that were postponed. The owner calls it when the lease is back. */
+/* Completes the ends of sessions that were postponed. Releases a slice of their inodes (cleanup.h). */
 void store_end_postponed(struct store *store);
 
 /* The index up to which the log has, beyond what is committed, only minor records. These tell of nothing but

@@ -6,9 +6,16 @@
 #include "kvcore/tree/key.h"
 
 #include <stdlib.h>
-#include <xxhash.h>
 
-enum { WATCH_IDLE_INDEXES = 16384, WATCH_IDLE_MS = 10000, SCAN_MAX = 1 << 16 };
+enum {
+    WATCH_IDLE_INDEXES = 16384,
+    WATCH_IDLE_MS = 10000,
+    SCAN_MAX = 1 << 16,
+    BULK_BLOCKS = 2, /* a reply that spans more blocks of the history is a bulk reply (deferred.h) */
+    /* For one request: events that restricted watchers are found not to see. After that they are woken without a check,
+     * and may get a reply without events. */
+    HIDDEN_EVENTS_MAX = 1 << 16,
+};
 
 /* What a watcher asks for. */
 struct question {
@@ -20,12 +27,23 @@ struct question {
     const struct bytes *prefixes;
 };
 
-/* One watched key of a waiting request, in the table. */
+/* One watched key of a waiting request, in the tree. Waking a request removes only the key that has matched, so that
+ * it takes constant time; the others are removed when they match, or with the reply. */
 struct spot {
     struct bytes key;
-    struct watch *watch;
-    LIST_ENTRY(spot) list;
+    struct watch *watch; /* NULL: the spot is not in the tree */
+    RB_ENTRY(spot) tree;
 };
+
+/* A spot without a request is a search key, and sorts before the others of its key. */
+static int compare_spots(const struct spot *a, const struct spot *b)
+{
+    int order = bytes_compare(a->key, b->key);
+    uintptr_t first = a->watch ? (uintptr_t)a : 0, second = b->watch ? (uintptr_t)b : 0;
+    return order ? order : (first > second) - (first < second);
+}
+
+RB_GENERATE_STATIC(spots, spot, tree, compare_spots)
 
 /* A waiting request. */
 struct watch {
@@ -215,16 +233,16 @@ static void watch_answer(struct deferred *deferred, struct kv_reply *reply)
             store, (struct store_wait){state_index(&store->state, index), store->options.durability, true});
 }
 
-static struct spots *spots_of(struct watches *watches, struct bytes key)
+static void remove_spot(struct watches *watches, struct spot *spot)
 {
-    return &watches->spots[XXH3_64bits_withSeed(key.data, key.len, watches->id) % WATCH_SPOTS];
+    if (spot->watch)
+        RB_REMOVE(spots, &watches->spots, spot);
+    spot->watch = NULL;
 }
 
 static void watch_leave(struct deferred *deferred)
 {
     struct watch *watch = (struct watch *)deferred;
-    for (size_t i = 0; i < watch->question.count; i++)
-        LIST_REMOVE(&watch->spots[i], list);
     TAILQ_REMOVE(&watch->watches->waiting, watch, list);
     watch->watches->count--;
 }
@@ -232,6 +250,8 @@ static void watch_leave(struct deferred *deferred)
 static void watch_free(struct deferred *deferred)
 {
     struct watch *watch = (struct watch *)deferred;
+    for (size_t i = 0; i < watch->question.count; i++)
+        remove_spot(watch->watches, &watch->spots[i]);
     watch->watches->waiting_bytes -= watch->bytes;
     free(watch);
 }
@@ -259,7 +279,7 @@ static struct watch *watch_new(struct watches *watches, const struct question *q
         if (prefix.len)
             memcpy(text, prefix.data, prefix.len);
         prefixes[i] = (struct bytes){text, prefix.len};
-        watch->spots[i] = (struct spot){.key = prefixes[i], .watch = watch};
+        watch->spots[i] = (struct spot){.key = prefixes[i]};
         text += prefix.len;
     }
     watch->watches = watches;
@@ -279,65 +299,114 @@ static void wake(struct watch *watch, uint64_t index)
     deferred_ready(&watch->deferred);
 }
 
-/* Wakes the requests that watch exactly this key, and may see the event. */
-static void wake_at(struct watches *watches, const struct history_event *event, struct bytes key, uint64_t index)
+static bool is_bulk(const struct history *history, struct history_place from)
 {
+    return history->end - from.block > BULK_BLOCKS;
+}
+
+/* Matches the events of one request against the waiting requests. */
+struct matching {
+    struct watches *watches;
+    struct history_event event;
+    uint64_t index; /* all events come after it */
+    bool is_bulk;
+    size_t hidden;
+};
+
+static void wake_matched(const struct matching *matching, struct watch *watch)
+{
+    watch->deferred.is_bulk = matching->is_bulk;
+    wake(watch, matching->index);
+}
+
+/* Wakes the spot's request if it may see the event. Returns the next spot. */
+static struct spot *wake_spot(struct matching *matching, struct spot *spot)
+{
+    struct spot *next = spots_RB_NEXT(spot);
+    struct watch *watch = spot->watch;
     struct history_event visible;
-    struct spots *spots = spots_of(watches, key);
-    for (struct spot *spot = LIST_FIRST(spots); spot;) {
-        bool found = bytes_equal(spot->key, key) &&
-                     (!spot->watch->question.session->restricted || concerns(&spot->watch->question, event, &visible));
-        if (found)
-            wake(spot->watch, index);
-        spot = found ? LIST_FIRST(spots) : LIST_NEXT(spot, list); /* the next one may have been removed by wake */
+    matching->watches->steps++;
+    if (!watch->deferred.ready && watch->question.session->restricted && matching->hidden < HIDDEN_EVENTS_MAX &&
+        !concerns(&watch->question, &matching->event, &visible)) {
+        matching->hidden += watch->question.count;
+        return next;
+    }
+    remove_spot(matching->watches, spot);
+    if (!watch->deferred.ready)
+        wake_matched(matching, watch);
+    return next;
+}
+
+/* The first spot whose key is not less than this one. */
+static struct spot *first_spot_from(struct watches *watches, struct bytes key)
+{
+    watches->steps++;
+    return RB_NFIND(spots, &watches->spots, &(struct spot){.key = key});
+}
+
+/* The longest ancestor of `key` with which the lesser key `other` begins. */
+static struct bytes common_ancestor(struct bytes key, struct bytes other)
+{
+    size_t common = 0;
+    while (common < other.len && key.data[common] == other.data[common])
+        common++;
+    const char *slash = memrchr(key.data, '/', common + 1);
+    return bytes_make(key.data, slash ? (size_t)(slash - key.data) : 0);
+}
+
+/* Wakes the requests that watch this key or a directory above it. A watched ancestor is a prefix of the preceding
+ * watched key, so the search skips all levels below that. */
+static void wake_above(struct matching *matching, struct bytes key)
+{
+    for (;;) {
+        struct spot *spot = first_spot_from(matching->watches, key);
+        const struct spot *previous = spot ? spots_RB_PREV(spot) : RB_MAX(spots, &matching->watches->spots);
+        while (spot && bytes_equal(spot->key, key))
+            spot = wake_spot(matching, spot);
+        if (!previous)
+            return;
+        key = common_ancestor(key, previous->key);
     }
 }
 
-/* Wakes the requests that watch this key or a directory above it. That takes one lookup for each component, however
- * many requests wait. */
-static void wake_above(struct watches *watches, const struct history_event *event, struct bytes key, uint64_t index)
+static void wake_below(struct matching *matching, struct bytes key)
 {
-    wake_at(watches, event, (struct bytes){"", 0}, index);
-    for (size_t i = 1; i < key.len; i++)
-        if (key.data[i] == '/')
-            wake_at(watches, event, (struct bytes){key.data, i}, index);
-    if (key.len)
-        wake_at(watches, event, key, index);
+    char text[KEY_BYTES_MAX + 1];
+    *(char *)mempcpy(text, key.data, key.len) = '/';
+    struct bytes prefix = bytes_make(text, key.len + 1);
+    struct spot *spot = first_spot_from(matching->watches, prefix);
+    while (spot && spot->key.len > prefix.len && memcmp(spot->key.data, text, prefix.len) == 0)
+        spot = wake_spot(matching, spot);
 }
 
-/* Wakes the requests that the event concerns, or all if it is NULL. */
-static void wake_all(struct watches *watches, const struct history_event *event, uint64_t index)
+static void wake_for_key(struct matching *matching, struct bytes key)
 {
-    struct watch *next;
-    struct history_event visible;
-    for (struct watch *watch = TAILQ_FIRST(&watches->waiting); watch; watch = next) {
-        next = TAILQ_NEXT(watch, list);
-        if (!event || concerns(&watch->question, event, &visible))
-            wake(watch, index);
-    }
+    const struct history_event *event = &matching->event;
+    wake_above(matching, key);
+    if (event->dir && (event->to.len || event->kind == HISTORY_EXPIRE)) /* it takes everything below it along */
+        wake_below(matching, key);
+}
+
+static void wake_all(const struct matching *matching)
+{
+    while (!TAILQ_EMPTY(&matching->watches->waiting))
+        wake_matched(matching, TAILQ_FIRST(&matching->watches->waiting));
 }
 
 /* Wakes the requests that the events since `place` concern. All these events come after `index`. */
 static void tell(struct watches *watches, struct history_place place, uint64_t index)
 {
-    struct history_event event;
-    int rc = 0;
-    while (watches->count && (rc = history_next(&watches->store->state.history, &place, &event)) > 0) {
-        if (event.kind == HISTORY_MARK) {
-            wake_all(watches, NULL, index);
-            continue;
+    const struct history *history = &watches->store->state.history;
+    struct matching matching = {.watches = watches, .index = index, .is_bulk = is_bulk(history, place)};
+    for (int rc; watches->count && (rc = history_next(history, &place, &matching.event)) != 0;) {
+        if (rc < 0 || matching.event.kind == HISTORY_MARK) {
+            wake_all(&matching);
+            return;
         }
-        /* A directory takes everything below it along. */
-        if (event.dir && (event.to.len || event.kind == HISTORY_EXPIRE)) {
-            wake_all(watches, &event, index);
-            continue;
-        }
-        wake_above(watches, &event, event.key, index);
-        if (event.to.len)
-            wake_above(watches, &event, event.to, index);
+        wake_for_key(&matching, matching.event.key);
+        if (matching.event.to.len)
+            wake_for_key(&matching, matching.event.to);
     }
-    if (rc < 0)
-        wake_all(watches, NULL, index);
 }
 
 /* Has the request waited so long that it must learn the present index? */
@@ -387,7 +456,7 @@ static int check_prefixes(struct exec *exec, struct bytes *prefixes)
     return 0;
 }
 
-static int wait_for_news(struct exec *exec, const struct question *question)
+static int defer_watch(struct exec *exec, const struct question *question, struct watch **ret_watch)
 {
     struct watches *watches = exec->store->watches;
     if (watches->waiting_bytes + watch_bytes(question) > WATCH_WAITING_BYTES_MAX)
@@ -402,14 +471,45 @@ static int wait_for_news(struct exec *exec, const struct question *question)
         free(watch);
         return rc;
     }
+    watches->waiting_bytes += watch->bytes;
+    *ret_watch = watch;
+    return 0;
+}
+
+static int wait_for_news(struct exec *exec, const struct question *question)
+{
+    struct watches *watches = exec->store->watches;
+    struct watch *watch = NULL;
+    int rc = defer_watch(exec, question, &watch);
+    if (!watch)
+        return rc;
     watches->told = history_here(&watches->store->state.history);
     watches->told_index = watches->store->state.history.index;
     TAILQ_INSERT_TAIL(&watches->waiting, watch, list);
-    for (size_t i = 0; i < question->count; i++)
-        LIST_INSERT_HEAD(spots_of(watches, watch->spots[i].key), &watch->spots[i], list);
+    for (size_t i = 0; i < question->count; i++) {
+        watch->spots[i].watch = watch;
+        RB_INSERT(spots, &watches->spots, &watch->spots[i]);
+    }
     watches->count++;
-    watches->waiting_bytes += watch->bytes;
     return 0;
+}
+
+/* Queues the request as a bulk reply if it is far behind, since many such watchers may arrive in one iteration of the
+ * event loop. False: it gets its reply at once. */
+static bool defer_if_bulk(struct exec *exec, const struct question *question)
+{
+    struct history *history = &exec->store->state.history;
+    struct history_place place;
+    struct watch *watch = NULL;
+    if (!exec->session->may_yield || history_find(history, question->since, &place) < 0 || !is_bulk(history, place))
+        return false;
+    (void)defer_watch(exec, question, &watch);
+    exec->reply->error = 0;
+    if (!watch)
+        return false;
+    watch->deferred.is_bulk = true;
+    deferred_ready(&watch->deferred);
+    return true;
 }
 
 /* Finds where a watcher begins to whom this shard is new: before the first mark after the watcher's map. */
@@ -516,7 +616,7 @@ int exec_WATCH(struct exec *exec)
             "keys anew and watch from there",
             (unsigned long long)question.since);
     rc = find_since(exec, &question);
-    if (rc < 0)
+    if (rc < 0 || defer_if_bulk(exec, &question))
         return rc;
     rc = answer(watches, &question, exec->reply, &exec->seen);
     if (rc == 1 && request->options & KV_OPT_SINCE)
@@ -581,4 +681,7 @@ void watches_wake_session(struct session *session)
             wake((struct watch *)deferred, ((struct watch *)deferred)->watches->told_index);
 }
 
-void watches_go_on(struct watches *watches) { wake_all(watches, NULL, watches->told_index); }
+void watches_go_on(struct watches *watches)
+{
+    wake_all(&(struct matching){.watches = watches, .index = watches->told_index});
+}

@@ -19,18 +19,19 @@
 #include "kvcore/store/history.h"
 #include "kvcore/store/store.h"
 
-enum { WATCH_SPOTS = 1024 }; /* size of the table of watched keys */
+#include <uv/tree.h> /* the red-black trees of BSD */
 
 struct watch;
 struct spot;
-LIST_HEAD(spots, spot);
+RB_HEAD(spots, spot);
 
 struct watches {
     struct store *store;
     uint64_t id; /* the history's id, which is another one after a restart from which indexes may mean something else */
     uint64_t former_ids[HISTORY_FORMER_IDS_MAX]; /* of the same history, before watches_rename; the latest first */
     TAILQ_HEAD(, watch) waiting;
-    struct spots spots[WATCH_SPOTS]; /* the watched keys, by hash */
+    struct spots spots; /* the watched keys, in order */
+    uint64_t steps;     /* lookups and visits of watched keys so far, for tests */
     uint64_t count;
     size_t waiting_bytes;      /* memory of the waiting requests */
     struct history_place told; /* all events before this place have been compared with the waiting requests, ... */

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/tree/dir.h"
 #include "kvcore/tree/tree.h"
 
 static struct expiry_heap *heap_of(struct tree *tree, const struct node *node)
@@ -150,17 +151,27 @@ uint64_t expiry_next_file(const struct tree *tree)
 }
 
 /* Counts the expired directories in `dir` at `at` and below it in the heap. Below an entry that is not due, none is. */
-static uint32_t due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t at)
+static uint32_t due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t at, size_t *steps)
 {
     const struct expiry_heap *dirs = &tree->expiry.dirs;
-    if (at >= dirs->count || dirs->entries[at].expires_ns > now_ns)
+    if (at >= dirs->count || dirs->entries[at].expires_ns > now_ns || *steps == 0)
         return 0;
+    (*steps)--;
     const struct dentry *dentry = node_dir_dentry(tree_find(tree, dirs->entries[at].id));
-    return (dentry && dentry->dir == dir) + due_subdirs(tree, dir, now_ns, 2 * at + 1) +
-           due_subdirs(tree, dir, now_ns, 2 * at + 2);
+    return (dentry && dentry->dir == dir) + due_subdirs(tree, dir, now_ns, 2 * at + 1, steps) +
+           due_subdirs(tree, dir, now_ns, 2 * at + 2, steps);
 }
 
-uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns)
+uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t *steps)
 {
-    return due_subdirs(tree, dir, now_ns, 0);
+    enum { SMALL_DIR_ENTRIES = 16 };
+    struct dentry *entries[SMALL_DIR_ENTRIES];
+    if (next_ns(&tree->expiry.dirs) > now_ns || node_nlink(dir) == 2)
+        return 0;
+    if (dir_count(node_dir(dir)) > SMALL_DIR_ENTRIES)
+        return due_subdirs(tree, dir, now_ns, 0, steps);
+    uint32_t due = 0;
+    for (size_t i = dir_list(node_dir(dir), (struct bytes){0}, entries, SMALL_DIR_ENTRIES); i-- > 0;)
+        due += node_is_dir(dentry_node(entries[i])) && node_has_expired(dentry_node(entries[i]), now_ns);
+    return due;
 }

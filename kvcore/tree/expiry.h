@@ -46,7 +46,9 @@ uint64_t expiry_due_among(const struct tree *tree, int64_t now_ns, bool (*may_go
 /* The id of the next node to expire that is not a directory, or 0. */
 uint64_t expiry_next_file(const struct tree *tree);
 
-/* The number of expired subdirectories that this directory still has. Looks at each expired directory of the tree. */
-uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns);
+/* The number of expired subdirectories that this directory still has. Unless the directory is small, it visits the
+ * expired directories of the whole tree, and subtracts them from *steps. If the steps run out, the result is too
+ * low. */
+uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t *steps);
 
 #endif

@@ -129,7 +129,7 @@ static void a_directory_on_the_way_is_made_like_its_parent(void **state)
 static void a_name_that_is_evicted_meanwhile_gives_no_right(void **state)
 {
     (void)state;
-    const struct bytes value = bytes_make(site.watches.spots, 4096);
+    const struct bytes value = bytes_make((char[4096]){0}, 4096);
     EXPECT(0, site.root, MKDIR, KEY("ro/units"));
     EXPECT(0, site.root, SETXATTR, KEY("ro/units"), .name = bytes_of(XATTR_EVICT), .value = bytes_of("unit"));
     EXPECT(0, site.root, SET, KEY("ro/units/one/large"), .value = value);
@@ -403,7 +403,7 @@ static void a_key_that_renames_have_made_too_long_keeps_its_right(void **state)
 static void a_request_that_must_fail_evicts_nothing(void **state)
 {
     struct session *nobody = site_login(&site, "nobody");
-    const struct bytes value = bytes_make(site.watches.spots, 4096);
+    const struct bytes value = bytes_make((char[4096]){0}, 4096);
     (void)state;
     evict_init(&site.store.evict, EVICT_LRU);
     site.store.options.memory_bytes_max = store_used(&site.store);

@@ -1,0 +1,129 @@
+/* Sends replies, at once or when what they wait for has happened, and recalls. */
+#include "kvcore/server/server_internal.h"
+
+enum {
+    HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
+};
+
+void replies_send(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
+                  const struct store_wait *wait)
+{
+    int rc =
+        repeated.len ? outbox_take(&peer->outbox, id, repeated, wait) : outbox_answer(&peer->outbox, id, reply, wait);
+    if (rc < 0)
+        conn_close(&peer->conn, rc);
+}
+
+void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
+                                struct wait *wait, const struct store_wait *safe)
+{
+    wait->id = id;
+    wait->safe = *safe;
+    wait_own(wait, peer, &peer->waits);
+    int rc =
+        repeated.len ? buf_append(&wait->answer, repeated.data, repeated.len) : outbox_encode(&wait->answer, id, reply);
+    if (rc < 0)
+        conn_close(&peer->conn, rc);
+    wait->owed_bytes = peer->session->member.joined ? 0 : wait->answer.len + HELD_ANSWER_BYTES;
+    peer->conn.parked_bytes += wait->owed_bytes;
+}
+
+static void answer_recalled(const struct wait *wait)
+{
+    struct peer *peer = wait->owner;
+    peer->conn.apart = false;
+    peer->conn.parked_bytes -= wait->owed_bytes;
+    int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->answer), &wait->safe);
+    if (rc < 0)
+        conn_close(&peer->conn, rc);
+    else
+        conn_flush_soon(&peer->conn);
+}
+
+/* Sends the answer to a deferred request. */
+static void answer_late(struct deferred *deferred, struct kv_reply *reply)
+{
+    struct peer *peer = deferred->owner;
+    struct coherence *coherence = peer->server->store->coherence;
+    struct wait *wait = deferred->news && coherence ? coherence_outstanding(coherence) : NULL;
+    struct store_wait safe = store_wait_least(peer->server->store, deferred->safe);
+    peer->conn.apart = false;
+    if (wait)
+        replies_send_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);
+    else
+        replies_send(peer, deferred->id, reply, (struct bytes){0}, &safe);
+    conn_flush_soon(&peer->conn);
+}
+
+void replies_defer(struct peer *peer, const struct message *message, struct deferred *deferred)
+{
+    deferred->on_answer = answer_late;
+    deferred->owner = peer;
+    deferred->id = message->id;
+    if (message->type != MESSAGE_REQUEST)
+        deferred_drop(deferred);
+}
+
+bool replies_send_deferred(struct server *server, bool is_bulk)
+{
+    struct store *store = server->store;
+    int64_t start_ms = clock_mono_ms(store->options.clock);
+    for (struct deferred *deferred; (deferred = deferred_queue_next_of(&store->deferred, is_bulk));) {
+        deferred_answer(deferred, &server->reply);
+        deferred->on_answer(deferred, &server->reply);
+        deferred_free(deferred);
+        if (clock_mono_ms(store->options.clock) - start_ms >= TIME_SLICE_MS)
+            return true;
+    }
+    return false;
+}
+
+/* --- recalls --- */
+
+/* NULL: the session has no connection. */
+static struct peer *peer_of_member(struct lease_client *member)
+{
+    return ((struct session *)((char *)member - offsetof(struct session, member)))->connection;
+}
+
+static void append(struct peer *peer, const struct buf *bytes)
+{
+    int rc = buf_append(&peer->conn.out, bytes->data, bytes->len);
+    if (rc < 0)
+        conn_close(&peer->conn, rc);
+    else
+        conn_flush_soon(&peer->conn);
+}
+
+static void on_ask_timer(uv_timer_t *timer);
+
+void replies_send_recalls(struct server *server)
+{
+    struct coherence *coherence = server->store->coherence;
+    struct lease_client *member;
+    struct wait *wait;
+    struct buf messages;
+    if (!coherence)
+        return;
+    store_part(server->store);
+    if (farewells_waiting(&coherence->farewells) && !server->closing &&
+        !uv_is_active((uv_handle_t *)&server->ask_timer))
+        uv_timer_start(&server->ask_timer, on_ask_timer, FAREWELL_GATHER_MS, 0);
+    while ((member = coherence_next_to_tell(coherence, &messages))) {
+        if (peer_of_member(member))
+            append(peer_of_member(member), &messages);
+        buf_close(&messages);
+    }
+    while ((wait = waits_next_ready(&coherence->waits))) {
+        if (wait->owner)
+            answer_recalled(wait);
+        wait_free(wait);
+    }
+}
+
+static void on_ask_timer(uv_timer_t *timer)
+{
+    struct server *server = timer->data;
+    coherence_ask(server->store->coherence);
+    replies_send_recalls(server);
+}
