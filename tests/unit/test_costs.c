@@ -417,7 +417,7 @@ TEST(a_large_write_that_finds_no_victim_stops_yielding)
     evict_init(&cache.store.evict, EVICT_LRU);
     lock_all(&f.sessions[1]);
     cache.store.options.memory_bytes_max = store_used(&cache.store);
-    const struct kv_request large = {.op = KV_OP_SET, .node = key("large"), .value = ZEROS(LIMIT / 8)};
+    const struct kv_request large = {.op = KV_OP_SET, .node = key("large"), .value = ZEROS(VALUE)};
     cache.session.may_yield = true;
     for (int slices = 0; store_execute(&cache.store, &cache.session, &large, &cache.reply).yields; slices++)
         assert_true(slices < 1000);
