@@ -74,7 +74,8 @@ struct client_options {
     bool for_mount;        /* see router_options; leases imply this */
     uint32_t root_wait_ms; /* see router_options */
     /* An earlier client of the same address, or NULL. The new client uses only the store that has served this one, and
-     * also tries the members that it knows: the given nodes may be down or reused by now. Borrowed until client_free. */
+     * also tries the members that it knows: the given nodes may be down or reused by now. Borrowed until
+     * client_free. */
     const struct client *parent;
     /* Called when the client gets connected or disconnected, and when the first attempt fails. `why` is a sentence for
      * a log. May be NULL. */
@@ -167,8 +168,8 @@ bool client_node(const struct client *client, struct address_node *ret_node);
 /* Do replicas answer, while their primary is out of reach or silent? */
 bool client_lacks_primary(const struct client *client);
 
-/* The uplink to this shard of the map; with 0, or without a map, to any. NULL: there is none. Borrowed until the loop runs
- * again. */
+/* The uplink to this shard of the map; with 0, or without a map, to any. NULL: there is none. Borrowed until the loop
+ * runs again. */
 const struct uplink *client_uplink(const struct client *client, uint32_t shard);
 
 /* Returns whether a large message is moving on one of the client's connections. */

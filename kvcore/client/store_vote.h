@@ -20,8 +20,8 @@ void store_vote_record(struct nodes *nodes, struct client_node *node, const stru
 /* Returns whether the votes so far allow this willing node. Without any vote every node is allowed. */
 bool store_vote_allows(const struct nodes *nodes, const struct identity *willing);
 
-/* Returns whether the client should wait for more votes before it uses this willing node: no two given nodes support its
- * store yet, and the reply of a given node is still outstanding. */
+/* Returns whether the client should wait for more votes before it uses this willing node: no two given nodes support
+ * its store yet, and the reply of a given node is still outstanding. */
 bool store_vote_is_open(const struct nodes *nodes, const struct identity *willing);
 
 #endif

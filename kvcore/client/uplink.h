@@ -44,9 +44,9 @@
  *
  * DEPOSED PRIMARIES. A primary that is cut off from its shard still reaches its clients, and does not know that it has
  * been replaced. Without its lease it holds back the replies to heartbeats, so it appears silent. Other replies, such
- * as errors, could hide that; so an active client also repeats `hello` each LEASE_POLL_MS, whose reply reports a missing
- * lease. The client then polls the other members, and closes the connection only for a primary of a later epoch. A short
- * gap in the lease therefore fails no request. For another connection to the same node, see stall.h.
+ * as errors, could hide that; so an active client also repeats `hello` each LEASE_POLL_MS, whose reply reports a
+ * missing lease. The client then polls the other members, and closes the connection only for a primary of a later
+ * epoch. A short gap in the lease therefore fails no request. For another connection to the same node, see stall.h.
  *
  * TUNNELS. The given nodes may be proxies, which lead the connection to one shard's primary. The addresses that this
  * names are not used then, since they may be out of reach. If the connection is silent, a second one is made to the

@@ -152,8 +152,8 @@ static void take_for_session(struct asker asker, const struct message *message, 
     forward_begin(asker, &message->request);
 }
 
-/* A forwarded heartbeat would be queued after a large value on a slow link to the store. Its client would take the proxy
- * for dead, and start the transfer again at another one. */
+/* A forwarded heartbeat would be queued after a large value on a slow link to the store. Its client would take the
+ * proxy for dead, and start the transfer again at another one. */
 static bool is_heartbeat_in_transfer(struct asker asker, const struct kv_request *request)
 {
     const struct client *client =

@@ -50,8 +50,8 @@ static uint64_t newest_told(const struct exec *exec)
     return state_index(&store->state, newest);
 }
 
-/* A ping renews the session's leases, if it has any. A heartbeat waits too, so that the clients of a primary that may have
- * been replaced see it as unresponsive and poll the other members. Other pings check the node itself. */
+/* A ping renews the session's leases, if it has any. A heartbeat waits too, so that the clients of a primary that
+ * may have been replaced see it as unresponsive and poll the other members. Other pings check the node itself. */
 static bool ping_needs_lease(const struct session *session)
 {
     return session->member.joined || (session->message == HEARTBEAT_ID && session->client[0]);
