@@ -255,7 +255,7 @@ static void client_discard(struct client *client)
 
 void client_settle(struct client *client)
 {
-    if (!client->timer_closed || client->watchers || !TAILQ_EMPTY(&client->members))
+    if (!client->timer_closed || client->watchers || client->map_search.is_open || !TAILQ_EMPTY(&client->members))
         return;
     void (*on_closed)(void *user) = client->on_closed;
     void *user = client->on_closed_user;
@@ -344,6 +344,7 @@ void client_free(struct client *client, void (*on_closed)(void *user), void *use
     }
     TAILQ_FOREACH(member, &client->members, list)
         member_close(member);
+    map_search_close(client);
     uv_close((uv_handle_t *)&client->timer, on_timer_closed);
 }
 

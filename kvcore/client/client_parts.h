@@ -10,7 +10,9 @@
 #define KV_CLIENT_CLIENT_PARTS_H
 
 #include "kvcore/client/channel.h"
+#include "kvcore/client/peers.h"
 #include "kvcore/client/watchers.h"
+#include "kvcore/rpc/member_address.h"
 #include "kvcore/rpc/reply_copy.h"
 
 #include <sys/queue.h>
@@ -25,6 +27,13 @@ struct member {
     int64_t until_ms;
     bool closing;
     TAILQ_ENTRY(member) list;
+};
+
+struct map_search {
+    struct peers peers;
+    bool is_open; /* `peers` is */
+    int64_t due_ms;
+    unsigned turn;
 };
 
 struct client {
@@ -48,6 +57,7 @@ struct client {
     int64_t until_ms;          /* when the first trusted lease ends; 0: none is trusted */
     /* While the client is direct: the last recall and the last question, if they have no answer yet; else 0. */
     uint64_t open_ticket, open_question;
+    struct map_search map_search;
     bool reports_inuse;
     struct buf
         inuse; /* the last report of client_report_inuse: one struct kv_ref, with the server's id, for each inode */
@@ -63,6 +73,13 @@ struct client {
 int client_route(struct client *client);
 /* Frees a closing client if the loop has let go of everything. */
 void client_settle(struct client *client);
+
+/* --- map_search.c --- */
+
+/* Call this when an attempt to reach a shard has failed. */
+void map_search_step(struct client *client);
+/* Calls client_settle when it has finished. */
+void map_search_close(struct client *client);
 
 /* --- members.c --- */
 

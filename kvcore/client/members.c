@@ -101,8 +101,10 @@ static const char *refusal(void *user, const struct identity *willing, bool is_s
 static void on_down(void *user)
 {
     const struct member *member = user;
-    if (member->shard)
-        router_shard_down(member->shard);
+    if (!member->shard)
+        return;
+    router_shard_down(member->shard);
+    map_search_step(member->client);
 }
 
 /* --- what the user is told -------------------------------------------------------------------------------------- */

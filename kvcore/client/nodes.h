@@ -48,6 +48,7 @@ struct client_node {
     enum node_origin origin;
     struct address_node at; /* TCP; an empty host: the Unix socket */
     bool is_sentinel;       /* it never serves, but tells who does */
+    bool is_whole_shard;    /* the slot map lists it as the only node of the shard */
     uint64_t named_hash;    /* of a sentinel: the primary's address in its last answer, hashed */
     uint32_t given_bit;     /* a bit that no other node has, if the user's address contains it; else 0 */
     struct store_vote vote;

@@ -212,8 +212,8 @@ static enum affinity affinity_of(const struct line *line)
     const struct uplink *uplink = line->uplink;
     if (uplink->serves == UPLINK_ANYBODY)
         return AFFINITY_MEMBER;
-    /* Sentinels also name a shard of their cluster that is one node. */
-    bool is_named = uplink->address.by_sentinels && line->welcome.identity.cluster;
+    /* Sentinels and the slot map also name a shard that is one node. Another shard may have its former address. */
+    bool is_named = (uplink->address.by_sentinels || line->node->is_whole_shard) && line->welcome.identity.cluster;
     return affinity_judge(&uplink->served, &line->welcome.identity,
                           !is_named && nodes_shard_nearby(&uplink->nodes, line->node));
 }
@@ -770,9 +770,13 @@ void uplink_moved(struct uplink *uplink, struct bytes primary)
 void uplink_meet(struct uplink *uplink, struct bytes members)
 {
     unsigned count = uplink->nodes.count;
-    if (uplink->closing || (uplink->up && !uplink->doubted))
-        return; /* the node that serves us knows better */
-    nodes_meet_all(&uplink->nodes, members);
+    struct client_node *node;
+    if (uplink->closing)
+        return;
+    if (!uplink->up || uplink->doubted) /* else the node that serves us knows better */
+        nodes_meet_all(&uplink->nodes, members);
+    TAILQ_FOREACH(node, &uplink->nodes.list, list)
+        node->is_whole_shard = nodes_named_in(node, members) && !memchr(members.data, ' ', members.len);
     if (uplink->nodes.count > count)
         timer_set(uplink);
 }

@@ -25,6 +25,7 @@ setup() {
 teardown() {
     [ -n "${T:-}" ] || return 0
     kill_all
+    [ -z "${PROXY_PID:-}" ] || { kill "$PROXY_PID" && wait "$PROXY_PID"; }
     tail -n 25 "$T"/*.log || true
     stop_network
     teardown_kvfs
@@ -192,6 +193,19 @@ survives_failure_of_primary() {
     is "$(ip_of c):7400" on a failover
 }
 
+@test "the sentinels do not elect a replica that announces the address of another member" {
+    place a=1 b=2 c=3
+    start_nodes a c
+    start_node b --replica-of a --priority 1 --announce 10.77.0.3
+    start_sentinels 'a, b, c' 'a, b, c'
+    wait_until is_watched
+    on a set key value
+    kill_one a
+    is value on c get key
+    [ "$(on c replicas | awk '$3 == "primary" { print $4 }')" = serving ]
+    on c info replication | grep -Eq 'role\W+primary'
+}
+
 # --- a cluster ---
 
 fill() { for number in {1..12}; do on "$1" set "key$number" "value$number" >/dev/null; done; }
@@ -202,6 +216,13 @@ is_filled() {
     for number in {1..12}; do [ "$(quickly "$1" get "key$number")" = "value$number" ] || return 1; done
 }
 
+# start_proxy STORE: a client that keeps running while the nodes move. It is reached as $PROXY.
+start_proxy() {
+    begin_at clients kvproxy --listen 127.0.0.1:7500 --password-file "$T/password" "$1" >"$T/proxy.log" 2>&1
+    PROXY_PID=$BEGUN PROXY=127.0.0.1:7500
+    wait_until is_filled $PROXY
+}
+
 is_sound() { quickly "$1" cluster check >"$T/check.log"; }
 
 @test "the nodes of a cluster rotate their addresses across shards, and the sentinels land on other hosts" {
@@ -209,11 +230,13 @@ is_sound() { quickly "$1" cluster check >"$T/check.log"; }
     for name in a b c d e f; do start_node $name; done
     on a cluster create --quiet 10.77.0.1,10.77.0.4 10.77.0.2,10.77.0.5 10.77.0.3,10.77.0.6
     fill a
+    start_proxy kv://10.77.0.1
     kill_all
     place a=5 b=6 c=4 d=2 e=3 f=1
     for name in a b c d e f; do start_node $name; done
     wait_until is_filled f
     wait_until is_sound a
+    wait_until is_filled $PROXY
     wait_until is_whole a a d
     wait_until sentinels_are_at a b c
     on a cluster rebalance
@@ -227,11 +250,13 @@ is_sound() { quickly "$1" cluster check >"$T/check.log"; }
     for name in a b c; do start_node $name; done
     on a cluster create --quiet 10.77.0.1 10.77.0.2 10.77.0.3
     fill a
+    start_proxy kv://10.77.0.1
     kill_all
     place a=2 b=3 c=1
     for name in a b c; do start_node $name; done
     wait_until is_filled a
     wait_until is_sound a
+    wait_until is_filled $PROXY
     kill_one c
     place c=6
     start_node c
@@ -245,9 +270,27 @@ is_sound() { quickly "$1" cluster check >"$T/check.log"; }
     for name in a b c; do start_node $name; done
     on a cluster create --quiet a,b c
     fill a
+    start_proxy kv+sentinel://a,b,c/cluster
     kill_all
     place a=4 b=5 c=6
     for name in a b c; do start_node $name; done
     wait_until is_filled c
     wait_until is_sound a
+    wait_until is_filled $PROXY
+}
+
+@test "a shard without replicas swaps addresses with a member of another shard, and starts late" {
+    place a=1 b=2 c=3 d=4
+    for name in a b c d; do start_node $name; done
+    on a cluster create --quiet 10.77.0.1,10.77.0.2 10.77.0.3 10.77.0.4
+    fill a
+    start_proxy kv://10.77.0.3
+    kill_one a
+    kill_one d
+    place a=4 d=1
+    start_node a
+    wait_until is_whole b a b
+    start_node d
+    wait_until is_filled c
+    wait_until is_filled $PROXY
 }
