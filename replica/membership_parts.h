@@ -50,8 +50,8 @@ int membership_leave(struct membership *membership);
 
 /* --- membership_follows.c --- */
 
-/* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees. `conn`: the
- * outgoing connection on which that is sent; NULL: not known. */
+/* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees.
+ * `conn`: the outgoing connection on which that is sent; NULL: not known. */
 void member_announce(const struct membership *membership, const struct conn *conn, char address[ROSTER_ADDRESS_BYTES]);
 /* Looks for the primary among the other members, unless that is being done. */
 void member_seek(struct membership *membership);
@@ -79,7 +79,7 @@ void member_complete_address(const struct conn *conn, char address[ROSTER_ADDRES
 
 /* --- membership_search.c --- */
 
-/* Sends a `member` request without a roster, as peers_call does. `sends_address`: the request has this node's address. */
+/* Sends a `member` request without a roster, as peers_call does. `sends_address`: with this node's address. */
 int member_probe(struct membership *membership, const char *address, bool sends_address, uint32_t timeout_ms,
                  peers_on_reply *on_reply, void *user);
 /* Call this once, when the engine has loaded. `is_member`: the node has a shard.conf. */

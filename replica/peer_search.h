@@ -56,8 +56,8 @@ void peer_search_tick(struct peer_search *search, const struct roster *roster, b
 /* A member, perhaps this one, may be at this address. */
 void peer_search_hint(struct peer_search *search, const char *address, int64_t now_ms);
 
-/* Probes a few more addresses of the slot map, starting at the shard *cursor, which is advanced. `has_roster`: this node
- * is a member of a shard. */
+/* Probes a few more addresses of the slot map, starting at the shard *cursor, which is advanced.
+ * `has_roster`: this node is a member of a shard. */
 void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool has_roster, unsigned *cursor,
                       int64_t now_ms);
 
@@ -76,8 +76,8 @@ enum join_action { JOIN_FOLLOW, JOIN_WAIT, JOIN_BOOTSTRAP };
 /* Call this every tick while joining through the seeds. With JOIN_FOLLOW, *ret_seed is the seed to follow, borrowed. */
 enum join_action peer_search_join(struct peer_search *search, int64_t now_ms, const char **ret_seed);
 
-/* For a node without replicas, which a slot map lists at `recorded`: its new address, borrowed; NULL: it is not known to
- * have moved. */
+/* The new address of a node without replicas, which a slot map lists at `recorded`. Borrowed; NULL: it is not known
+ * to have moved. */
 const char *peer_search_find_self(struct peer_search *search, const char *recorded, int64_t now_ms);
 
 #endif

@@ -1,4 +1,4 @@
-/* Compares addresses that may be spelled differently, such as a name on the command line and an IP address in a list. */
+/* Compares addresses that may be spelled differently, such as a host name and its IP address. */
 #ifndef KV_TOOLS_ADDRESS_MATCH_H
 #define KV_TOOLS_ADDRESS_MATCH_H
 

@@ -8,7 +8,6 @@
 #include "kvcore/tools/cluster.h"
 #include "kvcore/tools/rows.h"
 #include "kvcore/tools/sentinels.h"
-#include "sentinel/opinion.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -50,36 +49,29 @@ static bool is_listed(const struct sentinel_list *list, const char *address)
     return false;
 }
 
-/* The id of the sentinel process at this address; 0: none replies. */
-static uint64_t sentinel_at(struct cluster *cluster, const char *address)
-{
-    struct buf bytes = {0};
-    struct opinion opinion;
-    CHECK(inquiry_encode(&bytes, &(struct inquiry){0}) == 0);
-    const struct kv_request request = {.op = KV_OP_OPINION, .value = buf_bytes(&bytes)};
-    const struct kv_reply *reply = cluster_call(cluster, address, &request, CLUSTER_ASK_MS);
-    buf_close(&bytes);
-    return !reply->error && opinion_decode(kv_reply_bytes(reply), &opinion) == 0 ? opinion.sentinel : 0;
-}
-
 /* A node reports the address with which its sentinel was started. If the node has moved since, that address may even
- * belong to another sentinel, so this finds the sentinel in the list by its id. */
+ * belong to another sentinel, so this requests the listed address from the sentinel itself. */
 static void update_address(struct cluster *cluster, struct duty_view *duty)
 {
-    const struct sentinel_list *list = &cluster->home.sentinels;
     char address[ROSTER_ADDRESS_BYTES];
     const char *port = strrchr(duty->sentinel, ':');
     if (!port)
         return;
     snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(duty->node, ':') - duty->node), duty->node, port);
-    uint64_t id = strcmp(address, duty->sentinel) == 0 && is_listed(list, address) ? 0 : sentinel_at(cluster, address);
-    if (!id || (is_listed(list, duty->sentinel) && sentinel_at(cluster, duty->sentinel) == id))
+    if (strcmp(address, duty->sentinel) == 0 && is_listed(&cluster->home.sentinels, address))
         return;
-    for (uint32_t i = 0; !is_listed(list, address) && i < list->count; i++)
-        if (sentinel_at(cluster, list->addresses[i]) == id)
-            memcpy(address, list->addresses[i], sizeof address);
-    if (is_listed(list, address) || sentinel_at(cluster, duty->sentinel) != id)
-        memcpy(duty->sentinel, address, sizeof address);
+    const struct kv_reply *reply =
+        cluster_call(cluster, address, &(struct kv_request){.op = KV_OP_SENTINELS}, CLUSTER_ASK_MS);
+    if (reply->error)
+        return;
+    json_t *rows = rows_json(reply);
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        if (strcmp(sentinels_text(row, "state"), "this") == 0 && sentinels_text(row, "address")[0])
+            snprintf(address, sizeof address, "%s", sentinels_text(row, "address"));
+    }
+    json_decref(rows);
+    memcpy(duty->sentinel, address, sizeof address);
 }
 
 /* --- finding them ------------------------------------------------------------------------------------------------- */
