@@ -51,9 +51,11 @@ void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter)
     waiter->count = waiter->bytes = 0;
 }
 
-void lease_queue_run(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message))
+void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message))
 {
-    parked_run(&queue->requests, run);
+    if (!parked_is_running(&queue->requests))
+        parked_start_run(&queue->requests);
+    parked_run_next(&queue->requests, run);
     count_input(queue);
 }
 

@@ -7,6 +7,9 @@
  * Connections are still read meanwhile, so that pings, recall acknowledgements and the operator's requests get through,
  * and the requests of a client that has disconnected are dropped. A connection with many queued requests is paused.
  * Queued bytes count toward the hub's input limit.
+ *
+ * Waiting requests are replayed in time slices. Meanwhile a new request is queued here if earlier ones of its
+ * connection are still to be replayed, from this queue or from the parked requests.
  */
 #ifndef KV_SERVER_LEASE_QUEUE_H
 #define KV_SERVER_LEASE_QUEUE_H
@@ -39,8 +42,8 @@ bool lease_queue_cancel(struct lease_queue *queue, struct lease_waiter *waiter, 
 /* Drops all requests of a connection that is closing. */
 void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter);
 
-/* As parked_run; the owner is the waiter. `run` calls lease_waiter_dequeued first. */
-void lease_queue_run(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message));
+/* Runs the oldest request, as parked_run_next; the owner is the waiter. `run` calls lease_waiter_dequeued first. */
+void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message));
 /* One of the waiter's requests has left the queue. Resumes its connection after the last one. */
 void lease_waiter_dequeued(struct lease_waiter *waiter);
 

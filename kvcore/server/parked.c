@@ -76,29 +76,36 @@ void parked_drop(struct parked *parked, const void *owner)
     drop_from(parked, &parked->running, owner);
 }
 
-bool parked_cancel(struct parked *parked, const void *owner, uint32_t id)
+static bool cancel_in(struct parked *parked, struct parked_list *list, const void *owner, uint32_t id)
 {
-    struct parked_request *request = TAILQ_FIRST(&parked->waiting);
+    struct parked_request *request = TAILQ_FIRST(list);
     while (request && !(request->owner == owner && request->id == id && request->is_request && request->takes_time))
         request = TAILQ_NEXT(request, list);
     if (!request)
         return false;
-    take_out(parked, &parked->waiting, request);
+    take_out(parked, list, request);
     free_request(request);
     return true;
 }
 
-void parked_run(struct parked *parked, void (*run)(void *owner, const struct message *message))
+bool parked_cancel(struct parked *parked, const void *owner, uint32_t id)
 {
-    struct parked_request *request;
-    struct message message;
+    return cancel_in(parked, &parked->waiting, owner, id) || cancel_in(parked, &parked->running, owner, id);
+}
+
+void parked_start_run(struct parked *parked)
+{
+    TAILQ_CONCAT(&parked->waiting, &parked->running, list);
     TAILQ_CONCAT(&parked->running, &parked->waiting, list);
-    while ((request = TAILQ_FIRST(&parked->running))) {
-        take_out(parked, &parked->running, request);
-        run(request->owner,
-            message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL);
-        free_request(request);
-    }
-    if (parked->decoder)
+}
+
+void parked_run_next(struct parked *parked, void (*run)(void *owner, const struct message *message))
+{
+    struct parked_request *request = TAILQ_FIRST(&parked->running);
+    struct message message;
+    take_out(parked, &parked->running, request);
+    run(request->owner, message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL);
+    free_request(request);
+    if (!parked_is_running(parked))
         decoder_trim(parked->decoder);
 }

@@ -35,8 +35,12 @@ void parked_drop(struct parked *parked, const void *owner);
 /* Drops a request that a client may take back (KV_OP_T). False: there is none with this id. */
 bool parked_cancel(struct parked *parked, const void *owner, uint32_t id);
 
-/* Takes all requests out, and passes each to `run`, which may add and drop some. `message` NULL: there was no memory to
- * decode it. */
-void parked_run(struct parked *parked, void (*run)(void *owner, const struct message *message));
+/* Starts a run over all requests. If a run is in progress, the requests that were added during it come first. */
+void parked_start_run(struct parked *parked);
+static inline bool parked_is_running(const struct parked *parked) { return !TAILQ_EMPTY(&parked->running); }
+
+/* Removes the next request of the run in progress and passes it to `run`, which may add and drop requests. `message`
+ * NULL: there was no memory to decode it. */
+void parked_run_next(struct parked *parked, void (*run)(void *owner, const struct message *message));
 
 #endif

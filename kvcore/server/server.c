@@ -45,6 +45,7 @@ static void on_late_answers(uv_idle_t *idle)
     struct server *server = idle->data;
     uv_idle_stop(idle);
     time_slices_resume(&server->slices);
+    server->is_replay_paused = false;
     resume_requests(server);
     bool has_more = !server->hub.resting && cleanup_step(server->store);
     has_more |= retry_yielded(server);
@@ -319,6 +320,7 @@ static void park(struct peer *peer, const struct message *message)
 {
     int rc = parked_add(&peer->server->parked, peer, message);
     count_parked(peer->server);
+    peer->parked_count += rc == 0;
     if (rc < 0)
         conn_close(&peer->conn, rc);
 }
@@ -326,8 +328,9 @@ static void park(struct peer *peer, const struct message *message)
 static void cancel_parked(struct peer *peer, uint32_t id)
 {
     struct kv_reply reply = {0};
-    if (!parked_cancel(&peer->server->parked, peer, id) &&
-        !lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
+    if (parked_cancel(&peer->server->parked, peer, id))
+        peer->parked_count--;
+    else if (!lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
         return;
     kv_reply_fail(&reply, -EINTR, "taken back before it was done");
     replies_send(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
@@ -385,6 +388,7 @@ static bool execute(struct peer *peer, const struct message *message, bool may_y
 static void run_parked(void *owner, const struct message *message)
 {
     struct peer *peer = owner;
+    peer->parked_count--;
     peer->server->store->cluster.is_crowded = false; /* it has had its room */
     if (peer->conn.closing)                          /* its session may have gone on over another connection */
         return;
@@ -404,19 +408,25 @@ static bool has_lease_now(struct server *server)
     return has_lease(server);
 }
 
-/* Runs the parked requests again, if they may be able to go on. While the server rests, they wait like all others. */
-static void unpark(struct server *server)
+static bool has_parked_to_run(const struct server *server)
 {
-    struct store *store = server->store;
-    while (server->placed != store->state.placement.changes && !server->hub.resting && has_lease_now(server)) {
-        server->placed = store->state.placement.changes;
-        parked_run(&server->parked, run_parked);
-        count_parked(server);
-        store_unparked(store);
-    }
+    return server->placed != server->store->state.placement.changes || parked_is_running(&server->parked);
 }
 
-/* `is_behind`: earlier requests of this connection are still in the lease queue. */
+static void run_next_parked(struct server *server)
+{
+    if (!parked_is_running(&server->parked)) {
+        server->placed = server->store->state.placement.changes;
+        parked_start_run(&server->parked);
+    }
+    if (parked_is_running(&server->parked))
+        parked_run_next(&server->parked, run_parked);
+    count_parked(server);
+    if (!parked_is_running(&server->parked))
+        store_unparked(server->store);
+}
+
+/* `is_behind`: earlier requests of this connection are still to be replayed. */
 static void execute_or_queue(struct peer *peer, const struct message *message, bool is_behind, bool may_yield)
 {
     struct server *server = peer->server;
@@ -434,20 +444,38 @@ static void run_queued(void *owner, const struct message *message)
     struct lease_waiter *waiter = owner;
     struct peer *peer = waiter->conn->owner;
     lease_waiter_dequeued(waiter);
-    unpark(peer->server);
     if (!message)
         conn_close(&peer->conn, -ENOMEM);
     else if (!peer->conn.closing)
-        execute_or_queue(peer, message, false, false);
+        execute(peer, message, false);
     conn_flush_soon(&peer->conn);
 }
 
-/* Runs the waiting requests that can continue, oldest first. */
+static bool can_replay(const struct server *server)
+{
+    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->hub.resting;
+}
+
+/* Runs the waiting requests that can continue, oldest first, for one time slice. */
 static void resume_requests(struct server *server)
 {
-    unpark(server);
-    if (server->lease_queue.requests.count && !server->hub.resting && has_lease_now(server))
-        lease_queue_run(&server->lease_queue, run_queued);
+    const struct store *store = server->store;
+    if (!can_replay(server) || server->is_replay_paused || !has_lease_now(server))
+        return;
+    /* If a slot has opened since the last slice, the rest of the run must not overtake requests that parked again. */
+    if (parked_is_running(&server->parked) && server->slice_placed != store->state.placement.changes)
+        parked_start_run(&server->parked);
+    int64_t end_ms = clock_mono_ms(store->options.clock) + TIME_SLICE_MS;
+    do {
+        if (has_parked_to_run(server))
+            run_next_parked(server);
+        else
+            lease_queue_run_next(&server->lease_queue, run_queued);
+    } while (can_replay(server) && clock_mono_ms(store->options.clock) < end_ms);
+    server->slice_placed = store->state.placement.changes;
+    server->is_replay_paused = can_replay(server);
+    if (server->is_replay_paused)
+        schedule_late_work(server);
 }
 
 /* Returns the time. */
@@ -469,8 +497,8 @@ static bool execute_again(struct conn *conn, const struct message *message)
 /* True: more requests can continue at once. */
 static bool retry_yielded(struct server *server)
 {
-    return !TAILQ_EMPTY(&server->slices.yielded) && !server->hub.resting && has_lease_now(server) &&
-           time_slices_retry(&server->slices, execute_again);
+    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->hub.resting &&
+           has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
 }
 
 static void on_message(struct conn *conn, const struct message *message)
@@ -489,8 +517,9 @@ static void on_message(struct conn *conn, const struct message *message)
         return;
     }
     resume_requests(server);
+    bool is_behind = peer->waiter.count || (peer->parked_count && has_parked_to_run(server));
     if (!conn->closing)
-        execute_or_queue(peer, message, peer->waiter.count, !peer->waiter.count && !conn->held);
+        execute_or_queue(peer, message, is_behind, !is_behind && !conn->held);
     if (time_slice_check(&server->slices, &peer->slice, now_ms))
         schedule_late_work(server);
 }

@@ -19,6 +19,7 @@ struct peer {
     struct outbox outbox;
     struct lease_waiter waiter;
     struct time_slice slice;
+    uint64_t parked_count;
     struct wait *waits; /* this connection's answers that wait for recalls */
     struct server *server;
     struct peer *next, *previous;
@@ -35,6 +36,8 @@ struct server {
     struct time_slices slices;
     struct parked parked;
     uint64_t placed;        /* placement.changes when the parked requests last ran */
+    uint64_t slice_placed;  /* placement.changes when the last slice of replayed requests ended */
+    bool is_replay_paused;  /* that slice was used up; the next starts in the next iteration of the loop */
     struct store_sink sink; /* notices that they may go on */
     struct listeners listeners;
     struct door *door;

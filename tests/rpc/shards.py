@@ -59,10 +59,17 @@ def check_parked(first, near, far, target_pid):
     assert quitter.answer()[2][0] == "EINTR"
     quitter.socket.close()
     wait_until(lambda: parked(other) == 3)
+    # These take several time slices to replay, and the requests that arrive meanwhile must not overtake them.
+    lines = [f"{i}\n" for i in range(10000)]
+    appends = [reader.request("append", near + "/a", line) for line in lines]
+    reader.send(b"".join(appends[:9000]))
+    wait_until(lambda: parked(other) == 9003)
     os.kill(int(target_pid), signal.SIGCONT)
+    wait_until(lambda: parked(other) < 9000)
+    reader.send(b"".join(appends[9000:]))
     assert mover.answer()[2:] == [None, 0]
-    assert [reader.answer()[2] for _ in range(2)] == [None, None]
-    assert other.call("get", near + "/a") == b"34"
+    assert all(reader.answer()[2] is None for _ in range(2 + len(lines)))
+    assert other.call("get", near + "/a") == b"34" + "".join(lines).encode()
 
 
 def check_waiting_lock(first, near, *move):

@@ -39,8 +39,9 @@ void node_sim_turn(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); 
 void node_sim_settle(struct node_sim *node)
 {
     for (int quiet = 0; quiet < SETTLED_TURNS; quiet++) {
+        uint64_t requests = node->engine.store.requests;
         node_sim_turn(node);
-        if (loop_sim_work(0))
+        if (loop_sim_work(0) || node->engine.store.requests != requests) /* requests run in time slices */
             quiet = 0;
     }
 }

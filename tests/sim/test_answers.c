@@ -478,7 +478,7 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
     assert_int_equal(count_answers(&f.client), 1);
     client_sim_send_times(&f.client, &get, 100);
     assert_int_equal(count_answers(&f.client), 100);
-    assert_in_range(asked, 2, 10); /* once for each batch, and by the session timer; not for each request */
+    assert_in_range(asked, 2, 30); /* once for each time slice, and by the session timer; not for each request */
     lease = false;
     client_sim_send_times(&f.client, &get, 100);
     send_set(&f.client, NULL);
@@ -493,6 +493,29 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
     f.client.op = KV_OP_SET;
     commit(2, 2);
     assert_int_equal(count_answers(&f.client), 1);
+}
+
+static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
+{
+    (void)state;
+    const struct kv_request get = request_get("a"), ttl = {.op = KV_OP_TTL, .node = get.node};
+    const uint64_t *counts = f.node.engine.store.op_counts;
+    journal_share(&f.node.engine.journal, true);
+    server_use_lease(f.node.server, holds, &f);
+    lease = false;
+    client_sim_send_times(&f.client, &get, 100);
+    assert_int_equal(count_answers(&f.client), 0);
+    lease = true;
+    server_lease_back(f.node.server);
+    client_sim_send(&f.client, &ttl);
+    client_sim_send(&f.member, &(struct kv_request){.op = KV_OP_PING});
+    for (int turns = 0; !counts[KV_OP_TTL]; turns++) {
+        uint64_t before = counts[KV_OP_GET];
+        node_sim_turn(&f.node);
+        assert_true(turns < 200 && counts[KV_OP_GET] - before < 20);
+        assert_true(counts[KV_OP_PING] || counts[KV_OP_GET] < 50);
+    }
+    assert_int_equal(counts[KV_OP_GET], 100);
 }
 
 /* The answer to a ping tells a mount that what it has cached is good for another term. */
@@ -623,6 +646,7 @@ int main(void)
         TEST(what_a_broken_log_lacks_is_an_error_and_nobody_reads_it),
         TEST(answers_that_wait_for_the_shard_are_bounded),
         TEST(without_the_lease_nobody_is_told_of_the_store),
+        TEST(queued_requests_are_replayed_in_slices_and_in_order),
         TEST(without_the_lease_no_cache_is_good_for_longer),
         TEST(a_replica_names_the_primary_to_clients),
         TEST(who_says_so_reads_from_a_replica_and_changes_nothing),
