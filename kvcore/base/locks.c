@@ -4,6 +4,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/base/locks_internal.h"
 
 #include <search.h>
@@ -208,6 +209,7 @@ static void index_lock(struct lock *lock)
 {
     lock->range = (struct interval){.start = lock->claim.start, .last = lock->claim.last, .rank = lock->owner->rank};
     interval_insert(tree_of(lock), &lock->range);
+    liveness_report(LIVENESS_ITEM_BYTES);
 }
 
 static void unindex_lock(struct locks *locks, struct lock *lock)
@@ -215,6 +217,7 @@ static void unindex_lock(struct locks *locks, struct lock *lock)
     lock_queue_wake_blocked(locks, lock);
     interval_remove(tree_of(lock), &lock->range);
     locks->steps++;
+    liveness_report(LIVENESS_ITEM_BYTES);
 }
 
 static void lock_end(struct locks *locks, struct lock *lock)
@@ -455,12 +458,22 @@ static void end_owners(struct locks *locks, struct lock_file *file, bool only_ab
         }
 }
 
+size_t locks_end_part(struct locks *locks, uint64_t node, const struct locker *locker, size_t max)
+{
+    size_t ended = 0;
+    for (struct lock_owner *owner; ended < max && (owner = first_on_node(locker, node));)
+        ended += owner_end(locks, owner, max - ended);
+    locks_finish_change(locks);
+    return ended;
+}
+
 void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker)
 {
-    if (!locker)
-        end_owners(locks, file_find(locks, node), true);
-    for (struct lock_owner *owner; locker && (owner = first_on_node(locker, node));)
-        owner_end(locks, owner, SIZE_MAX);
+    if (locker) {
+        locks_end_part(locks, node, locker, SIZE_MAX);
+        return;
+    }
+    end_owners(locks, file_find(locks, node), true);
     locks_finish_change(locks);
 }
 
@@ -473,19 +486,21 @@ void locks_end_node(struct locks *locks, uint64_t node)
     locks_finish_change(locks);
 }
 
-void locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target, struct locker *to)
+size_t locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target,
+                  struct locker *to, size_t max)
 {
     int rc = 0;
+    size_t left = max;
     struct lock_owner *owner = first_on_node(from, node);
-    for (; rc == 0 && owner && owner->node == node; owner = next_of_account(owner))
-        for (struct lock *lock = first_from(owner, 0); rc == 0 && lock; lock = next_of_owner(lock)) {
+    for (; rc == 0 && left && owner && owner->node == node; owner = next_of_account(owner))
+        for (struct lock *lock = first_from(owner, 0); rc == 0 && left && lock; lock = next_of_owner(lock), left--) {
             struct lock_claim copy = lock->claim;
             copy.locker = to;
             rc = locks_take(target, node, &copy, NULL);
         }
     if (rc < 0)
         locks_end_on(target, node, to);
-    locks_end_on(locks, node, from);
+    return locks_end_part(locks, node, from, max);
 }
 
 /* --- queries --- */

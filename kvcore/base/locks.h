@@ -114,9 +114,13 @@ static inline bool locks_has_abandoned(const struct locks *locks) { return !LIST
 /* Ends the session's locks on one node. `locker` NULL: the abandoned ones. */
 void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker);
 
-/* Moves the locks of `from` on a node into another table, where they belong to `to`. If that fails for any of them, by
- * a conflict or for lack of room, `to` is left without locks on the node. */
-void locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target, struct locker *to);
+/* Ends up to `max` of the session's locks on one node, and returns how many. */
+size_t locks_end_part(struct locks *locks, uint64_t node, const struct locker *locker, size_t max);
+
+/* Moves up to `max` locks of `from` on a node into another table, where they belong to `to`. If that fails for any of
+ * them, by a conflict or for lack of room, `to` is left without locks on the node. Returns how many `from` has lost. */
+size_t locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target,
+                  struct locker *to, size_t max);
 
 /* A node on which the session holds a lock. 0: there is none. */
 uint64_t locker_any_node(const struct locker *locker);

@@ -85,7 +85,7 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *cla
     if (session->lasting && session->lasting->expected && !session->lasting->locks_unchecked)
         return reclaim_in_grace_period(exec, id, claim);
     if (locks_held_by(&store->expired_locks, id, &session->expired_locker)) {
-        locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker);
+        locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
         if (session->restricted)
             locks_end_unentitled(store, id);
     }
@@ -115,14 +115,26 @@ static void set_expiring(struct store *store, struct session *session, bool is_e
     else if (!is_expiring && session->is_expiring)
         LIST_REMOVE(session, expiring);
     session->is_expiring = is_expiring;
+    if (!is_expiring)
+        session->expiring_node = 0;
 }
 
+/* A session can reclaim all its locks on a file or none. So if a slice ends within a file, and either part of those
+ * locks is lost before the next slice, the other part is dropped too. */
 void fencing_expire_locks(struct store *store, struct session *session, size_t max)
 {
-    for (size_t before = session->locker.count; session->locker.count && before - session->locker.count < max;)
-        locks_move(&store->locks, locker_any_node(&session->locker), &session->locker, &store->expired_locks,
-                   &session->expired_locker);
-    set_expiring(store, session, session->locker.count);
+    struct locker *held = &session->locker, *expired = &session->expired_locker;
+    if (session->expiring_node && !locks_held_by(&store->locks, session->expiring_node, held))
+        locks_end_on(&store->expired_locks, session->expiring_node, expired);
+    while (held->count && max > 0) {
+        uint64_t id = locker_any_node(held);
+        if (id == session->expiring_node && !locks_held_by(&store->expired_locks, id, expired))
+            max -= locks_end_part(&store->locks, id, held, max);
+        else
+            max -= locks_move(&store->locks, id, held, &store->expired_locks, expired, max);
+        session->expiring_node = locks_held_by(&store->locks, id, held) ? id : 0;
+    }
+    set_expiring(store, session, held->count);
 }
 
 void fencing_end_locks(struct store *store, struct session *session)

@@ -47,7 +47,7 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *cla
 int fencing_note_checked(struct exec *exec);
 
 /* These end the locks of a session that has no waiting request; cleanup.h continues with a large number. After
- * fencing_expire_locks, which handles whole files with about `max` locks in all, the session may reclaim them. */
+ * fencing_expire_locks, which handles `max` locks at once, the session may reclaim them. */
 void fencing_expire_locks(struct store *store, struct session *session, size_t max);
 void fencing_end_expired_locks(struct store *store, struct session *session);
 void fencing_end_locks(struct store *store, struct session *session);

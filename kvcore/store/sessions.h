@@ -63,6 +63,7 @@ struct session {
     struct locker locker;         /* the session's locks */
     struct locker expired_locker; /* its locks in store->expired_locks */
     LIST_ENTRY(session) expiring; /* in store->expiring_sessions, if is_expiring */
+    uint64_t expiring_node;       /* the file of whose locks only a part has expired so far; 0: none */
     bool is_expiring;
     struct deferred_list deferred; /* the session's requests with a deferred answer */
     struct lasting *lasting;       /* NULL: the session ends with its connection */
