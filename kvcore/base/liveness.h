@@ -18,7 +18,8 @@
 
 enum {
     LIVENESS_STEP_BYTES = 1 << 20,
-    LIVENESS_ITEM_BYTES = 1024, /* what to report for one small unit of work, such as a key */
+    LIVENESS_ITEM_BYTES = 1024,    /* what to report for one small unit of work, such as a key */
+    LIVENESS_COMPONENT_BYTES = 64, /* the same for one component of a key */
 };
 
 struct liveness_observer {

@@ -33,6 +33,7 @@ void exec_renew(struct exec *exec)
 {
     exec->index = exec->store->state.index + 1;
     exec->last_parent = (struct last_parent){0};
+    exec->walk_generation = 0;
     exec_stamp(exec);
 }
 

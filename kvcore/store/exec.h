@@ -29,6 +29,7 @@ struct exec {
     const struct user *user; /* the session's `restricted` */
     struct clearance clearance;
     struct last_parent last_parent; /* to be zeroed when a directory or symlink may have been removed */
+    uint64_t walk_generation;       /* of store->walk_cache while it has this request's entries; 0: none */
     const struct kv_request *request;
     struct kv_reply *reply;
     struct store_outcome *outcome; /* NULL for the store's own doings */

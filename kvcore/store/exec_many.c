@@ -159,7 +159,6 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         return 0;
     }
     struct tree_place place;
-    liveness_report(LIVENESS_ITEM_BYTES);
     int rc = exec_place(exec, ref, true, &place);
     if (rc < 0)
         return rc;
@@ -180,6 +179,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
 
 static int compare_keys(const void *a, const void *b)
 {
+    liveness_report(((const struct bytes *)a)->len);
     return bytes_compare(*(const struct bytes *)a, *(const struct bytes *)b);
 }
 
@@ -207,6 +207,7 @@ static uint64_t repeated_parents_cost(const struct planned *keys, size_t count)
     uint64_t bytes = 0;
     for (size_t i = 1; i < count; i++) {
         struct bytes key = keys[i].key, before = keys[i - 1].key;
+        liveness_report(key.len);
         for (size_t at = 0; keys[i].parent_cost && at < key.len && at < before.len && key.data[at] == before.data[at];
              at++)
             bytes += key.data[at] == '/' && at > keys[i].missing_from ? keys[i].parent_cost : 0;

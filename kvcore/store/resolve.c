@@ -1,5 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/gate.h"
 #include "kvcore/tree/dir.h"
@@ -93,6 +94,20 @@ static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct tree
     return 0;
 }
 
+static int walk_key(struct exec *exec, struct bytes key, bool follow, struct tree_place *ret_place)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_set *slots = placement->map ? &placement->open : NULL;
+    struct walk_cache *cache = &exec->store->walk_cache;
+    if (exec->request->node_count <= 1)
+        return tree_walk_within(exec->tree, slots, key, follow, exec->timeline_ns, ret_place);
+    if (!exec->walk_generation || exec->walk_generation != cache->generation) {
+        walk_cache_reset(cache, slots, exec->timeline_ns);
+        exec->walk_generation = cache->generation;
+    }
+    return tree_walk_cached(exec->tree, cache, key, follow, ret_place);
+}
+
 /* Finds the place without a walk if the key has the same parent as the previous one. False: the key must be walked. */
 static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct tree_place *place)
 {
@@ -105,10 +120,7 @@ static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follo
     if (key.len > KEY_BYTES_MAX || name_check(name, NULL) < 0)
         return false;
     if (!last->dir) {
-        const struct placement *placement = &exec->store->state.placement;
-        const struct slot_set *slots = placement->map ? &placement->open : NULL;
-        if (key_check(parent, NULL) < 0 ||
-            tree_walk_within(exec->tree, slots, parent, true, exec->timeline_ns, place) < 0 || !place->node ||
+        if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, place) < 0 || !place->node ||
             !node_is_dir(place->node) || place->node == exec->tree->root)
             return false;
         if (place->name.data + place->name.len != parent.data + parent.len) /* through a symlink: see saw_place */
@@ -129,9 +141,7 @@ static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct
     int rc = key.len ? key_check(key, &why) : 0;
     if (rc < 0)
         return bad_name(exec, "key", key, rc, why);
-    const struct placement *placement = &exec->store->state.placement;
-    rc = tree_walk_within(exec->tree, placement->map ? &placement->open : NULL, key, follow, exec->timeline_ns,
-                          ret_place);
+    rc = walk_key(exec, key, follow, ret_place);
     if (rc < 0)
         exec_saw_all(exec);
     if (rc == KV_DETOUR)
@@ -145,6 +155,7 @@ static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct
 
 int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct tree_place *ret_place)
 {
+    liveness_report(LIVENESS_ITEM_BYTES);
     switch (ref->kind) {
     case KV_REF_KEY:
         return place_of_key(exec, ref->name, follow, ret_place);

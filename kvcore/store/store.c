@@ -38,6 +38,7 @@ void store_close(struct store *store)
     state_close(&store->state);
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
         buf_close(&store->scratch[i]);
+    walk_cache_close(&store->walk_cache);
     *store = (struct store){0};
 }
 

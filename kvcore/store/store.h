@@ -36,6 +36,7 @@
 #include "kvcore/store/timeline.h"
 #include "kvcore/store/touched.h"
 #include "kvcore/tree/evict.h"
+#include "kvcore/tree/walk_cache.h"
 
 struct kv_fields;
 struct watches;
@@ -179,6 +180,7 @@ struct store {
     uint64_t refused;           /* counts changes refused because the store was full */
     const char *refused_advice; /* the cause of the last of those, and what to do; static */
     uint64_t op_counts[KV_OP_COUNT];
+    struct walk_cache walk_cache;
     struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
 };
 

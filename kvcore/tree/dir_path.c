@@ -1,5 +1,6 @@
 #include "kvcore/tree/dir_path.h"
 
+#include "kvcore/base/liveness.h"
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
@@ -41,6 +42,7 @@ static void rebuild(const struct tree *tree, struct dir_path *path, const struct
     for (size_t at = path->len; (name = node_dir_dentry(dir)); dir = name->dir) {
         at -= name->name_len + 1u;
         put_component(path, at, name);
+        liveness_report(LIVENESS_COMPONENT_BYTES);
     }
 }
 

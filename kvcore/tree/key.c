@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
 
 static int refuse(int code, const char *why, const char **ret_why)
 {
@@ -25,6 +26,27 @@ int name_check(struct bytes name, const char **ret_why)
     return 0;
 }
 
+/* A fast check for long keys, which may have thousands of components. False: the key may still be valid. */
+static bool has_plain_components(struct bytes key)
+{
+    enum { BLOCK_BYTES = 128 }; /* a constant, so that the compiler vectorizes the inner loop */
+    if (key.len <= BLOCK_BYTES || key.data[0] == '.' || memchr(key.data, '\0', key.len))
+        return false;
+    liveness_report(key.len);
+    for (size_t at = 0, last = key.len - 1 - BLOCK_BYTES; at < key.len - 1; at += BLOCK_BYTES) {
+        const char *block = key.data + (at < last ? at : last);
+        unsigned char is_suspect = 0;
+        for (size_t i = 0; i < BLOCK_BYTES; i++)
+            is_suspect |= (unsigned char)((block[i] == '/') & ((block[i + 1] == '/') | (block[i + 1] == '.')));
+        if (is_suspect)
+            return false;
+    }
+    for (const char *name = key.data; key.data + key.len - name > NAME_BYTES_MAX; name++)
+        if (!(name = memrchr(name, '/', NAME_BYTES_MAX + 1)))
+            return false;
+    return true;
+}
+
 int key_check(struct bytes key, const char **ret_why)
 {
     if (key.len == 0)
@@ -35,6 +57,8 @@ int key_check(struct bytes key, const char **ret_why)
         return refuse(-EINVAL, "begins with '/'", ret_why);
     if (key.data[key.len - 1] == '/')
         return refuse(-EINVAL, "ends with '/'", ret_why);
+    if (has_plain_components(key))
+        return 0;
     struct bytes component;
     while (key_next(&key, &component)) {
         if (component.len == 0)
@@ -50,6 +74,7 @@ bool key_next(struct bytes *rest, struct bytes *ret_component)
 {
     if (rest->len == 0)
         return false;
+    liveness_report(LIVENESS_COMPONENT_BYTES);
     const char *slash = memchr(rest->data, '/', rest->len);
     size_t len = slash ? (size_t)(slash - rest->data) : rest->len;
     size_t cut = slash ? len + 1 : len;

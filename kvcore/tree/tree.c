@@ -2,10 +2,12 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
 #include "kvcore/tree/bulk.h"
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/key.h"
+#include "kvcore/tree/walk_cache.h"
 
 #include <stdlib.h>
 
@@ -136,8 +138,9 @@ uint64_t tree_next_sequence(const struct tree *tree)
 }
 
 /* Sets place->path to the symlink's target followed by `rest`, which may already lie in place->path. A target "x/" is
- * treated as "x/.": it must be a directory. */
-static int expand(struct tree_place *place, const struct node *link, struct bytes *rest)
+ * treated as "x/.": it must be a directory. A cache advances *dir over the target's leading directories. */
+static int expand(const struct tree *tree, struct walk_cache *cache, struct tree_place *place, const struct node *link,
+                  struct node **dir, struct bytes *rest)
 {
     struct bytes target;
     uint64_t len;
@@ -149,6 +152,9 @@ static int expand(struct tree_place *place, const struct node *link, struct byte
         *rest = bytes_of(".");
     if (len + 1 + rest->len > sizeof place->path)
         return -ENAMETOOLONG;
+    if (cache)
+        walk_cache_skip_target(cache, tree, link, dir, &target);
+    len = target.len;
     if (rest->len) {
         memmove(place->path + len + 1, rest->data, rest->len);
         place->path[len] = '/';
@@ -220,13 +226,17 @@ int tree_walk_within(const struct tree *tree, const struct slot_set *slots, stru
     return tree_walk_guarded(tree, slots, NULL, key, follow, now_ns, ret_place);
 }
 
-int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
-                      bool follow, int64_t now_ns, struct tree_place *ret_place)
+/* A guard must see every step, so it excludes a cache. */
+static int walk(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard,
+                struct walk_cache *cache, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place)
 {
     struct node *dir = tree->root;
     struct bytes rest = key, name;
     unsigned followed = 0;
+    size_t key_left = key.len; /* bytes at the end of `rest` that come from the key, as of the last symlink */
     int rc;
+    if (cache)
+        walk_cache_skip_key(cache, tree, key, &dir, &rest);
     while ((rc = next_name(tree, guard, &dir, &rest, &name)) > 0) {
         if (name.len > NAME_BYTES_MAX) /* possible in a symlink's target */
             return -ENAMETOOLONG;
@@ -245,7 +255,8 @@ int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, str
         if (node && S_ISLNK(node->mode) && (rest.len || follow)) {
             if (++followed > SYMLINK_DEPTH_MAX)
                 return -ELOOP;
-            rc = expand(ret_place, node, &rest);
+            key_left = rest.len < key_left ? rest.len : key_left;
+            rc = expand(tree, cache, ret_place, node, &dir, &rest);
             if (rc == 0)
                 rc = ask(guard, TREE_STEP_LINK, (struct bytes){0});
             if (rc < 0)
@@ -266,10 +277,24 @@ int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, str
         if (!node_is_dir(node))
             return -ENOTDIR;
         dir = node;
+        if (cache && followed && rest.len == key_left)
+            walk_cache_skip_key(cache, tree, key, &dir, &rest);
     }
     if (rc == 0)
         place_dir(tree, dir, ret_place);
     return rc;
+}
+
+int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
+                      bool follow, int64_t now_ns, struct tree_place *ret_place)
+{
+    return walk(tree, slots, guard, NULL, key, follow, now_ns, ret_place);
+}
+
+int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct bytes key, bool follow,
+                     struct tree_place *ret_place)
+{
+    return walk(tree, cache->slots, NULL, cache, key, follow, cache->now_ns, ret_place);
 }
 
 void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left)
@@ -344,6 +369,7 @@ int tree_key_of(const struct node *node, char *out)
     for (; dentry; node = dentry->dir, dentry = node_dir_dentry(node)) {
         if (at < (size_t)dentry->name_len + 1)
             return -ENAMETOOLONG;
+        liveness_report(LIVENESS_COMPONENT_BYTES);
         reversed[--at] = '/';
         at -= dentry->name_len;
         memcpy(reversed + at, dentry->name, dentry->name_len);

@@ -103,6 +103,11 @@ int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t no
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
                      int64_t now_ns, struct tree_place *ret_place);
 
+/* As tree_walk_within, with the slots and the time of the cache (walk_cache.h). */
+struct walk_cache;
+int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct bytes key, bool follow,
+                     struct tree_place *ret_place);
+
 /* Is told of each step of a walk before it is taken. A negative result ends the walk with that error. */
 enum tree_step {
     TREE_STEP_DOWN, /* `name` is about to be looked up */

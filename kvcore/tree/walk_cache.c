@@ -1,0 +1,94 @@
+#include "kvcore/tree/walk_cache.h"
+
+#include "kvcore/base/crc32c.h"
+#include "kvcore/base/liveness.h"
+#include "kvcore/tree/dir.h"
+#include "kvcore/tree/key.h"
+
+#include <stdlib.h>
+
+enum {
+    INDEX_BITS = 14,
+    KEY_CHUNK_BYTES = NAME_BYTES_MAX + 1,
+    TEXT_BYTES_MIN = 32, /* a shorter text is walked faster than it is looked up */
+};
+
+struct walk_cache_entry {
+    uint64_t generation;
+    uint64_t from, to;  /* directories, by id, since a node can move in memory */
+    uint64_t link;      /* 0: the text is `chunk` */
+    struct bytes chunk; /* points into a key */
+    size_t skipped_bytes;
+};
+
+void walk_cache_close(struct walk_cache *cache)
+{
+    free(cache->entries);
+    cache->entries = NULL;
+}
+
+void walk_cache_reset(struct walk_cache *cache, const struct slot_set *slots, int64_t now_ns)
+{
+    cache->generation++;
+    cache->slots = slots;
+    cache->now_ns = now_ns;
+}
+
+/* The directory that one component leads to. NULL: the walk has to handle this component. */
+static struct node *step(const struct walk_cache *cache, const struct tree *tree, struct node *dir, struct bytes name)
+{
+    if (name.len == 0 || bytes_equal(name, bytes_of(".")))
+        return dir;
+    if (bytes_equal(name, bytes_of("..")))
+        return dir == tree->root ? NULL : node_dir_dentry(dir)->dir;
+    if (name.len > NAME_BYTES_MAX || (cache->slots && dir == tree->root && !slot_set_has(cache->slots, key_slot(name))))
+        return NULL;
+    struct node *node = tree_lookup(dir, name);
+    return node && node_is_dir(node) && !node_has_expired(node, cache->now_ns) ? node : NULL;
+}
+
+/* Skips only components that more text follows. Returns the number of bytes skipped. */
+static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t link, struct bytes text,
+                   struct node **dir)
+{
+    if (text.len < TEXT_BYTES_MIN ||
+        (!cache->entries && !(cache->entries = calloc(1u << INDEX_BITS, sizeof *cache->entries))))
+        return 0;
+    const uint64_t golden_ratio = 0x9e3779b97f4a7c15, from = (*dir)->id;
+    uint64_t hash = (from * golden_ratio + (link ? link : crc32c(0, text.data, text.len))) * golden_ratio;
+    struct walk_cache_entry *entry = &cache->entries[hash >> (64 - INDEX_BITS)];
+    liveness_report(text.len);
+    bool matches = entry->generation == cache->generation && entry->from == from && entry->link == link &&
+                   (link || bytes_equal(entry->chunk, text));
+    struct node *to = matches ? tree_find(tree, entry->to) : NULL;
+    if (to) {
+        *dir = to;
+        return entry->skipped_bytes;
+    }
+    cache->misses++;
+    *entry = (struct walk_cache_entry){.generation = cache->generation, .from = from, .link = link, .chunk = text};
+    struct bytes rest = text, name;
+    for (struct node *next; key_next(&rest, &name) && rest.len && (next = step(cache, tree, *dir, name)); *dir = next)
+        entry->skipped_bytes = text.len - rest.len;
+    entry->to = (*dir)->id;
+    return entry->skipped_bytes;
+}
+
+void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct node **dir,
+                         struct bytes *rest)
+{
+    for (size_t skipped = 1; skipped && rest->len > TEXT_BYTES_MIN;) {
+        /* A chunk ends with a '/', so keys that differ only in their last name share all chunks. */
+        const char *start = key.data + key.len - rest->len;
+        const char *slash = memrchr(start, '/', rest->len < KEY_CHUNK_BYTES ? rest->len : KEY_CHUNK_BYTES);
+        skipped = slash ? skip(cache, tree, 0, bytes_make(start, (size_t)(slash + 1 - start)), dir) : 0;
+        *rest = bytes_make(rest->data + skipped, rest->len - skipped);
+    }
+}
+
+void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct node *link,
+                            struct node **dir, struct bytes *rest)
+{
+    size_t skipped = skip(cache, tree, link->id, *rest, dir);
+    *rest = bytes_make(rest->data + skipped, rest->len - skipped);
+}
