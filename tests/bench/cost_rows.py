@@ -139,6 +139,32 @@ def _(node, size):
     return lambda: node.client.call("mget", *[name.replace("dir", "link0") for name in names])
 
 
+@row("mget of keys that each end in 40 symlinks of 4 KiB", REFS_MAX)
+def _(node, size):
+    node.client.call("set", "link40", "x")
+    for i in range(40):
+        node.client.call("symlink", f"link{i}", "./" * 2040 + f"link{i + 1}")
+    return lambda: node.client.call("mget", *["link0"] * size)
+
+
+def keys_with_deep_parents(node, size):
+    """Consecutive keys share no directory."""
+    parents = fill(node, [f"{i}/{deep(DEPTH_MAX - 10)}/first" for i in range(8)])
+    return [parents[i % 8].replace("first", f"{i:07}") for i in range(size)]
+
+
+@row("different deep parents: mget, exists", 16000)
+def _(node, size):
+    names = keys_with_deep_parents(node, size)
+    return lambda: [node.client.call(method, *names) for method in ("mget", "exists")]
+
+
+@row("different deep parents: mset, del", 4000, writes=True)
+def _(node, size):
+    names = keys_with_deep_parents(node, size)
+    return lambda: (fill(node, names), node.client.call("del", *names))
+
+
 # --- values ---
 
 @row("get", READ_BYTES_MAX, reply_bytes=lambda size: size)
@@ -262,6 +288,22 @@ def _(node, size):
     node.client.call("set", "file", "")
     notify(node.client, (("lock", "file", record(1, 2 * i)) for i in range(size)))
     return lambda: node.client.call("unlock", "file", {"kind": "posix", "owner": 1})
+
+
+@row("record locks of one owner: one lock that merges them", LOCKS_MAX - 1)
+def _(node, size):
+    node.client.call("set", "file", "")
+    notify(node.client, (("lock", "file", record(1, 2 * i)) for i in range(size)))
+    return lambda: node.client.call("lock", "file", {"kind": "posix", "owner": 1})
+
+
+@row("record locks of one owner: session expiry", LOCKS_MAX, options=lambda size: ("--lease", "1s"))
+def _(node, size):
+    client = node.connect()
+    client.call("hello", {"session": 0})
+    client.call("set", "file", "")
+    notify(client, (("lock", "file", record(1, 2 * i)) for i in range(size)))
+    return lambda: end_session(node, client, "locks", "held")
 
 
 @row("locks on as many files: session end", LOCKS_MAX)

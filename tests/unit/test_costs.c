@@ -1,10 +1,12 @@
 /* Tests that large requests do a bounded amount of work, and that the shortcuts for them change no result. Work is
  * counted in steps; tests/bench/costs.py measures the time. */
+#include "kvcore/base/liveness.h"
 #include "kvcore/store/cleanup.h"
 #include "kvcore/store/exec.h"
 #include "kvcore/store/watches.h"
 #include "kvcore/tree/dir.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/key.h"
 #include "tests/unit/seed.h"
 
 #include <setjmp.h>
@@ -204,6 +206,103 @@ TEST(keys_with_one_parent_still_follow_and_lose_symlinks)
     assert_true(cache.reply.uint == 1 && exists(key("dir/kept")));
 }
 
+static void count_progress(void *user) { (*(unsigned *)user)++; }
+
+/* Returns how often the request reports liveness. */
+static unsigned count_reports(struct kv_request request)
+{
+    unsigned reports = 0;
+    liveness_observe((struct liveness_observer){count_progress, &reports});
+    run_as(&cache.session, request);
+    liveness_observe((struct liveness_observer){0});
+    return reports;
+}
+
+TEST(keys_with_different_deep_parents_walk_each_directory_once_and_report_liveness)
+{
+    static char other[2 * DEPTH];
+    const struct kv_ref first = deep_key(DEPTH);
+    memcpy(other, first.name.data, first.name.len);
+    other[0] = 'e';
+    for (size_t i = 0; i < 1000; i++)
+        f.refs[i] = i % 2 ? first : kv_ref_key(bytes_of(other));
+    mset(2);
+    uint64_t misses = cache.store.walk_cache.misses;
+    assert_true(count_reports((struct kv_request){.op = KV_OP_EXISTS, .nodes = f.refs, .node_count = 1000}) >= 7);
+    assert_int_equal(cache.reply.uint, 1000);
+    assert_in_range(cache.store.walk_cache.misses - misses, 1, 1000);
+}
+
+TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)
+{
+    char target[256] = "";
+    for (size_t at = 0; at < 200; at += 2)
+        memcpy(target + at, "./", 2);
+    DO(SET, key("link3"));
+    for (int i = 0; i < 3; i++) {
+        snprintf(target + 200, 50, "link%d", i + 1);
+        DO(SYMLINK, key("link%d", i), .value = bytes_of(target));
+    }
+    for (size_t i = 0; i < 1000; i++)
+        f.refs[i] = kv_ref_key(bytes_of("link0"));
+    DO(MGET, {0}, .nodes = f.refs, .node_count = 1000);
+    assert_true(cache.reply.entries[999].present);
+    assert_int_equal(cache.store.walk_cache.misses, 3);
+}
+
+/* Joins up to 6 of the first `kinds` components, of which the first 3 are valid names. */
+static struct bytes random_path(struct chance *chance, uint64_t kinds, char text[512])
+{
+    static const char *const names[] = {"a", "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb", "ccccccccccccccccccc", "..", ".", ""};
+    strcpy(text, names[chance_below(chance, kinds)]);
+    for (uint64_t depth = chance_below(chance, 6); depth > 0; depth--)
+        strcat(strcat(text, "/"), names[chance_below(chance, kinds)]);
+    return bytes_of(text);
+}
+
+TEST(a_cached_walk_equals_a_plain_walk)
+{
+    static char keys[40][512], text[512], target[512];
+    static struct tree_place plain, cached;
+    struct chance chance = chance_start(__func__);
+    const struct tree *tree = cache.store.state.tree;
+    for (int step = 0; step < 500; step++) {
+        RUN(MKDIR, kv_ref_key(random_path(&chance, 3, text)), .options = KV_OPT_PARENTS);
+        for (int i = 0; i < 3; i++)
+            RUN(SYMLINK, kv_ref_key(random_path(&chance, 3, text)), .value = random_path(&chance, 6, target));
+        RUN(EXPIRE, kv_ref_key(random_path(&chance, 3, text)), .ttl_ms = 0);
+        pass_ms(1);
+        walk_cache_reset(&cache.store.walk_cache, NULL, 0);
+        for (size_t i = 0; i < 40; i++) {
+            struct bytes path = random_path(&chance, 3, keys[i]);
+            int rc = tree_walk(tree, path, i % 2, 0, &plain);
+            assert_int_equal(tree_walk_cached(tree, &cache.store.walk_cache, path, i % 2, &cached), rc);
+            assert_true(rc < 0 || (plain.node == cached.node && plain.dir == cached.dir &&
+                                   bytes_equal(plain.name, cached.name) && bytes_equal(plain.rest, cached.rest)));
+        }
+    }
+}
+
+TEST(a_long_key_is_checked_at_every_position)
+{
+    static const char *const invalid[] = {"//", "/./", "/../"};
+    char text[600];
+    const struct bytes whole = bytes_make(text, 401);
+    for (size_t at = 1; at < 397; at++)
+        for (size_t i = 0; i < 3; i++) {
+            memcpy(text, deep_key(201).name.data, whole.len);
+            memcpy(text + at, invalid[i], strlen(invalid[i]));
+            assert_int_equal(key_check(whole, NULL), -EINVAL);
+        }
+    for (size_t at = 0; at <= 146; at += 2) {
+        memcpy(text, deep_key(300).name.data, 599);
+        memset(text + at, 'x', NAME_BYTES_MAX);
+        assert_int_equal(key_check(whole, NULL), 0);
+        text[at + NAME_BYTES_MAX] = 'x';
+        assert_int_equal(key_check(bytes_make(text, at + NAME_BYTES_MAX + 1), NULL), -ENAMETOOLONG);
+    }
+}
+
 /* --- hard links --- */
 
 static void link_all(void)
@@ -368,16 +467,64 @@ TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
     assert_int_equal(cache.store.locks.held, KEYS);
 }
 
+static struct kv_request range_lock(uint64_t offset, uint64_t length)
+{
+    return (struct kv_request){.op = KV_OP_LOCK,
+                               .options = KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
+                               .node = kv_ref_key(bytes_of("file")),
+                               .name = bytes_of("posix"),
+                               .offset = offset,
+                               .length = length};
+}
+
+static void lock_ranges(struct session *session)
+{
+    DO(SET, key("file"));
+    for (size_t i = 0; i < KEYS; i++)
+        run_as(session, range_lock(2 * i, 1));
+}
+
+/* Returns the session after the first slice of its expiry. */
+static struct session *expire_with_ranges(void)
+{
+    struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
+    struct session *session = &run_as(&f.sessions[0], hello).session->session;
+    lock_ranges(session);
+    store_session_leave(&cache.store, session);
+    cache.now_ms += 2 * TERM_MS;
+    assert_ptr_equal(store_next_lost(&cache.store), session);
+    assert_int_equal(cache.store.locks.held, KEYS - CLEANUP_SLICE);
+    return session;
+}
+
+TEST(the_locks_on_one_file_expire_in_slices)
+{
+    const struct session *session = expire_with_ranges();
+    assert_true(cleanup_step(&cache.store));
+    assert_false(cleanup_step(&cache.store));
+    assert_int_equal(session->expired_locker.count, KEYS);
+}
+
+TEST(a_grant_between_slices_of_an_expiry_leaves_no_lock_on_the_file_to_reclaim)
+{
+    const struct session *session = expire_with_ranges();
+    run_as(&cache.session, range_lock(0, 1));
+    assert_true(cleanup_step(&cache.store));
+    assert_false(cleanup_step(&cache.store));
+    assert_int_equal(session->locker.count + session->expired_locker.count, 0);
+}
+
+TEST(a_lock_that_merges_many_ranges_reports_liveness)
+{
+    lock_ranges(&cache.session);
+    assert_true(count_reports(range_lock(0, 0)) >= KEYS / (LIVENESS_STEP_BYTES / LIVENESS_ITEM_BYTES));
+    assert_int_equal(cache.store.locks.held, 1);
+}
+
 TEST(one_unlock_of_many_ranges_yields)
 {
-    struct kv_request request = {.op = KV_OP_LOCK,
-                                 .options = KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
-                                 .node = key("file"),
-                                 .name = bytes_of("posix"),
-                                 .length = 1};
-    DO(SET, request.node);
-    for (request.offset = 0; request.offset < 2 * KEYS; request.offset += 2)
-        run_as(&cache.session, request);
+    struct kv_request request = range_lock(0, 0);
+    lock_ranges(&cache.session);
     request.op = KV_OP_UNLOCK;
     request.options = KV_OPT_KIND;
     cache.session.may_yield = true;
@@ -445,6 +592,10 @@ int main(void)
         ENTRY(the_cached_path_equals_a_walk_to_the_root),
         ENTRY(mset_is_rejected_exactly_if_one_key_is_below_another),
         ENTRY(keys_with_one_parent_still_follow_and_lose_symlinks),
+        ENTRY(keys_with_different_deep_parents_walk_each_directory_once_and_report_liveness),
+        ENTRY(the_targets_of_a_chain_of_symlinks_are_walked_once),
+        ENTRY(a_cached_walk_equals_a_plain_walk),
+        ENTRY(a_long_key_is_checked_at_every_position),
         ENTRY(removing_a_link_reads_no_other_link_than_its_neighbors),
         ENTRY(a_file_with_many_links_does_not_move_with_each_new_length),
         ENTRY(the_names_of_an_expired_file_are_removed_in_slices_and_can_be_reused_at_once),
@@ -453,6 +604,9 @@ int main(void)
         ENTRY(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait),
         ENTRY(locks_leases_and_inodes_of_a_session_are_released_in_slices),
         ENTRY(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them),
+        ENTRY(the_locks_on_one_file_expire_in_slices),
+        ENTRY(a_grant_between_slices_of_an_expiry_leaves_no_lock_on_the_file_to_reclaim),
+        ENTRY(a_lock_that_merges_many_ranges_reports_liveness),
         ENTRY(one_unlock_of_many_ranges_yields),
         ENTRY(a_large_write_evicts_in_slices_and_keeps_its_room_from_other_writers),
         ENTRY(a_large_write_that_finds_no_victim_stops_yielding),
