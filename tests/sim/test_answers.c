@@ -504,7 +504,9 @@ static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
     server_use_lease(f.node.server, holds, &f);
     lease = false;
     client_sim_send_times(&f.client, &get, 100);
-    assert_int_equal(count_answers(&f.client), 0);
+    for (int turns = 0; turns < 100; turns++) /* each one queues at least one request */
+        node_sim_turn(&f.node);
+    assert_int_equal(counts[KV_OP_GET], 0);
     lease = true;
     server_lease_back(f.node.server);
     client_sim_send(&f.client, &ttl);
