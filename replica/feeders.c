@@ -194,7 +194,8 @@ static void welcome(struct feeder *feeder)
                               .copy_bytes = feeder->copy_bytes,
                               .epoch = feeders->head.epoch,
                               .roster = *feeders->roster,
-                              .forced_epoch = feeders->forced_epoch};
+                              .forced_epoch = feeders->forced_epoch,
+                              .lineage = feeders->lineage ? *feeders->lineage : (struct lineage){0}};
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .count = 1};
     struct bytes bytes;
     feeders->scratch.len = 0;

@@ -82,10 +82,11 @@ struct feeders {
     uv_loop_t *loop;
     struct disk *disk; /* borrowed */
     struct feeder *first;
-    uint64_t log_epoch;          /* of the last record in the log */
-    struct fed head;             /* what all are told: epoch, committed, end */
-    const struct roster *roster; /* borrowed */
-    uint64_t forced_epoch;       /* for struct welcome */
+    uint64_t log_epoch;            /* of the last record in the log */
+    struct fed head;               /* what all are told: epoch, committed, end */
+    const struct roster *roster;   /* borrowed */
+    uint64_t forced_epoch;         /* for struct welcome */
+    const struct lineage *lineage; /* likewise; borrowed, and may be NULL */
     struct feeders_kept kept[SHARD_MEMBERS_MAX];
     struct buf scratch;
     /* There is no snapshot to copy yet: one has to be made. */

@@ -59,6 +59,7 @@ int member_save(struct member *member)
         member_log(member, LOG_LEVEL_ERROR, "%s cannot be written: %s; until it can, this node acknowledges nothing",
                    SHARD_FILE_NAME, error_text(rc));
     member->unsaved = rc < 0;
+    member->identity.lineage_is_unsaved = false;
     return rc;
 }
 
@@ -342,6 +343,8 @@ void member_take_roster(struct member *member, const struct roster *roster, bool
     if (roster->config.primary == member->file.node && !roster->home.registers_id)
         member->lost |= lost || was_cut;
     member->lead_failed &= roster->config.primary == member->file.node;
+    if (roster->config.version <= member->shard.config.version)
+        member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
     identity_take_roster(member, roster);
     member->file.roster = *roster;
     (void)member_save(member);
@@ -377,7 +380,7 @@ static const char *cause_of(const struct shard_config *config)
 
 static void step_down(struct member *member)
 {
-    member->identity.first_epoch = 0;
+    member->identity.has_taken_over = false;
     member->host->step_down(member->host);
 }
 
@@ -698,8 +701,8 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
         member->identity.committed_is_unsaved = false;
         member->host->save_committed(member->host);
     }
-    if (member->unsaved)
-        (void)member_save(member);
+    if (member->unsaved || (member->identity.lineage_is_unsaved && !member_is_watched(member)))
+        (void)member_save(member); /* with sentinels, the register exposes an old disk, so the lineage can wait */
     todo.lead = member->lead_failed && member_leads(member);
     shard_tick(&member->shard, now_ms, &todo);
     if (member->file.next_incarnation || (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))

@@ -142,12 +142,13 @@ struct member_identity {
     char address[ROSTER_ADDRESS_BYTES]; /* where the original would be */
     bool in_flight;                     /* a status request to that address is */
     bool is_stale;                      /* ... but was sent before the check last began */
-    int64_t due_ms;
+    bool is_retry;
+    int64_t sent_ms, due_ms;
     bool was_at_own_address;      /* this process has replied at an address that its roster had for it */
     uint64_t start_epoch;         /* of the roster on disk */
-    uint64_t first_epoch;         /* since which this node has been the primary; 0: it is not */
-    struct shard_place inherited; /* the end of its log before that epoch */
-    bool committed_is_unsaved;
+    bool has_taken_over;          /* this node has led one or more epochs in a row, up to now */
+    struct shard_place inherited; /* the end of its log before those */
+    bool committed_is_unsaved, lineage_is_unsaved;
 };
 
 struct member {

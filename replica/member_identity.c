@@ -6,7 +6,7 @@
  * (kvcore/log/nodeconf.h), and takes the member's place only if it replies at that address itself.
  *
  * THE INCARNATION. Each start draws a new incarnation, which enters the roster before the member adds to its log. The
- * primary includes it in its first configuration change; under sentinels a replica uses it to rejoin the in-sync set.
+ * primary includes it in its first configuration change; a replica uses it to rejoin the in-sync set.
  * So a copy from before that start finds an incarnation in the roster that it never had. It is then SUPERSEDED, and
  * does not present the member's id. If it is at the member's address, it is a restored disk, and becomes OUTDATED: it
  * follows, and reports an empty log so that no election chooses it. The same holds for an original whose place a clone
@@ -27,7 +27,10 @@
 
 #include <stdio.h>
 
-enum { CHECK_TIMEOUT_MS = 300, CHECK_PERIOD_MS = 1000 };
+enum {
+    CHECK_TIMEOUT_MS = 4000, /* an original that is merely stalled must not count as stopped */
+    CHECK_PERIOD_MS = 1000,
+};
 
 static const struct shard_member *own_entry(const struct member *member, const struct roster *roster)
 {
@@ -192,10 +195,10 @@ void identity_tick(struct member *member)
         return;
     identity->due_ms = member->now_ms + CHECK_PERIOD_MS;
     identity->is_stale = false;
+    identity->sent_ms = member->now_ms;
     identity->in_flight =
-        identity->address[0] &&
-        member->host->query(member->host, identity->address, &(struct question){0},
-                            (uint32_t)shard_scale_ms(&member->options.times, CHECK_TIMEOUT_MS), member_identity_reply);
+        identity->address[0] && member->host->query(member->host, identity->address, &(struct question){0},
+                                                    CHECK_TIMEOUT_MS, member_identity_reply);
     if (!identity->in_flight)
         finish_check(member, false);
 }
@@ -208,6 +211,12 @@ void member_identity_reply(struct member *member, const struct standing *status,
     identity->in_flight = false;
     if (!identity->is_unverified || identity->is_stale)
         return;
+    /* An original that steps down closes its connections, so one failure that is not a timeout proves nothing. */
+    identity->is_retry = !status && !identity->is_retry && now_ms - identity->sent_ms < CHECK_TIMEOUT_MS * 9 / 10;
+    if (identity->is_retry) {
+        identity->due_ms = now_ms;
+        return;
+    }
     if (!status || status->node != member->file.node || status->process == member->process) {
         finish_check(member, status && status->process == member->process);
         return;
@@ -247,19 +256,22 @@ void identity_note_commit(struct member *member)
 
 void identity_lead(struct member *member)
 {
-    if (member->identity.first_epoch)
+    if (member->identity.has_taken_over)
         return;
-    member->identity.first_epoch = member->shard.epoch;
+    member->identity.has_taken_over = member->identity.lineage_is_unsaved = true;
     member->identity.inherited = member->shard.tail;
+    lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
 }
 
-/* Is it certain that this primary's log lacks the record? */
-static bool lacks(const struct member *member, struct shard_place record)
+/* If this primary's log certainly lacks the record, returns the epoch from which it differs. Otherwise 0. */
+static uint64_t find_fork(const struct member *member, struct shard_place record)
 {
-    const struct member_identity *identity = &member->identity;
-    if (record.epoch < member->file.forced_epoch || record.epoch > member->shard.epoch)
-        return false;
-    return shard_is_ahead(record, record.epoch < identity->first_epoch ? identity->inherited : member->shard.tail);
+    const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
+    if (!member_leads(member) || !member->shard.begun || record.epoch < member->file.forced_epoch)
+        return 0;
+    if (gap)
+        return gap->epoch;
+    return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
 }
 
 const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms)
@@ -269,9 +281,10 @@ const char *member_check_follower(struct member *member, const struct joining *w
     if (member->host->find_replica(member->host, who->node, &present) && strcmp(present.address, who->address) != 0 &&
         now_ms - present.ack_ms < member->options.times.silent_ms)
         return "a node with the same id is following already; one of the two runs on a copy of the other's disk";
-    if (!member_leads(member) || !member->shard.begun || !lacks(member, who->committed))
+    uint64_t fork_epoch = find_fork(member, who->committed);
+    if (!fork_epoch)
         return NULL;
-    if (member->file.committed.epoch >= member->identity.first_epoch)
+    if (member->file.committed.epoch >= fork_epoch)
         return MEMBER_DIVERGED_TEXT;
     member_log(member, LOG_LEVEL_WARNING,
                "%s has committed records that this node lacks, up to index %llu: this data directory is outdated, and "
@@ -282,13 +295,13 @@ const char *member_check_follower(struct member *member, const struct joining *w
     return "the primary's data directory is outdated, and it has stepped down";
 }
 
-/* Under sentinels, a replica rejoins with its new incarnation. That takes a configuration change, so the replica keeps
- * the old one while the primary still counts it as in sync, and has not shown that it can reach the register. */
+/* A replica rejoins with its new incarnation. That takes a configuration change, so the replica keeps the old one while
+ * the primary still counts it as in sync, and has not shown that it can reach the register. */
 static void renew_as_replica(struct member *member)
 {
     const struct roster *roster = &member->file.roster;
     const struct shard_member *listed = own_entry(member, roster);
-    if (!member->file.next_incarnation || !member_is_watched(member) || roster->config.primary == member->file.node ||
+    if (!member->file.next_incarnation || roster->config.primary == member->file.node ||
         (listed && listed->in_sync && roster->config.epoch == member->identity.start_epoch))
         return;
     set_incarnation(member, member->file.next_incarnation);
@@ -310,6 +323,7 @@ const char *member_accept_primary(struct member *member, const struct welcome *w
                  (welcome->common.epoch < file->committed.epoch || welcome->common.index < file->committed.index);
     if (loses && welcome->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return MEMBER_DIVERGED_TEXT;
+    file->lineage = welcome->lineage;
     renew_as_replica(member);
     return NULL;
 }

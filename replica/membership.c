@@ -344,6 +344,7 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
     store_add_info_source(&engine->store, &membership->info);
     feeders_open(&membership->feeders, loop, engine->disk, &membership->member.file.roster, on_want_snapshot,
                  membership);
+    membership->feeders.lineage = &membership->member.file.lineage;
     uv_timer_init(loop, &membership->tick);
     uv_unref((uv_handle_t *)&membership->tick);
     membership->tick.data = membership;
@@ -375,8 +376,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     liveness_observe((struct liveness_observer){member_on_progress, membership});
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     bool is_copy = rc == 0 && file->node != member_id(membership);
-    if (rc == -ENOENT && !membership->engine->store.state.index)
-        membership->empty_since_ms = member_now_ms();
+    membership_start_suspension(membership, rc == 0);
     if (is_copy && !membership->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
         file->node = member_id(membership); /* no member knows the original's id, as with a sub-replica */
         is_copy = false;

@@ -194,6 +194,11 @@ static bool is_in_slot_map(const struct membership *membership)
 static void leave(struct membership *membership, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &membership->member.file.roster.config;
+    if (membership->engine->store.suspended && !membership->joins) {
+        membership_end_suspension(membership);
+        say(conn, id, "this node serves as a separate store now");
+        return;
+    }
     if (!membership->member.in_shard && !membership->joins) {
         membership_end_suspension(membership);
         say(conn, id, "this node is no replica");

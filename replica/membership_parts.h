@@ -67,10 +67,20 @@ bool membership_query(struct member_host *host, const char *address, const struc
 bool membership_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
                               const struct roster *value);
 
+/* --- membership_suspension.c --- */
+
+/* Call once, when the engine has loaded. */
+void membership_start_suspension(struct membership *membership, bool has_shard);
+void membership_suspend_if_called(struct membership *membership, const struct question *question);
+/* Is this an empty node that a serving primary has just called? Then it must not start a shard of its own. */
+bool membership_is_called_by_primary(const struct membership *membership);
+/* The node has started a shard. Another call may still suspend it. */
+void membership_lift_suspension(struct membership *membership);
+/* The node has joined a shard, or the operator has decided. */
+void membership_end_suspension(struct membership *membership);
+
 /* --- membership_serves.c --- */
 
-/* This node has a shard now, or is to be standalone: it no longer counts as a member that has lost its disk. */
-void membership_end_suspension(struct membership *membership);
 /* What the server passes on to its service. */
 void member_on_message(struct service *service, struct conn *conn, const struct message *message);
 void member_on_conn_closed(struct service *service, struct conn *conn);

@@ -8,8 +8,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { FIRST_CALL_MS = 3000 }; /* members and sentinels call a missing member at least once a second */
-
 /* Writes HOST:PORT, with the host of this end of the connection or of the other. */
 static void address_by(const struct conn *conn, bool theirs, int port, char address[ROSTER_ADDRESS_BYTES])
 {
@@ -32,37 +30,6 @@ void member_complete_address(const struct conn *conn, char address[ROSTER_ADDRES
 {
     if (address[0] == ':')
         address_by(conn, true, atoi(address + 1), address);
-}
-
-/* A shard that calls an empty node takes it for a member, so the member's disk was probably lost. The node must not
- * become a second store meanwhile. It does not join by itself, because it may be a new store at a reused address.
- * Writes in its first moments do not count, since they may have arrived before the shard's first call. */
-static void suspend_if_called(struct membership *membership, const struct question *question)
-{
-    struct store *store = &membership->engine->store;
-    const struct roster *roster = &question->roster;
-    bool is_own_store = store->last_write && member_now_ms() - membership->empty_since_ms >= FIRST_CALL_MS;
-    if (!membership->empty_since_ms || !roster->shard || question->leaves || store->state.placement.map ||
-        (is_own_store && !store->suspended))
-        return;
-    if (question->sender_serves)
-        membership->called_ms = member_now_ms();
-    snprintf(membership->calling_primary, sizeof membership->calling_primary, "%s",
-             roster_address(roster, roster->config.primary));
-    snprintf(
-        membership->suspended, sizeof membership->suspended,
-        "this node started without data at the address of a shard's member, whose disk was probably lost. Run `kv "
-        "replicaof MEMBER` here to rejoin (the last primary was %.64s), or `kv replicaof none` for a separate store",
-        membership->calling_primary);
-    if (!store->suspended && !membership->joins)
-        log_warning("%s", membership->suspended);
-    store->suspended = membership->suspended;
-}
-
-void membership_end_suspension(struct membership *membership)
-{
-    membership->empty_since_ms = membership->called_ms = 0;
-    membership->engine->store.suspended = NULL;
 }
 
 static void on_follow(struct membership *membership, struct conn *conn, const struct message *message)
@@ -98,18 +65,19 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
                       "the replica has data of its own; `kv replicaof --force ADDRESS` gives them up");
         return;
     }
-    if (membership->called_ms && member_now_ms() - membership->called_ms < FIRST_CALL_MS) {
+    if (membership_is_called_by_primary(membership)) {
         member_refuse(conn, message->id, -EBUSY, "its primary reports: %s", membership->suspended);
         return;
     }
     member_address(membership, conn, own);
     const struct member_log log = membership_log(membership);
+    bool was_in_shard = membership->member.in_shard;
     int rc = membership->member.in_shard
                  ? 0
                  : member_bootstrap(&membership->member, member_id(membership), own, &log, member_now_ms());
     membership_settle(membership);
-    if (rc == 0)
-        membership_end_suspension(membership);
+    if (rc == 0 && !was_in_shard)
+        membership_lift_suspension(membership);
     bool may_feed = member_leads(&membership->member) || (who.is_sub && membership->seen_committed);
     if (rc == 0 && !may_feed) {
         member_refuse(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
@@ -162,7 +130,7 @@ static void on_question(struct membership *membership, struct conn *conn, const 
         member_refuse(conn, message->id, -EPROTO, "the question is of another version of kvfs");
         return;
     }
-    suspend_if_called(membership, &question);
+    membership_suspend_if_called(membership, &question);
     member_status_request(&membership->member, &question, member_now_ms(), &standing);
     membership_settle(membership);
     member_search_request(membership, conn, &question);

@@ -20,7 +20,13 @@ enum {
     COMMITTED_BYTES = 3 * 8,
 };
 
-static_assert(sizeof(struct shard_file) + (SHARD_MEMBERS_MAX + 2) * 2 * VARINT_BYTES_MAX < AT_COMMITTED,
+enum {
+    TEXTS_BYTES_MAX = (SHARD_MEMBERS_MAX + SENTINELS_MAX + 1) * (2 + ROSTER_ADDRESS_BYTES) + 2 + REGISTER_NAME_BYTES,
+    NUMBERS_MAX = 24 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
+};
+
+static_assert(HEAD_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX + CRC_BYTES <=
+                  AT_COMMITTED,
               "the longest fits");
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
@@ -48,6 +54,8 @@ static int encode(const struct shard_file *file, struct buf *out)
                         file->committed.epoch, file->committed.index, file->forced_epoch, file->unlisted_count);
     if (rc == 0)
         rc = packed_put_numbers(out, file->unlisted, file->unlisted_count);
+    if (rc == 0)
+        rc = lineage_encode(out, &file->lineage);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
@@ -89,6 +97,7 @@ static int decode(const char *half, struct shard_file *ret_file)
         ret_file->unlisted_count = (uint32_t)decode_varint_to(&in, UNLISTED_MAX);
         for (uint32_t i = 0; i < ret_file->unlisted_count; i++)
             ret_file->unlisted[i] = decode_varint(&in);
+        lineage_decode(&in, &ret_file->lineage);
     }
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }

@@ -8,7 +8,7 @@
 #define KV_REPLICA_SHARD_FILE_H
 
 #include "kvcore/base/disk.h"
-#include "kvcore/rpc/roster.h"
+#include "replica/lineage.h"
 
 #define SHARD_FILE_NAME "shard.conf"
 
@@ -33,6 +33,7 @@ struct shard_file {
     enum disk_state state;
     struct shard_place committed; /* the log is known to be committed up to this record */
     uint64_t forced_epoch; /* of the last `kv promote --force`, which may discard the records of earlier epochs */
+    struct lineage lineage;
 };
 
 /* -ENOENT: the node belongs to no shard; -EBADMSG: the file is damaged; KV_VERSION: a newer kvfs wrote it; -errno. */

@@ -44,7 +44,9 @@ int welcome_encode(struct buf *out, const struct welcome *welcome)
                         welcome->copy_bytes, welcome->epoch);
     if (rc == 0)
         rc = roster_encode(out, &welcome->roster);
-    return rc < 0 ? rc : PACKED_PUT(out, welcome->forced_epoch);
+    if (rc == 0)
+        rc = PACKED_PUT(out, welcome->forced_epoch);
+    return rc < 0 ? rc : lineage_encode(out, &welcome->lineage);
 }
 
 int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
@@ -57,6 +59,9 @@ int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
     roster_decode(&decode, &ret_welcome->roster);
     ret_welcome->has_forced_epoch = packed_has_more(&decode);
     ret_welcome->forced_epoch = ret_welcome->has_forced_epoch ? decode_varint(&decode) : 0;
+    ret_welcome->lineage.count = 0;
+    if (ret_welcome->has_forced_epoch)
+        lineage_decode(&decode, &ret_welcome->lineage);
     return packed_end(&decode);
 }
 

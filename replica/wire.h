@@ -9,6 +9,7 @@
 #define KV_REPLICA_WIRE_H
 
 #include "kvcore/rpc/standing.h"
+#include "replica/lineage.h"
 
 /* Who wants to follow. */
 struct joining {
@@ -37,6 +38,7 @@ struct welcome {
     struct roster roster;
     uint64_t forced_epoch; /* as in struct shard_file */
     bool has_forced_epoch; /* set by welcome_decode: older versions do not send it */
+    struct lineage lineage;
 };
 
 /* Every message of a primary to a replica. */

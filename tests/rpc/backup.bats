@@ -32,6 +32,7 @@ kv_by_names() {
             word=${BASH_REMATCH[1]} hosts=${BASH_REMATCH[2]}
             for host in ${hosts//,/ }; do word+=$(address_of "$host"),; done
         fi
+        [ "$word" != a:27400 ] || word=$SENTINEL_OF_A
         words+=("${word%,}")
     done
     kv "${words[@]}"
@@ -148,4 +149,16 @@ restore_shard_from_directory() {
     change a
     follow_steps 'Restore a cluster from a dump'
     is_restored "kv://$(address_of e)"
+}
+
+@test "a member of a cluster is replaced, with its sentinel" {
+    is_long
+    for host in a b c d e f; do start_node $host; done
+    kv_by_names cluster create --quiet a,b c,d e,f
+    fill a
+    SENTINEL_OF_A=$(on a cluster status --json | jq -r '.sentinels[0].address')
+    follow_steps 'Replace one member of a cluster'
+    wait_until in_sync b a
+    kill_node c
+    is 'old one' on d get one
 }

@@ -128,6 +128,7 @@ is_refused_as_clone() {
     start_sentinels
     wait_until is_well 2 s1 s2 s3
     stop_node b
+    wait_until is_out_of_sync
     image b old
     start_node b
     wait_until in_sync a b
@@ -149,17 +150,22 @@ is_refused_as_clone() {
     shut_down_with_old_image
     start_node a
     wait_until leads a
+    stop_node a
+    start_node a
+    wait_until leads a
     start_node b
     wait_until in_sync b a
     is value on a get today
 }
 
-# Each node gets an acknowledged key that the other lacks. Which one stays the primary depends on their epochs.
+# diverge [COMMAND...]: each node gets an acknowledged key that the other lacks; the command runs before they meet.
+# Which one stays the primary depends on their epochs.
 diverge() {
     start_pair
     shut_down_with_old_image
     start_node a
     on a set fork value
+    "$@"
     start_node b
     wait_until grep -q 'has committed records that the primary lacks' "$T/a.log" "$T/b.log"
     PRIMARY=a PRIMARY_KEY=fork REPLICA=b REPLICA_KEY=today
@@ -176,6 +182,67 @@ diverge() {
     start_node $PRIMARY
     wait_until in_sync $REPLICA $PRIMARY
     kv check "$T/$PRIMARY"/cut-*.aof | grep $PRIMARY_KEY
+}
+
+replace_log_by_snapshots() {
+    for _ in 1 2 3; do
+        stop_node a
+        start_node a
+        on a set fork value
+        on a snapshot --wait
+    done
+}
+
+@test "a replica keeps committed records when the primary could only send it a full sync" {
+    is_long
+    diverge replace_log_by_snapshots
+    stop_node $PRIMARY
+    on $REPLICA promote --force
+    is value on $REPLICA get $REPLICA_KEY
+}
+
+@test "a clone waits for an original that is stalled" {
+    is_long
+    start_pair
+    image a clone
+    kill -STOP "${NODE_PID[a]}"
+    start_node clone
+    sleep 1 # the stall
+    kill -CONT "${NODE_PID[a]}"
+    wait_until grep -q 'copy of the member that is running' "$T/clone.log"
+    on a set key value
+}
+
+@test "a replica's old image is not promoted without force" {
+    is_long
+    start_node a --min-in-sync 2
+    for name in b c; do start_node $name --min-in-sync 2 --replica-of "$(address_of a)"; done
+    wait_until in_sync a b c
+    stop_node b
+    wait_until is_out_of_sync
+    image b old
+    start_node b --min-in-sync 2
+    wait_until in_sync a b c
+    on a set key value
+    for name in c a b; do kill_node $name; done
+    restore old b
+    for name in c b; do start_node $name --min-in-sync 2; done
+    wait_until grep -q 'outdated copy' "$T/b.log"
+    fails on b promote
+}
+
+@test "two emptied members do not serve beside their shard" {
+    is_long
+    start_pair
+    start_node c --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    kill -STOP "${NODE_PID[a]}" # so that its first call comes late
+    for name in b c; do kill_node $name && rm -r "${T:?}/$name"; done
+    start_node b
+    start_node c --replica-of "$(address_of b)"
+    wait_until in_sync b c
+    kill -CONT "${NODE_PID[a]}"
+    wait_until says 4 'started without data' on b get key
 }
 
 @test "a replica discards committed records when it is forced to" {
@@ -209,6 +276,8 @@ diverge() {
         rm -r "$T/b"
         start_node b
         wait_until says 4 'started without data' on b get key
+        stop_node b
+        start_node b
         says 4 'started without data' on b set --nx key other
         on b replicaof "$command"
         [ "$command" != none ] || on b set key other

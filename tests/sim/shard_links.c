@@ -74,6 +74,7 @@ static void on_follow(int at, const struct message *message)
     }
     struct message welcome = message_on(at, message->from, WELCOME);
     welcome.number = node->member.file.forced_epoch;
+    welcome.bytes = sim_keep_bytes(bytes_make((const char *)&node->member.file.lineage, sizeof(struct lineage)));
     sim_send(welcome);
 }
 
@@ -146,12 +147,16 @@ static void on_welcome(int at, const struct message *message)
     if (node->upstream.id != message->op || node->upstream.is_welcomed || (truncates && sim_is_full(at)) ||
         (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* feed_open: -ESTALE */
         return;
-    const struct welcome welcome = {.start = truncates ? WELCOME_CUTS : WELCOME_GOES_ON,
-                                    .common = sim_place_of(common),
-                                    .epoch = message->epoch,
-                                    .roster = *message->roster,
-                                    .forced_epoch = message->number,
-                                    .has_forced_epoch = !sim_flawed(SHARD_DISCARDS_COMMITTED)};
+    bool is_full_sync = truncates && sim_maybe(300); /* the primary no longer has that part of its log */
+    struct welcome welcome = {.start = is_full_sync ? WELCOME_COPIES
+                                       : truncates  ? WELCOME_CUTS
+                                                    : WELCOME_GOES_ON,
+                              .common = sim_place_of(common),
+                              .epoch = message->epoch,
+                              .roster = *message->roster,
+                              .forced_epoch = message->number,
+                              .has_forced_epoch = !sim_flawed(SHARD_DISCARDS_COMMITTED)};
+    memcpy(&welcome.lineage, message->bytes.data, sizeof welcome.lineage);
     node->upstream.is_welcomed = true;
     node->upstream.place = message->from;
     node->upstream.primary = message->roster->config.primary;

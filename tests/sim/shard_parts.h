@@ -30,7 +30,7 @@ enum {
     STORM_MS = 12000,
     STEADY_MS = 2200, /* after the storm, until its late messages and its calls have ended */
     SETTLE_MS = 12000,
-    HORIZON_MS = 1 << 15, /* no world lasts so long */
+    HORIZON_MS = 40000, /* no world lasts so long */
     WAITS_MAX = CLIENTS * 4,
     CALLS_MAX = 64,
     FAR_MS_MAX = 400, /* in one direction */

@@ -1,7 +1,7 @@
 /* The trial: one more fault in a healthy shard with default settings, on a network that loses nothing. */
 #include "tests/sim/shard_parts.h"
 
-enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 8000, GAP_MS = 500 };
+enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 10000, GAP_MS = 500 };
 
 static void pass(int64_t ms)
 {
@@ -63,7 +63,8 @@ static void live_clone(void)
     sim_start_clone(sim_maybe(700) ? IMAGE_LIVE : IMAGE_FILES);
     if (is_cut_off)
         sim_cut_off(CLONE, at, at + 1, HORIZON_MS);
-    expect_no_change("a clone");
+    for (int i = is_cut_off ? 4 : 1; i > 0; i--) /* until its check has timed out */
+        expect_no_change("a clone");
     if (!is_cut_off && sim.processes[CLONE].alive)
         sim_fail("the clone is still running");
     sim_end_process(CLONE, true, HORIZON_MS);

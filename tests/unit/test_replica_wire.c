@@ -38,18 +38,19 @@ static struct roster some_roster(void)
 static void who_joins_says_what_it_has(void **state)
 {
     (void)state;
-    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true}, to;
+    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true, {8, 77}}, to;
     struct buf buf = {0};
     assert_int_equal(joining_encode(&buf, &from), 0);
     assert_int_equal(joining_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
-    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 2);
+    assert_int_equal(to.committed.index, 77);
+    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 3);
 }
 
 static void a_welcome_has_the_roster(void **state)
 {
     (void)state;
-    struct welcome from = {WELCOME_CUTS, {4, 5}, 6, 7, some_roster()}, to;
+    struct welcome from = {WELCOME_CUTS, {4, 5}, 6, 7, some_roster(), 3, true, {1, {{{1, 2}, 3}}}}, to;
     struct buf buf = {0};
     assert_int_equal(welcome_encode(&buf, &from), 0);
     assert_int_equal(welcome_decode(buf_bytes(&buf), &to), 0);
@@ -57,7 +58,9 @@ static void a_welcome_has_the_roster(void **state)
     assert_int_equal(to.common.index, 5);
     assert_string_equal(roster_address(&to.roster, UINT64_MAX), "[::1]:7401");
     assert_memory_equal(&to.roster.config, &from.roster.config, sizeof to.roster.config);
-    ASSERT_ONLY_WHOLE(welcome_decode, buf, to, 1);
+    assert_true(to.has_forced_epoch && to.forced_epoch == 3);
+    assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2);
+    ASSERT_ONLY_WHOLE(welcome_decode, buf, to, 2);
 }
 
 static void records_and_acknowledgements_come_back(void **state)
@@ -102,7 +105,7 @@ static void an_older_replica_promises_the_default_lease(void **state)
 static void questions_and_standings_come_back(void **state)
 {
     (void)state;
-    struct question question = {9, 8, some_roster(), some_roster().home, ":1", "t:2"}, question_to;
+    struct question question = {9, 8, some_roster(), some_roster().home, ":1", "t:2", true}, question_to;
     struct standing standing = {1, 10, SHARD_LEADS, true, false, 4,  {2, 3}, some_roster(),
                                 7, 2,  true,        11,   12,    13, true,   "a:3"},
                     standing_to;
@@ -114,7 +117,8 @@ static void questions_and_standings_come_back(void **state)
     assert_string_equal(question_to.offer.sentinels.addresses[1], "t:27400");
     assert_string_equal(question_to.sender_address, ":1");
     assert_string_equal(question_to.target_address, "t:2");
-    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 3);
+    assert_true(question_to.sender_serves);
+    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 4);
     assert_int_equal(standing_encode(&buf, &standing), 0);
     assert_int_equal(standing_decode(buf_bytes(&buf), &standing_to), 0);
     assert_true(standing_to.serves && !standing_to.granted && standing_to.role == SHARD_LEADS);
