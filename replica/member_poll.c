@@ -128,17 +128,22 @@ static void promote_with_register(struct member *member)
     promotion_advance(member);
 }
 
-static void on_promotion(struct member *member)
+static void decide_promotion(struct member *member, struct convened *ret_result)
 {
-    struct member_promotion *promotion = &member->promotion;
+    const struct member_promotion *promotion = &member->promotion;
     const struct member_poll *poll = &member->poll;
-    struct convened *result = &promotion->result;
-    promotion->expected = member->file.roster.config.version;
     if (promotion->releases)
-        convene_release(poll->replies, poll->reply_count, promotion->forced, member_random(member), result);
+        convene_release(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
     else
         convene_promotion(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
-                          member_random(member), result);
+                          member_random(member), ret_result);
+}
+
+static void on_promotion(struct member *member)
+{
+    struct convened *result = &member->promotion.result;
+    member->promotion.expected = member->file.roster.config.version;
+    decide_promotion(member, result);
     if (result->what == CONVENED_WAITS)
         fail_promotion(member, result->why);
     else if (member_serves(member, member->now_ms)) /* it stays the primary, so no promises are needed */
@@ -161,7 +166,11 @@ static void on_promises(struct member *member)
         retry_promotion(member, text);
         return;
     }
-    if (is_bound_by_lease(member))
+    struct convened again; /* the members may have acknowledged more records between the two polls */
+    decide_promotion(member, &again);
+    if (again.what == CONVENED_WAITS)
+        retry_promotion(member, again.why);
+    else if (is_bound_by_lease(member))
         retry_promotion(member, "this node hears the primary again");
     else if (member->promotion.result.roster.home.registers_id)
         promote_with_register(member);

@@ -179,7 +179,9 @@ struct monitor_node *monitor_heard(struct monitor *monitor, const char *address,
         return node;
     if (standing->serves && standing->node == config->primary && node->last.epoch == config->epoch)
         note_serving(monitor, now_ms);
-    if (standing->granted && monitor->phase == MONITOR_GATHERS && epoch == monitor->epoch)
+    /* A reply from before the member's present incarnation would look as if the member had lost its log. */
+    if (standing->granted && monitor->phase == MONITOR_GATHERS && epoch == monitor->epoch &&
+        standing->incarnation >= config->members[at].incarnation)
         node->promise = (struct promise){true, standing->incarnation, standing->tail};
     return node;
 }
