@@ -6,6 +6,7 @@
  *   member_switchover.c   a planned change of primary
  *   member_moves.c        corrects the addresses of members that have moved
  *   member_identity.c     clones, restored disks, and committed records that must not be discarded
+ *   member_progress.c     heartbeats during a long operation
  *   register_client.h     the sentinels' register
  *
  * Effects go through struct member_host, as in sentinel/paxos.h, and not into a list of actions: the next decision
@@ -151,6 +152,12 @@ struct member_identity {
     bool committed_is_unsaved, lineage_is_unsaved;
 };
 
+/* The values of beat_ms to send during a long operation. */
+struct member_heartbeats {
+    int64_t to_replicas_ms; /* 0: the heartbeat asks for no lease */
+    int64_t to_primary_ms;  /* 0: no acknowledgement is sent */
+};
+
 struct member {
     struct member_host *host;
     struct member_options options;
@@ -171,6 +178,7 @@ struct member {
     int64_t wall_offset_ms; /* the wall clock at the start, minus now_ms then */
     uint64_t random;
     unsigned ticks;
+    int64_t progress_ms;   /* when heartbeats were last sent from within a long operation */
     uint64_t corrected_in; /* the version of the roster in which this node last corrected an address */
     bool lost;             /* the next epoch begins without some acknowledged writes */
     bool lead_failed;      /* the epoch's first record could not be written yet */
@@ -203,6 +211,9 @@ int member_save(struct member *member);
 void member_tick(struct member *member, bool log_fails, int64_t now_ms);
 /* Call every SHARD_TICK_MS, and then send the search's probes. */
 void member_find_moved(struct member *member, struct peer_search *search, int64_t now_ms);
+/* A long operation has made progress. True: heartbeats are due. May interrupt another step, and has no effect on the
+ * host. */
+bool member_progress(struct member *member, int64_t now_ms, struct member_heartbeats *ret_heartbeats);
 /* More of a primary's log is written or synced. */
 void member_log_grew(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms);
 /* A full sync is about to replace the log. */

@@ -83,7 +83,6 @@ struct membership {
     uv_timer_t tick;
     unsigned ticks;
     bool lease_lapsed;
-    int64_t progress_ms;             /* the last heartbeat that was sent from within a long operation */
     char shortage[ERROR_TEXT_BYTES]; /* the error for writes while fewer than min_in_sync members are in sync */
     char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];                 /* for the answer to `hello` */
     char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */

@@ -5,21 +5,15 @@
 
 #include <stdio.h>
 
-enum { BUSY_MS = 2 * SHARD_TICK_MS }; /* without a tick for this long, heartbeats are sent from the operation itself */
-
 void member_on_progress(void *user)
 {
     struct membership *membership = user;
-    struct shard *shard = &membership->member.shard;
-    int64_t now_ms = member_now_ms();
-    if (!membership->member.in_shard || engine_is_loading(membership->engine) || now_ms - shard->tick_ms < BUSY_MS ||
-        now_ms - membership->progress_ms < BUSY_MS)
+    struct member_heartbeats heartbeats;
+    if (!member_progress(&membership->member, member_now_ms(), &heartbeats))
         return;
-    membership->progress_ms = now_ms;
-    feeders_send_heartbeat(&membership->feeders, member_leads(&membership->member) ? shard_busy(shard, now_ms) : now_ms,
-                           engine_time_ns(membership->engine));
-    if (membership->upstream && !membership->member.unsaved)
-        upstream_report_progress(membership->upstream, shard_extend_promise(shard, now_ms));
+    feeders_send_heartbeat(&membership->feeders, heartbeats.to_replicas_ms, engine_time_ns(membership->engine));
+    if (heartbeats.to_primary_ms)
+        upstream_report_progress(membership->upstream, heartbeats.to_primary_ms);
 }
 
 bool member_explain_slow(const struct membership *membership, const struct feeder *feeder, char text[ERROR_TEXT_BYTES])

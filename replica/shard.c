@@ -457,14 +457,17 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t n
         shard->last_beat_recv_ms = now_ms;
     }
     shard->epoch = epoch;
-    if (beat_ms)
+    if (beat_ms) {
+        shard->lease_request_ms = now_ms;
         promise_lease(shard, now_ms, todo);
+    }
     return true;
 }
 
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms)
 {
-    if (shard->role == SHARD_LEADS || !shard->last_beat_ms || shard->promised != shard->epoch)
+    if (shard->role == SHARD_LEADS || !shard->last_beat_ms || shard->promised != shard->epoch ||
+        shard->tick_ms - shard->lease_request_ms >= shard->times.silent_ms)
         return 0;
     shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(shard->times.lease_ms));
     return primary_clock_ms(shard, now_ms);

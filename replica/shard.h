@@ -27,8 +27,9 @@
  *
  * SLOW IS NOT DEAD. A member that receives or processes more bytes of a large record makes progress, although its log
  * does not grow. Writes wait for it up to SHARD_RECORD_MS for each record, and for longer only if min_in_sync requires
- * that member. While it cannot read heartbeats, it renews its promise by its own clock (shard_extend_promise). Time
- * in which the primary itself did not run is not counted against any member.
+ * that member. While it cannot read heartbeats, it renews its promise by its own clock (shard_extend_promise), but
+ * only if the primary had not timed out at its last tick: otherwise a replica that is always busy would block a
+ * failover. Time in which the primary itself did not run is not counted against any member.
  *
  * TOO FAR. A member whose heartbeats return too late to keep a lease alive is removed from the set, or not admitted,
  * and follows without delaying any client. To prevent flapping, the limit for admission is stricter than that for
@@ -117,6 +118,7 @@ struct shard {
     int64_t promised_lease_ms;  /* the longest lease that a promise may still cover; on disk, like `promised` */
     int64_t last_beat_ms;       /* as a replica: the last heartbeat, by the primary's clock; 0: it asked for no lease */
     int64_t last_beat_recv_ms;  /* when that heartbeat arrived */
+    int64_t lease_request_ms;   /* when any heartbeat that asked for a lease last arrived */
     int64_t tick_ms;            /* the last call of shard_tick; 0: none */
     int64_t busy_until_ms;      /* as a primary: it promises no other epoch before this time (shard_busy) */
     struct shard_peer peers[SHARD_MEMBERS_MAX];
@@ -191,8 +193,9 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
  * shard->promised. Else the message is acknowledged once its records are written and `save` is done: up to its last
  * record, not to the end of this log, which may go on with records that the primary does not have. */
 bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo);
-/* The replica is in the middle of one large record and cannot read heartbeats. Renews its promise, and returns the
- * heartbeat to acknowledge: a time that the primary's clock has certainly reached. 0: there is no promise to renew. */
+/* The replica is in the middle of a long operation and cannot read heartbeats. Renews its promise, and returns the
+ * heartbeat to acknowledge: a time that the primary's clock has certainly reached. 0: there is no promise to renew, or
+ * the primary had already timed out at the last tick. */
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms);
 /* The log ends here now: the primary's records are written, or own ones were given up for them. */
 void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced);

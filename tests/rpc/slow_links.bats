@@ -179,3 +179,44 @@ PYTHON
     largest_requests "$(key_of 1)" "$(address_of n1a)"
     never_failed_over
 }
+
+# read_forever ADDRESS KEY BYTES: keeps three reads of the key in flight at a replica, and prints a line for each reply.
+read_forever() {
+    exec /usr/bin/python3 - "$@" <<'PYTHON'
+import socket, sys, threading, msgpack
+host, port = sys.argv[1].split(":")
+
+def read():
+    buffer = bytearray(4 << 20)
+    while True:
+        with socket.create_connection((host, int(port))) as connection:
+            connection.sendall(msgpack.packb([0, 1, "hello", [{"replica": True}]]))
+            connection.recv_into(buffer)
+            connection.sendall(msgpack.packb([0, 2, "get", [sys.argv[2]]]))
+            left = int(sys.argv[3])
+            while left > 0 and (count := connection.recv_into(buffer)):
+                left -= count
+            if left <= 0:
+                print("read", flush=True)
+
+for _ in range(3):
+    threading.Thread(target=read).start()
+PYTHON
+}
+
+@test "a replica that serves large reads takes over from a paused primary" {
+    is_long
+    head -c 100000000 /dev/zero >"$T/value"
+    start_node a
+    on a --timeout 60 set large <"$T/value"
+    start_node b --replica-of "$(address_of a)"
+    start_sentinels
+    wait_until is_well 2 s1 s2 s3
+    wait_until are_at_work s1 s2 s3
+    read_forever "$(address_of b)" large 100000000 >"$T/reads" 3>&- &
+    NODE_PID[reader]=$!
+    wait_until test -s "$T/reads"
+    wait_until in_sync a b
+    kill -STOP "${NODE_PID[a]}"
+    is OK kv -s "$WATCHED" --timeout 15 set key value
+}

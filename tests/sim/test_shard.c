@@ -617,6 +617,27 @@ static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state
     assert_int_equal(shard_extend_promise(&shard, START_MS + 2000), 0);
 }
 
+static void a_replica_that_is_always_busy_stops_promising_to_a_dead_primary(void **state)
+{
+    enum { READ_MS = 200 };
+    struct shard shard;
+    struct shard_todo todo = {0};
+    int64_t now_ms = START_MS;
+    (void)state;
+    start_replica(&shard, SHARD_LEASE_MS, SHARD_LEASE_MS);
+    for (; now_ms < START_MS + 10 * READ_MS; now_ms += READ_MS) {
+        shard_tick(&shard, now_ms, &todo);
+        assert_true(shard_heeds(&shard, 1, 50000, now_ms, &todo));
+        assert_int_not_equal(shard_extend_promise(&shard, now_ms + READ_MS), 0);
+    }
+    for (int64_t last_ms = now_ms - READ_MS; now_ms < last_ms + 4 * READ_MS; now_ms += READ_MS) {
+        shard_tick(&shard, now_ms, &todo);
+        assert_false(shard_promise(&shard, 2, now_ms, &todo));
+        assert_int_equal(shard_extend_promise(&shard, now_ms + READ_MS) != 0, now_ms - last_ms < SHARD_SILENT_MS);
+    }
+    assert_true(shard_promise(&shard, 2, now_ms, &todo));
+}
+
 static void a_primary_does_not_count_its_own_stall_against_members(void **state)
 {
     struct link link;
@@ -667,6 +688,7 @@ int main(void)
         cmocka_unit_test(new_bytes_of_a_large_record_are_progress),
         cmocka_unit_test(writes_wait_for_one_large_record_only_for_a_limited_time),
         cmocka_unit_test(a_busy_replica_extends_its_promise_by_the_slowest_clock),
+        cmocka_unit_test(a_replica_that_is_always_busy_stops_promising_to_a_dead_primary),
         cmocka_unit_test(a_primary_does_not_count_its_own_stall_against_members),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
