@@ -21,6 +21,11 @@ const struct takeover *lineage_find_gap(const struct lineage *lineage, struct sh
     return NULL;
 }
 
+bool lineage_equal(const struct lineage *a, const struct lineage *b)
+{
+    return a->count == b->count && memcmp(a->takeovers, b->takeovers, a->count * sizeof *a->takeovers) == 0;
+}
+
 int lineage_encode(struct buf *out, const struct lineage *lineage)
 {
     int rc = PACKED_PUT(out, lineage->count);

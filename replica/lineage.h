@@ -22,6 +22,7 @@ struct lineage {
 void lineage_add(struct lineage *lineage, struct takeover takeover);
 /* The takeover that has left this record out; NULL: none is known to. */
 const struct takeover *lineage_find_gap(const struct lineage *lineage, struct shard_place record);
+bool lineage_equal(const struct lineage *a, const struct lineage *b);
 
 /* -ENOMEM. */
 int lineage_encode(struct buf *out, const struct lineage *lineage);

@@ -59,7 +59,6 @@ int member_save(struct member *member)
         member_log(member, LOG_LEVEL_ERROR, "%s cannot be written: %s; until it can, this node acknowledges nothing",
                    SHARD_FILE_NAME, error_text(rc));
     member->unsaved = rc < 0;
-    member->identity.lineage_is_unsaved = false;
     return rc;
 }
 
@@ -392,6 +391,8 @@ static void lead(struct member *member, struct shard_todo *next)
     member->lost |= shard->config.cause == SHARD_SALVAGED;
     int rc = member->unsaved ? member_save(member) : 0; /* a restart must not forget this epoch */
     if (rc == 0)
+        rc = identity_lead(member);
+    if (rc == 0)
         rc = member->host->lead(member->host, member->lost, &index);
     if (rc < 0 && !member->lead_failed)
         member_log(member, LOG_LEVEL_ERROR, "this node is to be the primary, and cannot write to its log: %s",
@@ -405,7 +406,7 @@ static void lead(struct member *member, struct shard_todo *next)
     member->lost = false;
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",
                (unsigned long long)shard->epoch, (unsigned long long)index, cause_of(&shard->config));
-    identity_lead(member);
+    member->identity.has_taken_over = true;
     shard_begun(shard, index, member->now_ms, next);
     member->poll.due_ms = 0;
     if (member_is_watched(member))
@@ -701,8 +702,8 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
         member->identity.committed_is_unsaved = false;
         member->host->save_committed(member->host);
     }
-    if (member->unsaved || (member->identity.lineage_is_unsaved && !member_is_watched(member)))
-        (void)member_save(member); /* with sentinels, the register exposes an old disk, so the lineage can wait */
+    if (member->unsaved)
+        (void)member_save(member);
     todo.lead = member->lead_failed && member_leads(member);
     shard_tick(&member->shard, now_ms, &todo);
     if (member->file.next_incarnation || (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))

@@ -149,7 +149,7 @@ struct member_identity {
     uint64_t start_epoch;         /* of the roster on disk */
     bool has_taken_over;          /* this node has led one or more epochs in a row, up to now */
     struct shard_place inherited; /* the end of its log before those */
-    bool committed_is_unsaved, lineage_is_unsaved;
+    bool committed_is_unsaved;
 };
 
 /* The values of beat_ms to send during a long operation. */

@@ -164,8 +164,10 @@ static void pass_check(struct member *member)
 static const char *advice(const struct member *member)
 {
     return member->identity.is_file_copy
-               ? "A new replica needs an empty directory. For a separate store, start once with --restored=yes"
-               : "A new replica needs an empty directory. For a separate store, remove node.conf and start once with "
+               ? "A new replica needs an empty directory. For a separate store, remove replica-of, and start once "
+                 "with --restored=yes"
+               : "A new replica needs an empty directory. For a separate store, remove replica-of and node.conf, and "
+                 "start once with "
                  "--restored=yes";
 }
 
@@ -254,13 +256,13 @@ void identity_note_commit(struct member *member)
         note_committed(member, (struct shard_place){member->shard.epoch, member->shard.committed});
 }
 
-void identity_lead(struct member *member)
+int identity_lead(struct member *member)
 {
     if (member->identity.has_taken_over)
-        return;
-    member->identity.has_taken_over = member->identity.lineage_is_unsaved = true;
+        return 0;
     member->identity.inherited = member->shard.tail;
     lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
+    return member_save(member);
 }
 
 /* If this primary's log certainly lacks the record, returns the epoch from which it differs. Otherwise 0. */
@@ -315,15 +317,16 @@ const char *member_accept_primary(struct member *member, const struct welcome *w
     member_take_roster(member, &welcome->roster, false);
     if (member->identity.is_unverified)
         return "this data directory is a copy of another node's";
-    if (welcome->forced_epoch > file->forced_epoch) {
-        file->forced_epoch = welcome->forced_epoch;
-        (void)member_save(member);
-    }
+    bool is_news = welcome->forced_epoch > file->forced_epoch;
+    file->forced_epoch = is_news ? welcome->forced_epoch : file->forced_epoch;
     bool loses = welcome->start == WELCOME_CUTS &&
                  (welcome->common.epoch < file->committed.epoch || welcome->common.index < file->committed.index);
     if (loses && welcome->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return MEMBER_DIVERGED_TEXT;
+    is_news |= !lineage_equal(&file->lineage, &welcome->lineage);
     file->lineage = welcome->lineage;
+    if (is_news)
+        (void)member_save(member);
     renew_as_replica(member);
     return NULL;
 }

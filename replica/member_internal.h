@@ -43,8 +43,8 @@ void identity_take_roster(struct member *member, const struct roster *roster);
 void identity_propose(const struct member *member, struct shard_config *config);
 /* Records that this member has acknowledged may be missing: begins a new incarnation. */
 void identity_lose_log(struct member *member);
-/* The first record of an epoch was written, and the shard is about to be told. */
-void identity_lead(struct member *member);
+/* Call before the first record of an epoch is written. -errno: shard.conf could not be written. */
+int identity_lead(struct member *member);
 void identity_note_commit(struct member *member);
 
 /* --- member_poll.c --- */

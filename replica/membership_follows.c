@@ -6,6 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#define NOT_ACCEPTED_TEXT "this node was not let in by"
+
 static void on_upstream_closed(struct upstream *upstream)
 {
     struct membership *membership = upstream->owner;
@@ -216,7 +218,9 @@ void member_tell_joining(struct membership *membership)
     if (!membership->joins || !store->follows || !membership->upstream)
         return;
     const char *why = membership->upstream->why;
-    snprintf(membership->not_let_in, sizeof membership->not_let_in, "this node was not let in by %.80s yet: %.200s",
+    if (strstr(why, NOT_ACCEPTED_TEXT)) /* it was redirected to itself, or to another empty node */
+        why = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
+    snprintf(membership->not_let_in, sizeof membership->not_let_in, NOT_ACCEPTED_TEXT " %.80s yet: %.200s",
              membership->member.file.source, why[0] ? why : "no answer so far");
     store->hindrance = membership->not_let_in;
 }

@@ -292,7 +292,7 @@ const struct config_setting config_settings[] = {
     {"priority", 0, "N", "of the replicas in sync the one with the lowest takes over; 0: never this one (default 100)",
      set_priority},
     {"restored", 0, "yes|no",
-     "serve a cluster's slots from a copied data directory, which is the only one (default no)", set_restored},
+     "serve a copied data directory without its shard, including a cluster's slots (default no)", set_restored},
     {"sentinel", 0, "FILE", "run a sentinel inside this node, with the settings in FILE", set_sentinel},
     {"sentinel-port", 0, "PORT",
      "the port of the sentinel that kv cluster starts here (default: the node's plus 20000)", set_sentinel_port},

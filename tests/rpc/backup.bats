@@ -92,9 +92,7 @@ start_unwatched() {
     is_restored "kv://$(address_of b)"
 }
 
-@test "a shard is restored from a dump, and its sentinels adopt it" {
-    is_long
-    REPLICA_OF=([b]=a [c]=a)
+restore_shard_from_dump() {
     start_watched
     fill a
     follow_steps 'Take a dump'
@@ -103,6 +101,18 @@ start_unwatched() {
     wait_until is_well 3 s1 s2 s3
     kill_node a
     is_restored "$WATCHED"
+}
+
+@test "a shard is restored from a dump, and its sentinels adopt it" {
+    is_long
+    REPLICA_OF=([b]=a [c]=a)
+    restore_shard_from_dump
+}
+
+@test "a shard whose members share one replica-of is restored from a dump" {
+    is_long
+    REPLICA_OF=([a]=a [b]=a [c]=a)
+    restore_shard_from_dump
 }
 
 restore_shard_from_directory() {

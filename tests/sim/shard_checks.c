@@ -147,7 +147,8 @@ static void forget_beyond(uint32_t tail)
         sim.clients[i].floor = sim_record_at(sim_common(sim.clients[i].floor, tail))->last_write;
 }
 
-/* A set of one has synced all that it has committed, so even its salvage loses nothing. */
+/* A set of one has synced all that it has committed, so even its salvage loses nothing. A promotion is the
+ * exception: it may leave the new primary alone in the set with records that it has not synced. */
 static void check_salvage(const struct shard_config *before, const struct shard_config *config)
 {
     unsigned in_sync = 0;
@@ -160,7 +161,7 @@ static void check_salvage(const struct shard_config *before, const struct shard_
     int primary = sim_holder_of(shard_config_find(config, config->primary));
     if (sim.nodes[primary].disk.is_old && !sim.is_forced)
         sim_fail("n%d is elected with an old image of its disk", primary);
-    sim.may_lose |= in_sync > 1;
+    sim.may_lose |= in_sync > 1 || sim.was_promoted;
     if (!sim.may_lose)
         return;
     sim.salvaged_epoch = config->epoch;

@@ -1,7 +1,7 @@
 /* The trial: one more fault in a healthy shard with default settings, on a network that loses nothing. */
 #include "tests/sim/shard_parts.h"
 
-enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 10000, GAP_MS = 500 };
+enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 15000, GAP_MS = 500 };
 
 static void pass(int64_t ms)
 {
