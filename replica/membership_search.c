@@ -114,8 +114,7 @@ static void join_through_seeds(struct membership *membership, int64_t now_ms)
     char why[ERROR_TEXT_BYTES] = "";
     const char *seed;
     enum join_action action = peer_search_join(&membership->search, now_ms, &seed);
-    if (action != JOIN_FOLLOW && membership->engine->store.suspended &&
-        membership->calling_primary[0]) { /* its former shard is calling it */
+    if (action != JOIN_FOLLOW && membership_is_called_by_primary(membership)) {
         action = JOIN_FOLLOW;
         seed = membership->calling_primary;
     }

@@ -175,8 +175,10 @@ struct monitor_node *monitor_heard(struct monitor *monitor, const char *address,
     node->last = sighting_of(monitor, standing);
     uint32_t at = (uint32_t)(node - monitor->nodes);
     monitor_take_addresses(monitor, standing, now_ms);
-    if (at >= config->count || config->members[at].node != standing->node || !monitor_is_ours(monitor, &node->last))
+    if (at >= config->count || config->members[at].node != standing->node || !monitor_is_ours(monitor, &node->last)) {
+        node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
+    }
     if (standing->serves && standing->node == config->primary && node->last.epoch == config->epoch)
         note_serving(monitor, now_ms);
     /* A reply from before the member's present incarnation would look as if the member had lost its log. */
