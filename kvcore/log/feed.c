@@ -18,7 +18,7 @@ struct feed {
     struct log_end end;     /* the last record that was read */
     struct log_hint hint;   /* for feed_open */
     /* For feed_read_parts: */
-    bool splits;
+    size_t whole_bytes_max;          /* a longer record is read in parts; 0: none is */
     struct log_end large;            /* the large record at `offset` */
     size_t large_bytes, large_taken; /* its length, 0 if there is none; how much of it has been read */
 };
@@ -85,7 +85,7 @@ static enum found take_frame(struct feed *feed, struct piece *piece, uint64_t un
         return FOUND_NOTHING;
     if (place.index > until)
         return FOUND_LATER;
-    if (feed->splits && length > FEED_WHOLE_BYTES_MAX) {
+    if (feed->whole_bytes_max && length > feed->whole_bytes_max) {
         feed->large = place;
         feed->large_bytes = length;
         return FOUND_LARGE;
@@ -198,7 +198,7 @@ static int read_part(struct feed *feed, size_t max_bytes, struct buf *out)
 int feed_read_parts(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, int64_t *ret_offset)
 {
     uint64_t index = 0;
-    feed->splits = true;
+    feed->whole_bytes_max = max_bytes;
     int rc = feed->large_bytes ? 0 : feed_read(feed, until, max_bytes, out, &index);
     bool is_part = rc == 0 && index == 0 && feed->large_bytes;
     int64_t offset = is_part ? (int64_t)feed->large_taken : FEED_WHOLE;

@@ -54,10 +54,10 @@ int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, con
  * and mended (aof_mend): open a new feed. -errno, -ENOMEM. After an error nothing was read. */
 int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index);
 
-/* Like feed_read, but stops before a record of more than FEED_WHOLE_BYTES_MAX. If that record is the next one, appends
- * up to max_bytes of it instead, and sets *ret_offset to the position of this part in the record. For whole records
+/* Like feed_read, but stops before a record of more than max_bytes. If that record is the next one, appends up to
+ * max_bytes of it instead, and sets *ret_offset to the position of this part in the record. For whole records
  * *ret_offset is FEED_WHOLE. A record counts as read after its last part. Do not mix with feed_read on one feed. */
-enum { FEED_WHOLE_BYTES_MAX = 64 << 10, FEED_WHOLE = -1 };
+enum { FEED_WHOLE = -1 };
 int feed_read_parts(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, int64_t *ret_offset);
 
 /* The last record that was read. */

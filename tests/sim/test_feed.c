@@ -311,7 +311,7 @@ static void large_records_come_in_parts_and_small_ones_whole(void **state)
 {
     (void)state;
     static const char padding[300000];
-    const size_t lengths[] = {10, 10, sizeof padding, 70000, 10, 10, 100000};
+    const size_t lengths[] = {10, 10, sizeof padding, 70000, 10, 10, 40000, 100000};
     enum { COUNT = sizeof lengths / sizeof *lengths, PART_BYTES = 30000 };
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
@@ -330,8 +330,7 @@ static void large_records_come_in_parts_and_small_ones_whole(void **state)
         int64_t offset;
         assert_int_equal(feed_read_parts(feed, COUNT, PART_BYTES, &out, &offset), 0);
         assert_in_range(out.len - before, 1, PART_BYTES);
-        assert_int_equal(offset,
-                         lengths[next - 1] > FEED_WHOLE_BYTES_MAX ? (int64_t)(before - record_start) : FEED_WHOLE);
+        assert_int_equal(offset, lengths[next - 1] > PART_BYTES ? (int64_t)(before - record_start) : FEED_WHOLE);
         record_start = feed_index(feed) >= next ? out.len : record_start;
     }
     assert_true(bytes_equal(buf_bytes(&out), buf_bytes(&expected)));
