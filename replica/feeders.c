@@ -336,18 +336,30 @@ uint64_t feeders_needed_from(const struct feeders *feeders, int64_t now_ms)
 
 /* --- the rest ----------------------------------------------------------------------------------------------------- */
 
-void feeders_acked(struct feeder *feeder, const struct ack *ack, int64_t now_ms)
+/* The shortest of the primary's lease, its timeout and the replica's promise. */
+static int64_t heartbeat_timeout_ms(const struct shard_times *times, const struct ack *ack)
+{
+    int64_t own_ms = times->lease_ms < times->silent_ms ? times->lease_ms : times->silent_ms;
+    return ack->lease_ms > 0 && ack->lease_ms < own_ms ? ack->lease_ms : own_ms;
+}
+
+void feeders_acked(struct feeder *feeder, const struct ack *ack, const struct shard_times *times, int64_t now_ms)
 {
     struct feeders *feeders = feeder->feeders;
     bool copies = feeder->state == FEEDER_COPIES;
-    if (ack->beat_ms && ack->beat_ms <= now_ms && ack->received >= feeder->ack.received)
-        send_window_update(&feeder->window, feeder->sent - feeder->ack.received, ack->received - feeder->ack.received,
-                           now_ms - ack->beat_ms);
+    if (ack->beat_ms && ack->beat_ms <= now_ms && ack->received >= feeder->ack.received) {
+        const struct send_window_sample sample = {.flight_bytes = feeder->sent - feeder->ack.received,
+                                                  .acked_bytes = ack->received - feeder->ack.received,
+                                                  .round_trip_ms = now_ms - ack->beat_ms};
+        send_window_update(&feeder->window, &sample, heartbeat_timeout_ms(times, ack), now_ms);
+    }
     feeder->ack = *ack;
     feeder->heard_ms = now_ms;
     if (ack->matched >= feeders->head.end)
         feeder->level_ms = now_ms;
     keep(feeders, feeder->who.node, copies ? feeder->common.index : ack->matched, now_ms);
+    if (feeders->head.beat_ms) /* the age of an old heartbeat would look like a queue to the window */
+        feeders->head.beat_ms = now_ms;
     if (!feeder->working)
         push(feeder, false);
 }

@@ -19,6 +19,7 @@
 #include "kvcore/log/feed.h"
 #include "kvcore/rpc/conn.h"
 #include "replica/send_window.h"
+#include "replica/shard.h"
 #include "replica/wire.h"
 
 #include <uv.h>
@@ -106,7 +107,7 @@ int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const s
 /* NULL: this connection is no replica's. */
 struct feeder *feeders_find(const struct feeders *feeders, const struct conn *conn);
 struct feeder *feeders_of_node(const struct feeders *feeders, uint64_t node);
-void feeders_acked(struct feeder *feeder, const struct ack *ack, int64_t now_ms);
+void feeders_acked(struct feeder *feeder, const struct ack *ack, const struct shard_times *times, int64_t now_ms);
 void feeders_gone(struct feeder *feeder);
 /* Ends the connections of replicas, when what was sent has left. `subs`: also those of sub-replicas. */
 void feeders_part(struct feeders *feeders, bool subs);

@@ -111,7 +111,7 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
         conn_close(conn, -EPROTO);
         return;
     }
-    feeders_acked(feeder, &ack, now_ms);
+    feeders_acked(feeder, &ack, &membership->member.options.times, now_ms);
     if (feeder->who.is_sub)
         return; /* nobody waits for it */
     member_call_back(membership, feeder, now_ms);

@@ -74,7 +74,8 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     while (feeder->sent < feeder->copy_bytes) {
         assert_false(conn.closing);
         drain(pair[1]);
-        feeders_acked(feeder, &(struct ack){.received = feeder->sent}, 0);
+        feeders_acked(feeder, &(struct ack){.received = feeder->sent},
+                      &(struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS}, 0);
         uv_run(&loop, UV_RUN_ONCE);
     }
     assert_int_equal(feeder->sent, feeder->copy_bytes);
