@@ -180,6 +180,8 @@ PYTHON
     never_failed_over
 }
 
+has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
+
 # read_forever ADDRESS KEY BYTES: keeps three reads of the key in flight at a replica, and prints a line for each reply.
 read_forever() {
     exec /usr/bin/python3 - "$@" <<'PYTHON'
@@ -204,7 +206,7 @@ for _ in range(3):
 PYTHON
 }
 
-@test "a replica that serves large reads takes over from a paused primary" {
+@test "a replica that serves large reads takes over from a dead primary" {
     is_long
     head -c 100000000 /dev/zero >"$T/value"
     start_node a
@@ -213,10 +215,11 @@ PYTHON
     start_sentinels
     wait_until is_well 2 s1 s2 s3
     wait_until are_at_work s1 s2 s3
+    : >"$T/reads"
     read_forever "$(address_of b)" large 100000000 >"$T/reads" 3>&- &
     NODE_PID[reader]=$!
-    wait_until test -s "$T/reads"
+    wait_until has_lines "$T/reads" 6
     wait_until in_sync a b
-    kill -STOP "${NODE_PID[a]}"
-    is OK kv -s "$WATCHED" --timeout 15 set key value
+    kill_node a
+    is OK kv -s "$WATCHED" --timeout 5 set key value
 }
