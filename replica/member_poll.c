@@ -170,6 +170,8 @@ static void on_promises(struct member *member)
     decide_promotion(member, &again);
     if (again.what == CONVENED_WAITS)
         retry_promotion(member, again.why);
+    else if (member->shard.promised > member->promotion.result.roster.config.epoch)
+        fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
     else if (is_bound_by_lease(member))
         retry_promotion(member, "this node hears the primary again");
     else if (member->promotion.result.roster.home.registers_id)
