@@ -7,7 +7,7 @@
 #include <string.h>
 
 /* By an operator's promotion. */
-enum { EPOCHS_SKIPPED_MIN = 16 * CONVENE_RESTART_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
+enum { EPOCHS_SKIPPED_MIN = CONVENE_PROMOTION_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
 
 static const struct roster *latest_roster(const struct standing *members, size_t count)
 {

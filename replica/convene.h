@@ -15,7 +15,7 @@
 #include "kvcore/rpc/standing.h"
 
 /* A start skips up to this many epochs. An operator's promotion skips more, and so prevails over a concurrent start. */
-enum { CONVENE_RESTART_EPOCHS = 1 << 12 };
+enum { CONVENE_RESTART_EPOCHS = 1 << 12, CONVENE_PROMOTION_EPOCHS = 1 << 16 };
 
 enum convened_what {
     CONVENED_WAITS,   /* `why` says what for; or why a person's wish is refused */

@@ -115,6 +115,8 @@ struct member_poll {
     int64_t due_ms;                 /* of the next periodic poll */
     uint64_t cleared;               /* no member knows a configuration later than the one before this version */
     uint64_t refused;               /* a replica has promised this epoch to another node */
+    uint64_t promise_seen;          /* the highest epoch of a promotion that a start has heard of, ... */
+    int64_t promise_seen_ms;        /* ... and when */
     char awaited[ERROR_TEXT_BYTES]; /* the members that the start is waiting for, as last logged */
 };
 

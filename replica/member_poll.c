@@ -182,6 +182,20 @@ static void on_promises(struct member *member)
 
 /* --- the other polls ---------------------------------------------------------------------------------------------- */
 
+/* A promise of a much higher epoch belongs to an operator's promotion, which gets time to finish first. */
+static bool awaits_promotion(struct member *member)
+{
+    struct member_poll *poll = &member->poll;
+    for (size_t i = 0; i < poll->reply_count; i++) {
+        uint64_t promised = poll->replies[i].promised;
+        if (promised >= member->file.roster.config.epoch + CONVENE_PROMOTION_EPOCHS && promised > poll->promise_seen) {
+            poll->promise_seen = promised;
+            poll->promise_seen_ms = member->now_ms;
+        }
+    }
+    return poll->promise_seen && member->now_ms - poll->promise_seen_ms < SWAP_TIMEOUT_MS;
+}
+
 static void on_start(struct member *member)
 {
     struct member_poll *poll = &member->poll;
@@ -193,6 +207,8 @@ static void on_start(struct member *member)
         memcpy(poll->awaited, result.why, sizeof poll->awaited);
         return;
     }
+    if (result.what == CONVENED_NAMES && awaits_promotion(member))
+        return;
     poll->awaited[0] = '\0';
     member_take_roster(member, &result.roster, result.lost);
     /* If this disk is an old image, a silent member may have records of the next epoch. */
