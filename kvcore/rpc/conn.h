@@ -129,7 +129,8 @@ struct conn {
     uint64_t bytes_in;     /* read from the socket: a sign of life even if no message is complete yet */
     /* A longer message closes the connection with -E2BIG, and no more is read at a time. 0: MESSAGE_BYTES_MAX. */
     uint32_t message_bytes_max;
-    bool trusts_handshake; /* that limit ends with the TLS handshake */
+    bool trusts_handshake;  /* that limit ends with the TLS handshake */
+    bool is_closed_by_peer; /* the peer has closed the connection cleanly */
     /* The fields below are private. */
     struct tls_link *link; /* NULL: plaintext */
     struct tls *offered;   /* while `sniffs`; NULL: a client with TLS is turned away */

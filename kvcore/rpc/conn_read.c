@@ -319,6 +319,7 @@ static void take_encrypted(struct conn *conn, struct bytes wire)
         status = rc < 0 ? rc : status;
     }
     link->received = (struct bytes){0};
+    conn->is_closed_by_peer |= status == -EPIPE && !conn->closing;
     if (status == -EPIPE && conn->paused)
         conn->has_ended = true;
     else if (status < 0)
@@ -371,6 +372,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf)
     if (count == 0) /* EAGAIN */
         return;
     if (count < 0) {
+        conn->is_closed_by_peer = count == UV_EOF;
         conn_close(conn, count == UV_EOF ? 0 : (int)count);
         return;
     }

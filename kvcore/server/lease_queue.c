@@ -51,6 +51,14 @@ void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter)
     waiter->count = waiter->bytes = 0;
 }
 
+void lease_queue_drop_calls(struct lease_queue *queue, struct lease_waiter *waiter)
+{
+    if (!waiter->count)
+        return;
+    waiter->count -= parked_drop_calls(&queue->requests, waiter);
+    count_input(queue);
+}
+
 void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message))
 {
     if (!parked_is_running(&queue->requests))

@@ -5,8 +5,9 @@
  * lease is back. If the node steps down instead, their connections close and their clients retry at the new primary.
  *
  * Connections are still read meanwhile, so that pings, recall acknowledgements and the operator's requests get through,
- * and the requests of a client that has disconnected are dropped. A connection with many queued requests is paused.
- * Queued bytes count toward the hub's input limit.
+ * and the requests of a client that has disconnected are dropped. Its notifications stay if it closed the connection
+ * cleanly, because it had no reply to wait for. A connection with many queued requests is paused. Queued bytes count
+ * toward the hub's input limit.
  *
  * Waiting requests are replayed in time slices. Meanwhile a new request is queued here if earlier ones of its
  * connection are still to be replayed, from this queue or from the parked requests.
@@ -41,6 +42,8 @@ void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, con
 bool lease_queue_cancel(struct lease_queue *queue, struct lease_waiter *waiter, uint32_t id);
 /* Drops all requests of a connection that is closing. */
 void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter);
+/* The same, but keeps its notifications. */
+void lease_queue_drop_calls(struct lease_queue *queue, struct lease_waiter *waiter);
 
 /* Runs the oldest request, as parked_run_next; the owner is the waiter. `run` calls lease_waiter_dequeued first. */
 void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message));

@@ -59,11 +59,11 @@ static void take_out(struct parked *parked, struct parked_list *list, struct par
     parked->bytes -= bytes_of_request(request);
 }
 
-static void drop_from(struct parked *parked, struct parked_list *list, const void *owner)
+static void drop_from(struct parked *parked, struct parked_list *list, const void *owner, bool keeps_notifications)
 {
     for (struct parked_request *request = TAILQ_FIRST(list), *next; request; request = next) {
         next = TAILQ_NEXT(request, list);
-        if (request->owner != owner)
+        if (request->owner != owner || (keeps_notifications && !request->is_request))
             continue;
         take_out(parked, list, request);
         free_request(request);
@@ -72,8 +72,16 @@ static void drop_from(struct parked *parked, struct parked_list *list, const voi
 
 void parked_drop(struct parked *parked, const void *owner)
 {
-    drop_from(parked, &parked->waiting, owner);
-    drop_from(parked, &parked->running, owner);
+    drop_from(parked, &parked->waiting, owner, false);
+    drop_from(parked, &parked->running, owner, false);
+}
+
+uint64_t parked_drop_calls(struct parked *parked, const void *owner)
+{
+    uint64_t count = parked->count;
+    drop_from(parked, &parked->waiting, owner, true);
+    drop_from(parked, &parked->running, owner, true);
+    return count - parked->count;
 }
 
 static bool cancel_in(struct parked *parked, struct parked_list *list, const void *owner, uint32_t id)

@@ -32,6 +32,8 @@ void parked_close(struct parked *parked);
 int parked_add(struct parked *parked, void *owner, const struct message *message);
 /* Drops all requests of an owner. */
 void parked_drop(struct parked *parked, const void *owner);
+/* The same, but keeps its notifications. Returns how many requests were dropped. */
+uint64_t parked_drop_calls(struct parked *parked, const void *owner);
 /* Drops a request that a client may take back (KV_OP_T). False: there is none with this id. */
 bool parked_cancel(struct parked *parked, const void *owner, uint32_t id);
 

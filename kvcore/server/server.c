@@ -37,6 +37,7 @@ static void session_timer_start(struct server *server);
 
 static void resume_requests(struct server *server);
 static bool retry_yielded(struct server *server);
+static void free_lingering_peers(struct server *server);
 
 /* Runs a slice of each kind of postponed work, and sends the recalls of nodes that have expired. It runs from the loop,
  * since such work arises in the middle of another request. */
@@ -47,6 +48,7 @@ static void on_late_answers(uv_idle_t *idle)
     time_slices_resume(&server->slices);
     server->is_replay_paused = false;
     resume_requests(server);
+    free_lingering_peers(server);
     bool has_more = !server->hub.resting && cleanup_step(server->store);
     has_more |= retry_yielded(server);
     has_more |= replies_send_deferred(server, false);
@@ -193,6 +195,7 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
     listeners_close(&server->listeners);
     for (struct peer *peer = server->peers; peer; peer = peer->next)
         conn_close(&peer->conn, 0);
+    free_lingering_peers(server);
     server->store->deferred.on_ready = NULL;
     if (server->store->coherence)
         server->store->coherence->on_news = NULL;
@@ -253,6 +256,13 @@ static void gather_unwritten(struct server *server)
         server->hub.gathers = true;
 }
 
+static void drop_queued(struct peer *peer)
+{
+    lease_queue_drop(&peer->server->lease_queue, &peer->waiter);
+    if (peer->is_lingering)
+        schedule_late_work(peer->server);
+}
+
 /* Gives the peer a lasting session. If that session still has another connection, its client has given that up, and no
  * further request from there is carried out. */
 static void take_session(struct peer *peer, struct lasting *lasting)
@@ -263,6 +273,7 @@ static void take_session(struct peer *peer, struct lasting *lasting)
     if (before) {
         store_session_begin(store, &before->own);
         before->session = &before->own;
+        drop_queued(before);
         conn_close(&before->conn, 0);
     }
     peer->session = &lasting->session;
@@ -341,8 +352,10 @@ static void cancel_parked(struct peer *peer, uint32_t id)
 static void close_others(struct peer *peer)
 {
     for (struct peer *other = peer->server->peers; other; other = other->next)
-        if (other != peer && !other->conn.apart)
+        if (other != peer && !other->conn.apart) {
+            drop_queued(other);
             conn_close(&other->conn, 0);
+        }
 }
 
 /* True: the request has yielded, which it does only with `may_yield`. */
@@ -446,9 +459,11 @@ static void run_queued(void *owner, const struct message *message)
     lease_waiter_dequeued(waiter);
     if (!message)
         conn_close(&peer->conn, -ENOMEM);
-    else if (!peer->conn.closing)
+    else if (!peer->conn.closing || (peer->conn.is_closed_by_peer && message->type == MESSAGE_NOTIFICATION))
         execute(peer, message, false);
     conn_flush_soon(&peer->conn);
+    if (peer->is_lingering)
+        schedule_late_work(peer->server);
 }
 
 static bool can_replay(const struct server *server)
@@ -575,7 +590,7 @@ static void log_closed(const struct session *session, int error)
 static void peer_leave(struct peer *peer)
 {
     outbox_close(&peer->outbox);
-    lease_queue_drop(&peer->server->lease_queue, &peer->waiter);
+    drop_queued(peer);
     time_slice_drop(&peer->server->slices, &peer->slice);
     parked_drop(&peer->server->parked, peer);
     count_parked(peer->server);
@@ -602,16 +617,10 @@ void server_close_clients(struct server *server)
     after_leaving(server);
 }
 
-static void on_peer_closed(struct conn *conn, int error)
+static void peer_free(struct peer *peer)
 {
-    struct peer *peer = conn->owner;
     struct server *server = peer->server;
-    if (server->service)
-        server->service->on_close(server->service, conn);
-    door_leave(&peer->visitor, error);
     if (peer->session) {
-        if (peer->visitor.is_admitted)
-            log_closed(peer->session, error);
         peer_leave(peer);
         after_leaving(server);
     }
@@ -621,9 +630,47 @@ static void on_peer_closed(struct conn *conn, int error)
         server->peers = peer->next;
     if (peer->next)
         peer->next->previous = peer->previous;
+    buf_close(&peer->conn.out); /* late replies to a lingering peer */
     free(peer);
-    server->peer_count--;
     server->open_handles--;
+}
+
+static void free_lingering_peers(struct server *server)
+{
+    for (struct peer *peer = server->peers, *next; peer && server->lingering_count; peer = next) {
+        next = peer->next;
+        if (peer->is_lingering && (!peer->waiter.count || server->closing)) {
+            peer->is_lingering = false;
+            server->lingering_count--;
+            peer_free(peer);
+        }
+    }
+}
+
+/* A client with leases is excluded: writes would wait for it to acknowledge recalls. */
+static bool may_linger(const struct peer *peer)
+{
+    const struct server *server = peer->server;
+    return peer->conn.is_closed_by_peer && peer->session && !peer->session->member.joined && !server->closing &&
+           server->lingering_count < server->options.connections_max;
+}
+
+static void on_peer_closed(struct conn *conn, int error)
+{
+    struct peer *peer = conn->owner;
+    struct server *server = peer->server;
+    if (server->service)
+        server->service->on_close(server->service, conn);
+    door_leave(&peer->visitor, error);
+    if (peer->session && peer->visitor.is_admitted)
+        log_closed(peer->session, error);
+    server->peer_count--;
+    lease_queue_drop_calls(&server->lease_queue, &peer->waiter);
+    peer->is_lingering = peer->waiter.count && may_linger(peer);
+    if (peer->is_lingering)
+        server->lingering_count++;
+    else
+        peer_free(peer);
     finish_if_closed(server);
 }
 

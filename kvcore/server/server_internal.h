@@ -20,6 +20,7 @@ struct peer {
     struct lease_waiter waiter;
     struct time_slice slice;
     uint64_t parked_count;
+    bool is_lingering;  /* the connection has closed, but its notifications still wait for the lease */
     struct wait *waits; /* this connection's answers that wait for recalls */
     struct server *server;
     struct peer *next, *previous;
@@ -42,7 +43,7 @@ struct server {
     struct listeners listeners;
     struct door *door;
     struct peer *peers;
-    uint32_t peer_count;
+    uint32_t peer_count, lingering_count; /* a peer is counted in one of the two */
     uint64_t accepted;
     struct store_info_source info;
     struct kv_reply reply; /* scratch: each reply is encoded at once */

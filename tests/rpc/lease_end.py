@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 
+import msgpack
 from stranger import Stranger
 
 
@@ -42,7 +43,7 @@ def check_postponed(address, replica_pid):
     writer.send(writer.request("set", "key", "1") + writer.request("append", "key", "2") + writer.request("get", "key"))
     assert writer.call("ping") == "pong"
     newcomer.send(newcomer.request("hello", {"session": 0}))
-    quitter.send(quitter.request("set", "abandoned", "x"))
+    quitter.send(quitter.request("set", "abandoned", "x") + msgpack.packb([2, "set", ["notified", "x"]]))
     leaver.call("bye")
     for client in leaver, holder, quitter:
         client.socket.close()
@@ -56,6 +57,7 @@ def check_postponed(address, replica_pid):
     assert [error for _, error, _ in replies] == [None] * 3 and replies[2][2] == b"12", replies
     assert newcomer.answer()[3]["resumed"] == 0
     assert operator.call("exists", "abandoned") == 0
+    assert operator.call("exists", "notified") == 1
     wait_until(lambda: info(operator, "keyspace", "held") == 0 and info(operator, "keyspace", "expired") == 1)
     assert info(operator, "sessions", "lasting") == 1
 
