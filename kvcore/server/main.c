@@ -34,6 +34,8 @@ struct daemon {
     struct duty *duty;
     struct login login; /* at other nodes and sentinels */
     struct buf ready;   /* the addresses that the server listens on, until they are logged */
+    /* A copy of the listeners' addresses, because the membership outlives the server. */
+    union socket_address bound[LISTEN_MAX];
     bool stopping;
     int exit_code;
 };
@@ -154,8 +156,8 @@ static int serve(struct daemon *daemon, const struct config *config, char *why, 
 {
     int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
     daemon->membership.options.port = daemon->port;
-    daemon->membership.options.listens =
-        (struct listen_addresses){server_listeners(daemon->server)->bound, config->listen_count};
+    memcpy(daemon->bound, server_listeners(daemon->server)->bound, sizeof daemon->bound);
+    daemon->membership.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
         rc = open_duty(daemon, config, why, why_bytes);
     if (rc == 0)
