@@ -69,7 +69,7 @@ static void locate(struct courier *courier)
 {
     struct membership *membership = courier->membership;
     const struct roster *roster = &membership->member.file.roster;
-    const char *own = membership->member.in_shard && member_serves(&membership->member, member_now_ms())
+    const char *own = membership->member.in_shard && member_serves(&membership->member, membership_now_ms())
                           ? roster_address(roster, membership->member.file.node)
                           : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
@@ -77,7 +77,7 @@ static void locate(struct courier *courier)
     for (uint32_t i = 0; own[0] && i < roster->config.count; i++)
         if (roster->addresses[i] != own && roster->addresses[i][0])
             len += (size_t)snprintf(all + len, sizeof all - len, " %s", roster->addresses[i]);
-    mover_locate(courier->mover, own[0] ? all : member_moved_in_cluster(membership));
+    mover_locate(courier->mover, own[0] ? all : membership_moved_in_cluster(membership));
 }
 
 static void tell_log(struct courier *courier)
@@ -101,7 +101,7 @@ static void step(struct courier *courier)
 {
     uv_idle_stop(&courier->idle);
     locate(courier);
-    int64_t ms = mover_step(courier->mover, member_now_ms());
+    int64_t ms = mover_step(courier->mover, membership_now_ms());
     tell_log(courier);
     int64_t look_ms = courier->store->state.placement.map ? LOOK_MS : LOOK_OUTSIDE_MS;
     ms = ms < look_ms ? ms : look_ms;
@@ -144,7 +144,7 @@ static void on_carried(void *user, const struct kv_reply *reply)
     if (reply->error && way->shard == call->shard && strcmp(way->address, call->address) == 0)
         snprintf(way->address, sizeof way->address, "%.*s", (int)primary.len, primary.len ? primary.data : "");
     if (!courier->closing)
-        mover_carried(courier->mover, call->tag, reply, member_now_ms());
+        mover_carried(courier->mover, call->tag, reply, membership_now_ms());
     wake(courier);
     free(call);
 }
@@ -190,7 +190,7 @@ static void on_consulted(void *user, const struct kv_reply *reply)
     else if (courier->sentinel == call->sentinel)
         courier->sentinel++;
     if (!courier->closing)
-        mover_consulted(courier->mover, rc, &value, member_now_ms());
+        mover_consulted(courier->mover, rc, &value, membership_now_ms());
     wake(courier);
     free(call);
 }

@@ -13,14 +13,14 @@ enum { TICKS_A_SECOND = 1000 / SHARD_TICK_MS };
 
 /* --- what this node is -------------------------------------------------------------------------------------------- */
 
-const char *member_primary(const struct membership *membership)
+const char *membership_primary(const struct membership *membership)
 {
     const struct roster *roster = &membership->member.file.roster;
     return roster->config.primary == membership->member.file.node ? "" : roster_address(roster, roster->config.primary);
 }
 
 /* Writes the addresses of the members and of the primary where answers to clients find them. */
-void member_name_all(struct membership *membership)
+void membership_name_all(struct membership *membership)
 {
     const struct roster *roster = &membership->member.file.roster;
     size_t len = 0;
@@ -34,10 +34,10 @@ void member_name_all(struct membership *membership)
     membership->engine->store.shard_id = roster->shard;
     membership->engine->store.shard_epoch = roster->config.epoch;
     if (membership->engine->store.follows)
-        engine_follow(membership->engine, member_primary(membership));
+        engine_follow(membership->engine, membership_primary(membership));
 }
 
-struct shard_place member_tail(const struct membership *membership)
+struct shard_place membership_tail(const struct membership *membership)
 {
     struct log_end end = engine_log_end(membership->engine);
     return membership->member.file.is_foreign ? (struct shard_place){0} : (struct shard_place){end.epoch, end.index};
@@ -45,14 +45,14 @@ struct shard_place member_tail(const struct membership *membership)
 
 struct member_log membership_log(const struct membership *membership)
 {
-    return (struct member_log){.tail = member_tail(membership),
+    return (struct member_log){.tail = membership_tail(membership),
                                .synced = engine_log_synced(membership->engine),
                                .is_whole = engine_is_whole(membership->engine)};
 }
 
 /* --- the member's effects ----------------------------------------------------------------------------------------- */
 
-void member_part_closed(void *user)
+void membership_part_closed(void *user)
 {
     struct membership *membership = user;
     if (--membership->closing > 0 || !membership->on_closed)
@@ -65,7 +65,7 @@ void member_part_closed(void *user)
 static bool holds_lease(void *user)
 {
     struct membership *membership = user;
-    bool holds = member_may_read(&membership->member, member_now_ms());
+    bool holds = member_may_read(&membership->member, membership_now_ms());
     membership->lease_lapsed |= !holds;
     return holds;
 }
@@ -73,11 +73,11 @@ static bool holds_lease(void *user)
 static void step_down(struct member_host *host)
 {
     struct membership *membership = membership_of(host);
-    const char *primary = member_primary(membership);
+    const char *primary = membership_primary(membership);
     log_info("this node is not the primary any more%s%s", primary[0] ? "; that is " : "", primary);
     engine_follow(membership->engine, primary); /* what the ends of sessions would change is the new primary's */
     membership->server.close_clients(membership->server.server);
-    journal_share(member_journal(membership), false);
+    journal_share(membership_journal(membership), false);
     membership->server.use_lease(membership->server.server, NULL, NULL);
 }
 
@@ -86,14 +86,14 @@ static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
     struct membership *membership = membership_of(host);
     const struct shard_config *config = &membership->member.file.roster.config;
     struct log_end before = engine_log_end(membership->engine);
-    member_stop_following(membership);
+    membership_stop_following(membership);
     int rc = engine_lead(membership->engine, membership->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;
-    journal_share(member_journal(membership), true);
+    journal_share(membership_journal(membership), true);
     membership->server.use_lease(membership->server.server, holds_lease, membership);
     for (uint32_t i = 0; i < config->count; i++)
-        feeders_expect(&membership->feeders, config->members[i].node, before.index, member_now_ms());
+        feeders_expect(&membership->feeders, config->members[i].node, before.index, membership_now_ms());
     return 0;
 }
 
@@ -131,7 +131,7 @@ static void sync_log(struct member_host *host) { engine_sync(membership_of(host)
 
 static void roster_changed(struct member_host *host)
 {
-    member_name_all(membership_of(host));
+    membership_name_all(membership_of(host));
     feeders_tell(&membership_of(host)->feeders);
 }
 
@@ -139,7 +139,7 @@ static void heartbeat(struct member_host *host)
 {
     struct membership *membership = membership_of(host);
     if (member_leads(&membership->member) || membership->feeders.first)
-        member_push(membership, true);
+        membership_push(membership, true);
 }
 
 static void pause_clients(struct member_host *host, bool paused)
@@ -166,12 +166,13 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
 {
     const struct feeder *feeder = feeders_of_node(&membership_of(host)->feeders, node);
     if (feeder)
-        *ret_replica = (struct member_replica){.address = feeder->who.address,
-                                               .obstacle = feeder->refusal,
-                                               .is_unconfirmed = member_awaits_call_back(membership_of(host), feeder),
-                                               .priority = feeder->who.priority,
-                                               .ack = feeder->ack,
-                                               .ack_ms = feeder->heard_ms};
+        *ret_replica =
+            (struct member_replica){.address = feeder->who.address,
+                                    .obstacle = feeder->refusal,
+                                    .is_unconfirmed = membership_awaits_call_back(membership_of(host), feeder),
+                                    .priority = feeder->who.priority,
+                                    .ack = feeder->ack,
+                                    .ack_ms = feeder->heard_ms};
     return feeder;
 }
 
@@ -203,7 +204,7 @@ static void release_replies(struct membership *membership)
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
     uint64_t synced = member_synced_by_all(member, engine_log_synced(membership->engine));
-    journal_committed(member_journal(membership), committed, synced < committed ? synced : committed);
+    journal_committed(membership_journal(membership), committed, synced < committed ? synced : committed);
 }
 
 void membership_settle(struct membership *membership)
@@ -211,7 +212,7 @@ void membership_settle(struct membership *membership)
     if (!membership->member.in_shard)
         return;
     release_replies(membership);
-    if (membership->lease_lapsed && member_may_read(&membership->member, member_now_ms())) {
+    if (membership->lease_lapsed && member_may_read(&membership->member, membership_now_ms())) {
         membership->lease_lapsed = false;
         membership->server.lease_back(membership->server.server);
     }
@@ -222,21 +223,21 @@ void membership_settle(struct membership *membership)
     const struct upstream *upstream = membership->upstream;
     if (upstream && upstream->state != UPSTREAM_LOADS && membership->introduced &&
         !member_may_follow(&membership->member, membership->introduced))
-        member_stop_following(membership);
+        membership_stop_following(membership);
     if (!membership->upstream)
-        member_seek(membership);
+        membership_seek(membership);
 }
 
-void member_push(struct membership *membership, bool beats)
+void membership_push(struct membership *membership, bool beats)
 {
     const struct shard *shard = &membership->member.shard;
     struct fed head = {.epoch = shard->epoch,
-                       .beat_ms =
-                           member_leads(&membership->member) ? shard_beat_ms(shard, member_now_ms()) : member_now_ms(),
+                       .beat_ms = member_leads(&membership->member) ? shard_beat_ms(shard, membership_now_ms())
+                                                                    : membership_now_ms(),
                        .time_ns = engine_time_ns(membership->engine),
                        .committed = shard->committed,
                        .end = shard->tail.index,
-                       .to_sync = journal_sync_wanted(member_journal(membership))};
+                       .to_sync = journal_sync_wanted(membership_journal(membership))};
     if (!member_leads(&membership->member)) { /* sub-replicas get only what is committed */
         uint64_t committed = membership->seen_committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
@@ -258,21 +259,22 @@ static void on_log(void *user)
         upstream_synced(membership->upstream, engine_log_synced(membership->engine));
     if (!member_leads(&membership->member) || !membership->member.shard.begun)
         return;
-    member_log_grew(&membership->member, end.index, engine_log_synced(membership->engine), member_now_ms());
-    member_push(membership, false);
+    member_log_grew(&membership->member, end.index, engine_log_synced(membership->engine), membership_now_ms());
+    membership_push(membership, false);
     membership_settle(membership);
 }
 
 static void keep_log(struct membership *membership)
 {
-    if (member_journal(membership))
-        aof_keep_from(member_journal(membership)->aof, feeders_needed_from(&membership->feeders, member_now_ms()));
+    if (membership_journal(membership))
+        aof_keep_from(membership_journal(membership)->aof,
+                      feeders_needed_from(&membership->feeders, membership_now_ms()));
 }
 
 /* Has the log rejected a write since the last call? */
 static bool log_fails(struct membership *membership)
 {
-    const struct journal *journal = member_journal(membership);
+    const struct journal *journal = membership_journal(membership);
     bool has_refused = membership->engine->refusals > membership->refusals;
     membership->refusals = membership->engine->refusals;
     return has_refused || (journal && journal_error(journal) < 0);
@@ -281,19 +283,19 @@ static bool log_fails(struct membership *membership)
 static void on_tick(uv_timer_t *timer)
 {
     struct membership *membership = timer->data;
-    member_end_handed(membership);
-    member_identify_expire(membership, member_now_ms());
-    member_search_tick(membership);
-    member_tell_joining(membership);
+    membership_end_handed(membership);
+    membership_identify_expire(membership, membership_now_ms());
+    membership_search_tick(membership);
+    membership_tell_joining(membership);
     if (!membership->member.in_shard || engine_is_loading(membership->engine))
         return;
-    member_tick(&membership->member, log_fails(membership), member_now_ms());
+    member_tick(&membership->member, log_fails(membership), membership_now_ms());
     membership_settle(membership);
     if (++membership->ticks % TICKS_A_SECOND == 0)
         keep_log(membership);
     if (membership->upstream)
         upstream_tick(membership->upstream, &membership->options.times);
-    member_seek(membership);
+    membership_seek(membership);
 }
 
 /* --- life --------------------------------------------------------------------------------------------------------- */
@@ -319,7 +321,7 @@ static void on_want_snapshot(void *user)
 int membership_open(struct membership *membership, uv_loop_t *loop, struct engine *engine,
                     const struct membership_server *server, const struct membership_options *options)
 {
-    *membership = (struct membership){.service = {member_on_message, member_on_conn_closed},
+    *membership = (struct membership){.service = {membership_on_message, membership_on_conn_closed},
                                       .loop = loop,
                                       .engine = engine,
                                       .server = *server,
@@ -336,11 +338,11 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
     if (rc < 0)
         return rc;
     member_init(&membership->member, &membership->host, &member_options, seed, clock_real_ns(clock_system()) / 1000000,
-                member_now_ms());
+                membership_now_ms());
     snprintf(membership->shortage, sizeof membership->shortage,
              "fewer members are in sync than min-in-sync says (%u): `kv replicas` shows who is missing",
              options->min_in_sync);
-    membership->info.add = member_add_info;
+    membership->info.add = membership_add_info;
     store_add_info_source(&engine->store, &membership->info);
     feeders_open(&membership->feeders, loop, engine->disk, &membership->member.file.roster, on_want_snapshot,
                  membership);
@@ -370,15 +372,15 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
         return rc;
     }
     membership->member.options.port = membership->options.port;
-    membership->engine->store.node_id = member_id(membership);
-    member_search_start(membership, rc == 0);
+    membership->engine->store.node_id = membership_id(membership);
+    membership_search_start(membership, rc == 0);
     engine_watch_log(membership->engine, on_log, membership);
-    liveness_observe((struct liveness_observer){member_on_progress, membership});
+    liveness_observe((struct liveness_observer){membership_on_progress, membership});
     uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
-    bool is_copy = rc == 0 && file->node != member_id(membership);
+    bool is_copy = rc == 0 && file->node != membership_id(membership);
     membership_start_suspension(membership, rc == 0);
     if (is_copy && !membership->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
-        file->node = member_id(membership); /* no member knows the original's id, as with a sub-replica */
+        file->node = membership_id(membership); /* no member knows the original's id, as with a sub-replica */
         is_copy = false;
     }
     if (is_copy && membership->options.is_restored) {
@@ -390,28 +392,28 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     if (rc == 0) {
         struct member_log log = membership_log(membership);
         log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
-        member_start(&membership->member, &log, is_copy, member_now_ms());
+        member_start(&membership->member, &log, is_copy, membership_now_ms());
         membership_settle(membership);
         return 0;
     }
-    return replica_of && replica_of[0] ? member_join_seeds(membership, why, why_bytes) : 0;
+    return replica_of && replica_of[0] ? membership_join_seeds(membership, why, why_bytes) : 0;
 }
 
-static void on_tick_closed(uv_handle_t *handle) { member_part_closed(handle->data); }
+static void on_tick_closed(uv_handle_t *handle) { membership_part_closed(handle->data); }
 
 void membership_close(struct membership *membership, void (*on_closed)(void *user), void *user)
 {
     membership->on_closed = on_closed;
     membership->user = user;
     membership->closing += 3;
-    member_identify_expire(membership, INT64_MAX);
+    membership_identify_expire(membership, INT64_MAX);
     if (membership->member.identity.committed_is_unsaved)
         save_committed(&membership->host);
     engine_watch_log(membership->engine, NULL, NULL);
     liveness_observe((struct liveness_observer){0});
     store_remove_info_source(&membership->engine->store, &membership->info);
-    member_stop_following(membership);
+    membership_stop_following(membership);
     uv_close((uv_handle_t *)&membership->tick, on_tick_closed);
-    feeders_close(&membership->feeders, member_part_closed);
-    peers_close(&membership->peers, member_part_closed, membership);
+    feeders_close(&membership->feeders, membership_part_closed);
+    peers_close(&membership->peers, membership_part_closed, membership);
 }

@@ -18,7 +18,7 @@ static void on_query_reply(void *user, const struct kv_reply *reply)
     if (query.membership->on_closed || !query.on_status)
         return;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &status) == 0;
-    query.on_status(&query.membership->member, is_valid ? &status : NULL, member_now_ms());
+    query.on_status(&query.membership->member, is_valid ? &status : NULL, membership_now_ms());
     membership_settle(query.membership);
 }
 
@@ -59,7 +59,7 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
             roster = (struct roster){0}; /* not this shard's */
         outcome.roster = &roster;
     }
-    member_register_reply(&membership->member, &outcome, member_now_ms());
+    member_register_reply(&membership->member, &outcome, membership_now_ms());
     membership_settle(membership);
 }
 
@@ -73,7 +73,7 @@ bool membership_call_register(struct member_host *host, uint32_t sentinel, uint6
     struct register_request request = {.registers_id = home->registers_id, .node = file->node, .expected = expected};
     struct buf value_bytes = {0}, bytes = {0};
     *call = (struct register_call){membership, sentinel, value != NULL};
-    member_announce(membership, NULL, request.address);
+    membership_announce(membership, NULL, request.address);
     memcpy(request.name, home->name, sizeof request.name);
     int rc = value ? roster_to_value(value, file->node, &value_bytes, &request.value) : 0;
     if (rc == 0)

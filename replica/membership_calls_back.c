@@ -44,7 +44,7 @@ static void describe_failure(const struct feeder *feeder, const struct kv_reply 
 static void take_reply(struct feeder *feeder, const struct call_back *call, const struct kv_reply *reply)
 {
     char failure[ERROR_TEXT_BYTES];
-    int64_t now_ms = member_now_ms();
+    int64_t now_ms = membership_now_ms();
     bool is_closed = reply->error == -ECONNRESET && !feeder->call_back_was_reset;
     bool is_stalled = reply->error == -ETIMEDOUT && now_ms - feeder->heard_ms >= TIMEOUT_MS / 2;
     feeder->call_back_was_reset = reply->error == -ECONNRESET;
@@ -73,20 +73,20 @@ static void on_reply(void *user, const struct kv_reply *reply)
     if (feeder && call->sent_ms >= feeder->since_ms) /* an earlier connection may have had another address */
         take_reply(feeder, call, reply);
     if (feeder && call->membership->member.switchover.target == call->node)
-        member_push(call->membership, true); /* the acknowledgement advances the switchover before the next tick */
+        membership_push(call->membership, true); /* the acknowledgement advances the switchover before the next tick */
     free(call);
 }
 
-bool member_awaits_call_back(const struct membership *membership, const struct feeder *feeder)
+bool membership_awaits_call_back(const struct membership *membership, const struct feeder *feeder)
 {
     const struct member_switchover *switchover = &membership->member.switchover;
     return switchover->target == feeder->who.node && feeder->reached_ms < switchover->start_ms;
 }
 
-void member_call_back(struct membership *membership, struct feeder *feeder, int64_t now_ms)
+void membership_call_back(struct membership *membership, struct feeder *feeder, int64_t now_ms)
 {
     bool is_urgent =
-        member_awaits_call_back(membership, feeder) && feeder->called_ms < membership->member.switchover.start_ms;
+        membership_awaits_call_back(membership, feeder) && feeder->called_ms < membership->member.switchover.start_ms;
     uint32_t timeout_ms = (uint32_t)shard_scale_ms(&membership->options.times, TIMEOUT_MS);
     struct call_back *call = is_urgent || now_ms >= feeder->call_back_ms ? malloc(sizeof *call) : NULL;
     if (!call)
@@ -94,6 +94,6 @@ void member_call_back(struct membership *membership, struct feeder *feeder, int6
     *call = (struct call_back){membership, feeder->who.node, now_ms};
     feeder->called_ms = now_ms;
     feeder->call_back_ms = now_ms + (membership->options.login.tls ? TLS_PERIOD_MS : PERIOD_MS);
-    if (member_probe(membership, feeder->who.address, false, timeout_ms, on_reply, call) < 0)
+    if (membership_probe(membership, feeder->who.address, false, timeout_ms, on_reply, call) < 0)
         free(call);
 }

@@ -12,10 +12,10 @@ static void on_upstream_closed(struct upstream *upstream)
 {
     struct membership *membership = upstream->owner;
     free(upstream);
-    member_part_closed(membership);
+    membership_part_closed(membership);
 }
 
-void member_stop_following(struct membership *membership)
+void membership_stop_following(struct membership *membership)
 {
     struct upstream *upstream = membership->upstream;
     membership->upstream = NULL;
@@ -26,7 +26,8 @@ void member_stop_following(struct membership *membership)
     upstream_close(upstream, on_upstream_closed);
 }
 
-void member_announce(const struct membership *membership, const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
+void membership_announce(const struct membership *membership, const struct conn *conn,
+                         char address[ROSTER_ADDRESS_BYTES])
 {
     union socket_address source;
     bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
@@ -40,15 +41,15 @@ static void introduce(struct upstream *upstream, struct joining *ret_joining)
 {
     struct membership *membership = upstream->owner;
     *ret_joining = (struct joining){.shard = membership->member.in_shard ? membership->member.file.roster.shard : 0,
-                                    .node = member_id(membership),
+                                    .node = membership_id(membership),
                                     .incarnation = membership->member.file.incarnation,
                                     .promised = membership->member.shard.promised,
-                                    .tail = member_tail(membership),
+                                    .tail = membership_tail(membership),
                                     .is_sub = membership->member.file.is_sub,
                                     .priority = membership->options.priority,
                                     .committed = membership->member.file.committed};
     membership->introduced = ret_joining->incarnation;
-    member_announce(membership, uplink_conn(&upstream->uplink), ret_joining->address);
+    membership_announce(membership, uplink_conn(&upstream->uplink), ret_joining->address);
 }
 
 static const char *on_welcome(struct upstream *upstream, const struct welcome *welcome)
@@ -58,20 +59,20 @@ static const char *on_welcome(struct upstream *upstream, const struct welcome *w
         if (engine_log_end(membership->engine).index && !membership->member.file.is_foreign) {
             log_error("this node has got data of its own before it was let in, and goes on by itself");
             membership->joins = false;
-            member_stop_following(membership);
+            membership_stop_following(membership);
             return "it has data of its own";
         }
         const struct member_log log = membership_log(membership);
-        if (member_join(&membership->member, &welcome->roster, &log, member_now_ms()) < 0)
+        if (member_join(&membership->member, &welcome->roster, &log, membership_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
-        engine_follow(membership->engine, member_primary(membership));
+        engine_follow(membership->engine, membership_primary(membership));
         membership->server.close_clients(membership->server.server);
         membership->joins = false;
         membership_end_suspension(membership);
     } else if (welcome->roster.shard != membership->member.file.roster.shard) {
         return "the primary belongs to another shard now";
     }
-    const char *refusal = member_accept_primary(&membership->member, welcome, member_now_ms());
+    const char *refusal = member_accept_primary(&membership->member, welcome, membership_now_ms());
     membership_settle(membership);
     membership->sought_primary = welcome->roster.config.primary;
     return refusal;
@@ -92,14 +93,14 @@ static void take_records(struct membership *membership, const struct fed *fed)
                    engine_log_synced(membership->engine));
     membership->seen_committed = fed->committed ? fed->committed : membership->seen_committed;
     membership->primary_end = fed->end;
-    membership->fed_ms = member_now_ms();
+    membership->fed_ms = membership_now_ms();
     if (fed->to_sync > engine_log_synced(membership->engine))
         engine_sync(membership->engine);
     if (end.index >= fed->end)
         membership->level_ms = membership->fed_ms;
     rc = engine_apply(membership->engine, fed->committed < end.index ? fed->committed : end.index);
     if (membership->feeders.first)
-        member_push(membership, false);
+        membership_push(membership, false);
     if (rc < 0) /* it comes again for a copy */
         upstream_give_up(membership->upstream, rc, "a change does not fit this replica's store");
 }
@@ -109,7 +110,7 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
     struct membership *membership = upstream->owner;
     struct roster roster;
     struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
-    if (!member_accept_feed(&membership->member, fed, member_now_ms(), ret_ack))
+    if (!member_accept_feed(&membership->member, fed, membership_now_ms(), ret_ack))
         return;
     engine_heed_time(membership->engine, fed->time_ns);
     if (upstream->state == UPSTREAM_FOLLOWS)
@@ -122,7 +123,7 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
     if (fed->roster.len)
         roster_decode(&decode, &roster);
     if (fed->roster.len && !decode.bad)
-        member_adopt(&membership->member, &roster, member_now_ms());
+        member_adopt(&membership->member, &roster, membership_now_ms());
     if (upstream->state == UPSTREAM_FOLLOWS)
         member_followed(&membership->member, fed);
     membership_settle(membership);
@@ -136,10 +137,10 @@ static void on_reload(struct upstream *upstream, bool loaded, bool copied)
     if (loaded) {
         membership->member.file.is_foreign &= !copied;
         const struct member_log log = membership_log(membership);
-        member_log_reloaded(&membership->member, &log, member_now_ms());
+        member_log_reloaded(&membership->member, &log, membership_now_ms());
         membership_settle(membership);
     } else if (copied) {
-        member_log_replaced(&membership->member, member_now_ms());
+        member_log_replaced(&membership->member, membership_now_ms());
     }
 }
 
@@ -159,7 +160,7 @@ static int follow(struct membership *membership, const char *addresses, char *wh
     }
     upstream->uplink.served =
         (struct identity){.in_shard = membership->member.in_shard, .shard = membership->member.file.roster.shard};
-    member_stop_following(membership);
+    membership_stop_following(membership);
     membership->upstream = upstream;
     snprintf(membership->sought, sizeof membership->sought, "%s", addresses);
     return 0;
@@ -167,7 +168,7 @@ static int follow(struct membership *membership, const char *addresses, char *wh
 
 /* Looks for the primary among the other members, unless that is being done. The members may have changed since. When
  * another one is named, the former is left at once, also if it is merely silent. */
-void member_seek(struct membership *membership)
+void membership_seek(struct membership *membership)
 {
     const struct roster *roster = &membership->member.file.roster;
     char addresses[sizeof "kv://" + sizeof membership->members] = "kv://", why[ERROR_TEXT_BYTES] = "";
@@ -199,8 +200,8 @@ int membership_join(struct membership *membership, const char *address, bool giv
     const char *host_port = strstr(address, "://") ? strstr(address, "://") + 3 : address;
     snprintf(text, sizeof text, "kv://%s", host_port);
     membership->member.file = (struct shard_file){
-        .node = member_id(membership),
-        .incarnation = member_next_incarnation(&membership->member, before.incarnation, member_now_ms()),
+        .node = membership_id(membership),
+        .incarnation = member_next_incarnation(&membership->member, before.incarnation, membership_now_ms()),
         .is_foreign = gives_up,
         .is_sub = is_sub};
     snprintf(membership->member.file.source, sizeof membership->member.file.source, "%s", host_port);
@@ -212,7 +213,7 @@ int membership_join(struct membership *membership, const char *address, bool giv
     return rc;
 }
 
-void member_tell_joining(struct membership *membership)
+void membership_tell_joining(struct membership *membership)
 {
     struct store *store = &membership->engine->store;
     if (!membership->joins || !store->follows || !membership->upstream)
@@ -238,11 +239,11 @@ int membership_leave(struct membership *membership)
         return rc;
     }
     engine_stand_alone(engine);
-    member_stop_following(membership);
+    membership_stop_following(membership);
     member_leave(&membership->member);
     membership->joins = false;
     engine->store.members = engine->store.refusal = engine->store.hindrance = NULL;
-    journal_share(member_journal(membership), false);
+    journal_share(membership_journal(membership), false);
     membership->server.use_lease(membership->server.server, NULL, NULL);
     return 0;
 }

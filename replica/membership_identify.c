@@ -31,7 +31,7 @@ struct identification {
     int64_t deadline_ms;                          /* of the lookups; 0: still probing */
     struct lookup lookups[1 + SHARD_MEMBERS_MAX]; /* [0]: of `address` */
     unsigned lookup_count;
-    member_on_identified *on_identified;
+    membership_on_identified *on_identified;
     void *user;
 };
 
@@ -90,14 +90,14 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     struct standing standing;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0;
     if (is_valid && standing.process == identification->membership->search.process) {
-        finish(identification, member_id(identification->membership));
+        finish(identification, membership_id(identification->membership));
     } else if (is_valid && roster->shard && standing.roster.shard == roster->shard) {
         finish(identification, standing.node);
     } else if (identification->membership->on_closed || !roster->config.count) {
         finish(identification, 0);
     } else {
         identification->has_replied = is_valid && !standing.is_loading;
-        identification->deadline_ms = member_now_ms() + RESOLVE_TIMEOUT_MS;
+        identification->deadline_ms = membership_now_ms() + RESOLVE_TIMEOUT_MS;
         start_lookup(identification, identification->address, 0);
         for (uint32_t i = 0; i < roster->config.count; i++)
             start_lookup(identification, roster->addresses[i], roster->config.members[i].node);
@@ -105,7 +105,8 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     }
 }
 
-int member_identify(struct membership *membership, const char *address, member_on_identified *on_identified, void *user)
+int member_identify(struct membership *membership, const char *address, membership_on_identified *on_identified,
+                    void *user)
 {
     struct identification *identification = calloc(1, sizeof *identification);
     if (!identification)
@@ -114,7 +115,7 @@ int member_identify(struct membership *membership, const char *address, member_o
     identification->on_identified = on_identified;
     identification->user = user;
     snprintf(identification->address, sizeof identification->address, "%s", address);
-    int rc = member_probe(membership, address, false, PROBE_TIMEOUT_MS, on_probe_reply, identification);
+    int rc = membership_probe(membership, address, false, PROBE_TIMEOUT_MS, on_probe_reply, identification);
     if (rc < 0)
         free(identification);
     else
@@ -122,7 +123,7 @@ int member_identify(struct membership *membership, const char *address, member_o
     return rc;
 }
 
-void member_identify_expire(struct membership *membership, int64_t now_ms)
+void membership_identify_expire(struct membership *membership, int64_t now_ms)
 {
     for (struct identification *one = LIST_FIRST(&membership->identifications), *next; one; one = next) {
         next = LIST_NEXT(one, list);
@@ -158,11 +159,11 @@ static void run_command(const struct named_command *command, uint64_t node)
         .id = command->id,
         .request = {.op = command->op, .options = command->options, .name = bytes_of(name)}};
     if (engine_is_loading(membership->engine))
-        member_refuse(command->conn, command->id, KV_LOADING, "this node is loading its data; try again then");
-    else if (command->op == KV_OP_REPLICAOF && !membership->member.in_shard && node == member_id(membership))
-        member_refuse(command->conn, command->id, -EINVAL, "replicaof: %s is this node itself", command->address);
+        membership_refuse(command->conn, command->id, KV_LOADING, "this node is loading its data; try again then");
+    else if (command->op == KV_OP_REPLICAOF && !membership->member.in_shard && node == membership_id(membership))
+        membership_refuse(command->conn, command->id, -EINVAL, "replicaof: %s is this node itself", command->address);
     else
-        member_ordered(membership, command->conn, &message);
+        membership_ordered(membership, command->conn, &message);
 }
 
 static void on_command_identified(void *user, uint64_t node, bool has_replied)
@@ -183,7 +184,7 @@ static bool needs_identifying(const struct membership *membership, const struct 
            request->name.len < ROSTER_ADDRESS_BYTES && memchr(request->name.data, ':', request->name.len);
 }
 
-void member_admin_request(struct membership *membership, struct conn *conn, const struct message *message)
+void membership_admin_request(struct membership *membership, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;
     struct named_command *command = needs_identifying(membership, request) ? malloc(sizeof *command) : NULL;
@@ -192,17 +193,17 @@ void member_admin_request(struct membership *membership, struct conn *conn, cons
             .membership = membership, .conn = conn, .id = message->id, .op = request->op, .options = request->options};
         memcpy(command->address, request->name.data, request->name.len);
     }
-    if (command && !member_is_at(membership, command->address) &&
+    if (command && !membership_is_at(membership, command->address) &&
         member_identify(membership, command->address, on_command_identified, command) == 0) {
         conn->apart = true;
         LIST_INSERT_HEAD(&membership->named_commands, command, list);
         return;
     }
     free(command);
-    member_ordered(membership, conn, message);
+    membership_ordered(membership, conn, message);
 }
 
-void member_admin_conn_closed(struct membership *membership, const struct conn *conn)
+void membership_admin_conn_closed(struct membership *membership, const struct conn *conn)
 {
     struct named_command *command;
     LIST_FOREACH(command, &membership->named_commands, list)

@@ -5,18 +5,19 @@
 
 #include <stdio.h>
 
-void member_on_progress(void *user)
+void membership_on_progress(void *user)
 {
     struct membership *membership = user;
     struct member_heartbeats heartbeats;
-    if (!member_progress(&membership->member, member_now_ms(), &heartbeats))
+    if (!member_progress(&membership->member, membership_now_ms(), &heartbeats))
         return;
     feeders_send_heartbeat(&membership->feeders, heartbeats.to_replicas_ms, engine_time_ns(membership->engine));
     if (heartbeats.to_primary_ms)
         upstream_report_progress(membership->upstream, heartbeats.to_primary_ms);
 }
 
-bool member_explain_slow(const struct membership *membership, const struct feeder *feeder, char text[ERROR_TEXT_BYTES])
+bool membership_explain_slow(const struct membership *membership, const struct feeder *feeder,
+                             char text[ERROR_TEXT_BYTES])
 {
     const struct shard_times *times = &membership->member.shard.times;
     int64_t round_trip_ms, required_ms = shard_required_ms(&membership->member.shard, feeder->who.node, &round_trip_ms);
@@ -32,10 +33,10 @@ bool member_explain_slow(const struct membership *membership, const struct feede
     return true;
 }
 
-void member_log_slow(const struct membership *membership, struct feeder *feeder)
+void membership_log_slow(const struct membership *membership, struct feeder *feeder)
 {
     char text[ERROR_TEXT_BYTES];
-    bool is_slow = member_explain_slow(membership, feeder, text);
+    bool is_slow = membership_explain_slow(membership, feeder, text);
     if (is_slow && !feeder->is_logged_slow)
         log_warning("%s is %s", feeder->who.address, text);
     feeder->is_logged_slow = is_slow;

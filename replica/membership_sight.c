@@ -11,14 +11,14 @@ static const char *role_of(const struct membership *membership)
     return member_leads(&membership->member) ? "primary" : "replica";
 }
 
-uint64_t member_behind_ms(const struct membership *membership)
+uint64_t membership_behind_ms(const struct membership *membership)
 {
     return member_leads(&membership->member) || !membership->member.in_shard
                ? 0
-               : (uint64_t)(member_now_ms() - membership->level_ms);
+               : (uint64_t)(membership_now_ms() - membership->level_ms);
 }
 
-void member_add_info(struct store_info_source *source, struct kv_fields *fields)
+void membership_add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct membership *membership =
         (const struct membership *)((char *)source - offsetof(struct membership, info));
@@ -38,7 +38,7 @@ void member_add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "replication.committed",
                   member_leads(&membership->member) ? shard->committed : membership->seen_committed);
     fields_number(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0);
-    fields_number(fields, "replication.behind_ms", member_behind_ms(membership));
+    fields_number(fields, "replication.behind_ms", membership_behind_ms(membership));
     fields_number(fields, "replication.priority", membership->options.priority);
     if (!member_is_watched(&membership->member))
         return;
