@@ -83,6 +83,8 @@ void sim_start_clone(enum image_kind kind)
 
 void sim_use_image(bool clones)
 {
+    if (image.of >= 0 && !image.disk.file.roster.home.registers_id)
+        image.of = -1; /* it knows no sentinel, and may start without noticing that it is outdated */
     if (image.of < 0 || sim.has_clone || !sim.roster->home.registers_id)
         return;
     enum image_kind kind = (enum image_kind)sim_below(IMAGE_KINDS);
