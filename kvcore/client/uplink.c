@@ -276,12 +276,13 @@ static int64_t patience_ms(const struct line *line)
 {
     if (affinity_of(line) == AFFINITY_FALLBACK && !line->welcome.identity.is_proxy && !line->uplink->tunnel)
         return FALLBACK_MS;
+    bool has_preferred_role = line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER);
     if (takes_votes(line->uplink) && store_vote_is_open(&line->uplink->nodes, &line->welcome.identity))
-        return SETTLE_MS;
+        return SETTLE_MS - has_preferred_role; /* pick takes the node with the shortest wait */
     if (line->welcome.identity.lacks_lease && needs_lease(line->uplink) &&
         !(line->uplink->served.epoch && line->welcome.identity.epoch > line->uplink->served.epoch))
         return SETTLE_MS;
-    return line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER) ? 0 : SETTLE_MS;
+    return has_preferred_role ? 0 : SETTLE_MS;
 }
 
 /* Takes the best willing node. If it is not of the kind that is preferred, others get a moment to answer. */
