@@ -263,11 +263,14 @@ static void on_message(struct uplink *uplink, const struct message *message)
     upstream->skipped |= (fed.records.len || fed.part.len) && ack.promised > fed.epoch;
     ack.received = upstream->received;
     ack.partial_bytes = ack.matched == upstream->ack.matched ? upstream->ack.partial_bytes + fed.part.len : 0;
+    bool keeps_up = fed.records.len || fed.copy.len || ack.matched >= fed.end; /* a heartbeat alone shows nothing */
     upstream->ack = ack;
     upstream->to_sync = fed.to_sync;
     if (uplink_is_up(uplink)) {
-        uplink_proved(uplink); /* not before: where records cannot be kept, it is tried ever more slowly */
-        upstream->why[0] = '\0';
+        if (keeps_up) { /* a replica that cannot write records must back off */
+            uplink_proved(uplink);
+            upstream->why[0] = '\0';
+        }
         acknowledge(upstream, &ack);
     }
     if (uplink_is_up(uplink) && fed.copy.len)
