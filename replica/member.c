@@ -129,6 +129,9 @@ uint64_t member_synced_by_all(const struct member *member, uint64_t synced)
 
 struct standing member_status(const struct member *member)
 {
+    const struct shard_member *listed = shard_config_find(&member->file.roster.config, member->file.node);
+    bool has_unsaved_incarnation = member->unsaved && !(listed && listed->incarnation == member->file.incarnation);
+    bool is_electable = member->file.state == DISK_CURRENT && !has_unsaved_incarnation;
     bool is_known_copy = member->file.state == DISK_SUPERSEDED || member->identity.is_file_copy;
     return (struct standing){.node = is_known_copy ? 0 : member->file.node,
                              .incarnation = member->file.incarnation,
@@ -136,7 +139,7 @@ struct standing member_status(const struct member *member)
                              .role = member->shard.role,
                              .serves = member_serves(member, member->now_ms),
                              .promised = member->shard.promised,
-                             .tail = member->file.state == DISK_CURRENT ? member->shard.tail : (struct shard_place){0},
+                             .tail = is_electable ? member->shard.tail : (struct shard_place){0},
                              .roster = member->file.roster,
                              .priority = member->options.priority,
                              .min_in_sync = member->options.min_in_sync,
@@ -431,7 +434,8 @@ static void propose(struct member *member, struct shard_todo *next)
     struct roster roster;
     build_roster(member, &roster);
     bool renews = roster.config.primary == member->file.node && roster.config.epoch != member->shard.config.epoch;
-    if (member_is_watched(member) && renews && (member->unsaved || member->lead_failed))
+    if (member_is_watched(member) && (renews || (member->shard.proposes_first && !member_leads(member))) &&
+        (member->unsaved || member->lead_failed))
         return; /* it could not lead that epoch, and would obstruct the sentinels */
     if (member_is_watched(member))
         member_swap_register(member, member->shard.config.version, &roster);
@@ -706,7 +710,8 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
         (void)member_save(member);
     todo.lead = member->lead_failed && member_leads(member);
     shard_tick(&member->shard, now_ms, &todo);
-    if (member->file.next_incarnation || (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))
+    if ((member->file.next_incarnation && !member->unsaved) ||
+        (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))
         shard_renew(&member->shard, now_ms, &todo);
     member_act(member, &todo);
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)

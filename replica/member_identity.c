@@ -84,7 +84,7 @@ void identity_lose_log(struct member *member) { set_incarnation(member, draw_inc
 
 void identity_propose(const struct member *member, struct shard_config *config)
 {
-    for (uint32_t i = 0; member->file.next_incarnation && i < config->count; i++)
+    for (uint32_t i = 0; member->file.next_incarnation && !member->unsaved && i < config->count; i++)
         if (config->members[i].node == member->file.node && config->primary == member->file.node)
             config->members[i].incarnation = member->file.next_incarnation;
 }

@@ -334,7 +334,8 @@ void poll_start_if_due(struct member *member)
     } else if (member->now_ms < member->poll.due_ms) {
         return;
     } else if (is_named && !member_leads(member) && !member_is_watched(member)) {
-        poll_start(member, POLL_START, 0);
+        if (!member->unsaved) /* an incarnation that is not on disk must not enter the roster */
+            poll_start(member, POLL_START, 0);
     } else if (is_named || !member->host->has_primary(member->host)) {
         poll_start(member, POLL_ROSTER, 0);
     }
