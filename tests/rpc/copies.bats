@@ -97,6 +97,7 @@ is_refused_as_clone() {
 }
 
 @test "members that are moved with cp -a are the same shard" {
+    is_long
     start_pair
     on a set key value
     before=$(on a replicas --json | jq -c '[.[].node]')

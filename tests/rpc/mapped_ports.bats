@@ -47,6 +47,7 @@ create_cluster() { kv cluster create --quiet 127.0.0.1:8001,127.0.0.1:8002,127.0
 sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] | sort | join(" ")')" = "$*" ]; }
 
 @test "sentinels with announced ports fail a shard over, also after their nodes have restarted" {
+    is_long
     local i
     for i in 1 2 3; do start_container $i --announce-sentinel-port 900$i; done
     create_cluster
@@ -62,6 +63,7 @@ sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] 
 }
 
 @test "a sentinel keeps its ports when the settings change, until it is replaced" {
+    is_long
     local i
     for i in 1 2 3; do start_container $i --announce-sentinel-port 900$i; done
     create_cluster
@@ -82,6 +84,7 @@ sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] 
 }
 
 @test "a sentinel with an announced port does not move to another port when its own is taken" {
+    is_long
     local i
     start_container 1 --listen 127.0.1.1:27400 --announce-sentinel-port 9001
     for i in 2 3; do start_container $i --announce-sentinel-port 900$i; done

@@ -63,6 +63,7 @@ reserve_ports() {
 }
 
 @test "a switchover skips a replica that announces the address of another node, or of none" {
+    is_long
     start_node a
     start_node other
     start_node b --replica-of "$(address_of a)" --announce "$(address_of other)"

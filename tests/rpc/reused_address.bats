@@ -37,6 +37,7 @@ avoids_other_store() {
 }
 
 @test "a replica's redirect does not lead a new client to another store" {
+    is_long
     start_pair
     reuse_address a
     avoids_other_store "kv://$(address_of b)"

@@ -64,6 +64,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c 'the former one has failed')
 }
 
 @test "a replica leaves the in-sync set while its link is long, and returns afterwards" {
+    is_long
     shape 0 1e9
     start_shaped a
     start_node b --replica-of "$LINK"
