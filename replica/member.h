@@ -145,6 +145,7 @@ struct member_identity {
     char address[ROSTER_ADDRESS_BYTES]; /* where the original would be */
     bool in_flight;                     /* a status request to that address is */
     bool is_stale;                      /* ... but was sent before the check last began */
+    bool next_is_from_disk;             /* file.next_incarnation was drawn by an earlier start */
     bool is_retry;
     int64_t sent_ms, due_ms;
     bool was_at_own_address;      /* this process has replied at an address that its roster had for it */

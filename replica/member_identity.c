@@ -117,6 +117,7 @@ void identity_start(struct member *member, bool is_file_copy)
     member->identity.is_file_copy = is_file_copy;
     member->identity.start_epoch = member->file.roster.config.epoch;
     identity_take_roster(member, &member->file.roster);
+    member->identity.next_is_from_disk = member->file.next_incarnation;
     if (!member->file.next_incarnation)
         member->file.next_incarnation = draw_incarnation(member);
     begin_check(member, &member->file.roster);
@@ -133,8 +134,12 @@ void identity_take_roster(struct member *member, const struct roster *roster)
     } else if (file->state == DISK_SUPERSEDED) {
         begin_check(member, roster); /* the original may have moved, or left the in-sync set */
     } else if (listed) {
-        if (listed->incarnation == file->next_incarnation)
+        if (listed->incarnation == file->next_incarnation) {
             set_incarnation(member, listed->incarnation);
+            if (member->identity.next_is_from_disk) /* another copy of this disk may have used that one */
+                file->next_incarnation = draw_incarnation(member);
+            member->identity.next_is_from_disk = false;
+        }
         forget_up_to(file, listed->incarnation);
         if (listed->in_sync && listed->incarnation == file->incarnation)
             file->state = DISK_CURRENT;

@@ -168,6 +168,10 @@ static void on_promises(struct member *member)
     }
     struct convened again; /* the members may have acknowledged more records between the two polls */
     decide_promotion(member, &again);
+    if (again.what == CONVENED_NAMES && !again.roster.home.registers_id) {
+        again.roster.config.epoch = member->promotion.result.roster.config.epoch;
+        member->promotion.result = again; /* for its in-sync set */
+    }
     if (again.what == CONVENED_WAITS)
         retry_promotion(member, again.why);
     else if (member->shard.promised > member->promotion.result.roster.config.epoch)
@@ -226,7 +230,7 @@ static void on_removal(struct member *member)
     if (!member_leads(member))
         return;
     member->poll.cleared = member->shard.config.version + 1;
-    if (member->poll.refused)
+    if (member->poll.refused && !awaits_promotion(member))
         shard_refused(&member->shard, member->shard.epoch, member->poll.refused, member->now_ms, &todo);
     member->poll.refused = 0;
     todo.propose |= member->shard.wanted.version != 0;
