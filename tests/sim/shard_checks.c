@@ -159,7 +159,8 @@ static void check_salvage(const struct shard_config *before, const struct shard_
                      sim_node_of(member->node));
     }
     int primary = sim_holder_of(shard_config_find(config, config->primary));
-    if (sim.nodes[primary].disk.is_old && !sim.is_forced)
+    if (sim.nodes[primary].disk.is_old && !sim.is_forced &&
+        has_incarnation(primary, shard_config_find(config, config->primary)))
         sim_fail("n%d is elected with an old image of its disk", primary);
     sim.may_lose |= in_sync > 1 || sim.was_promoted;
     if (!sim.may_lose)

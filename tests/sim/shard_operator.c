@@ -46,7 +46,8 @@ void sim_operator_on_lead(int at) { image.has_led_since |= at == image.of; }
 static bool member_has_run_since(void)
 {
     const struct shard_file *file = &image.disk.file;
-    uint64_t listed = shard_config_find(&sim.roster->config, file->node)->incarnation;
+    const struct shard_member *entry = shard_config_find(&sim.roster->config, file->node);
+    uint64_t listed = entry ? entry->incarnation : 0;
     if (sim_flawed(SHARD_KEEPS_INCARNATION_AT_START))
         return image.has_led_since;
     return listed > file->incarnation && listed > file->next_incarnation;
@@ -113,7 +114,8 @@ void sim_operator_on_refusal(int at)
 static void remove_clone(void)
 {
     int original = sim_node_of(sim.nodes[CLONE].disk.file.node);
-    bool stays = sim_holder_of(shard_config_find(&sim.roster->config, sim_id_of(original))) == CLONE;
+    const struct shard_member *entry = shard_config_find(&sim.roster->config, sim_id_of(original));
+    bool stays = entry && sim_holder_of(entry) == CLONE;
     sim_say("* the %s is removed", stays ? "original" : "clone");
     sim_end_process(CLONE, true, HORIZON_MS);
     sim.has_clone = false;

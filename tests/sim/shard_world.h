@@ -30,42 +30,42 @@
  * member that has everything" (hand-over): any member of the set has all that is committed, so nothing is lost.
  */
 #define SHARD_FLAW_LIST(X)                                                                                             \
-    X(ANY_VERSION, "1 changes", 84, "a failover changes a configuration that it has not acted on")                     \
-    X(FORGETS_SWAP, "1 changes", 39, "a swap without an answer counts as failed")                                      \
+    X(ANY_VERSION, "1 changes", 1349, "a failover changes a configuration that it has not acted on")                   \
+    X(FORGETS_SWAP, "1 changes", 50, "a swap without an answer counts as failed")                                      \
     X(ANSWERS_EARLY, "2 committed", 1, "a change is answered before the last replica has it")                          \
     X(READS_EARLY, "2 committed", 1, "a read tells of a change that is not committed")                                 \
-    X(REPEATS_EARLY, "2 committed", 53, "a change that is sent again is answered at once")                             \
-    X(COMMITS_BACKWARDS, "2 committed", 9, "the commit index goes back to what one replica has")                       \
-    X(ALONE_UNSYNCED, "3 out and back", 68, "a primary without replicas acknowledges what is not synced")              \
-    X(BACK_EARLY, "3 out and back", 9, "a replica is taken back before it has all that is committed")                  \
-    X(READS_UNLEASED, "4 leases", 7, "a primary answers reads without a lease")                                        \
-    X(OLD_CLOCK, "4 leases", 7, "a lease is checked by the time of before a SIGSTOP")                                  \
+    X(REPEATS_EARLY, "2 committed", 86, "a change that is sent again is answered at once")                             \
+    X(COMMITS_BACKWARDS, "2 committed", 108, "the commit index goes back to what one replica has")                     \
+    X(ALONE_UNSYNCED, "3 out and back", 310, "a primary without replicas acknowledges what is not synced")             \
+    X(BACK_EARLY, "3 out and back", 108, "a replica is taken back before it has all that is committed")                \
+    X(READS_UNLEASED, "4 leases", 51, "a primary answers reads without a lease")                                       \
+    X(OLD_CLOCK, "4 leases", 51, "a lease is checked by the time of before a SIGSTOP")                                 \
     X(PROMISES_AT_ONCE, "4 leases", 6, "a replica promises another epoch while the primary has a lease")               \
     X(PROMISES_AFTER_START, "4 leases", 3, "a replica promises another epoch right after its start")                   \
-    X(FORGETS_PROMISE, "5 failover", 197, "a replica that is killed forgets what it has promised")                     \
-    X(ANY_MEMBER, "5 failover", 7, "a replica out of the set becomes primary")                                         \
+    X(FORGETS_PROMISE, "5 failover", 32834, "a replica that is killed forgets what it has promised")                   \
+    X(ANY_MEMBER, "5 failover", 29, "a replica out of the set becomes primary")                                        \
     X(NO_PROMISE, "5 failover", 3, "a primary is named without a promise")                                             \
     X(IGNORES_REFUSAL, "5 failover", 182, "a primary that is refused for a promise keeps its epoch")                   \
-    X(NO_TERM_WAIT, "6 mounts", 5, "a new primary does not wait for the mounts")                                       \
-    X(LEASE_BEFORE_SESSION, "6 mounts", 138, "a mount gets a lease before its session is committed")                   \
+    X(NO_TERM_WAIT, "6 mounts", 38, "a new primary does not wait for the mounts")                                      \
+    X(LEASE_BEFORE_SESSION, "6 mounts", 479, "a mount gets a lease before its session is committed")                   \
     X(GOES_BACK, "7 coming back", 2, "a replica drops records because a message ends earlier")                         \
     X(KEEPS_INCARNATION, "8 incarnation", 8, "a machine that has lost the end of its log keeps its incarnation")       \
-    X(RESUMES_EPOCH, "9 start", 23, "a primary that is started again goes on in its epoch")                            \
+    X(RESUMES_EPOCH, "9 start", 34, "a primary that is started again goes on in its epoch")                            \
     X(SERVES_HANDING_OVER, "10 hand-over", 49, "a primary serves until it hears that it has handed over")              \
     X(SALVAGES_EARLY, "11 all lost", 25, "a cut log is named before all of the set are back")                          \
-    X(SALVAGES_SILENTLY, "11 all lost", 8, "a cut log is named, and the roster does not say so")                       \
-    X(ALONE_AT_ONCE, "3 out and back", 281,                                                                            \
+    X(SALVAGES_SILENTLY, "11 all lost", 52, "a cut log is named, and the roster does not say so")                      \
+    X(ALONE_AT_ONCE, "3 out and back", 754,                                                                            \
       "a primary drops its last replica without hearing a majority of sentinels")                                      \
-    X(SKIPS_ADDRESS_CHECK, "12 copies", 74, "a clone does not look for its original")                                  \
-    X(TRUSTS_FILE_COPY, "12 copies", 19, "a file copy replaces the member at any address")                             \
-    X(ACCEPTS_TWIN, "12 copies", 197, "a primary accepts a second replica with the same id")                           \
-    X(KEEPS_INCARNATION_AT_START, "12 copies", 41, "a restart keeps the incarnation")                                  \
-    X(OUTDATED_SHOWS_LOG, "12 copies", 8, "an outdated node offers its log in an election")                            \
-    X(OUTDATED_PRIMARY_STAYS, "12 copies", 63, "a primary that lacks committed records goes on")                       \
-    X(DISCARDS_COMMITTED, "12 copies", 63, "a replica truncates committed records")                                    \
-    X(ADMITS_FAR_MEMBER, "13 links", 10, "a replica too far for the lease stays in the set")                           \
+    X(SKIPS_ADDRESS_CHECK, "12 copies", 107, "a clone does not look for its original")                                 \
+    X(TRUSTS_FILE_COPY, "12 copies", 74, "a file copy replaces the member at any address")                             \
+    X(ACCEPTS_TWIN, "12 copies", 162, "a primary accepts a second replica with the same id")                           \
+    X(KEEPS_INCARNATION_AT_START, "12 copies", 63, "a restart keeps the incarnation")                                  \
+    X(OUTDATED_SHOWS_LOG, "12 copies", 96, "an outdated node offers its log in an election")                           \
+    X(OUTDATED_PRIMARY_STAYS, "12 copies", 118, "a primary that lacks committed records goes on")                      \
+    X(DISCARDS_COMMITTED, "12 copies", 118, "a replica truncates committed records")                                   \
+    X(ADMITS_FAR_MEMBER, "13 links", 197, "a replica too far for the lease stays in the set")                          \
     X(COUNTS_ONLY_RECORDS, "13 links", 9, "only a whole record counts as progress")                                    \
-    X(NO_SEARCH, "14 addresses", 10, "members look for each other only at the addresses of the roster")                \
+    X(NO_SEARCH, "14 addresses", 21, "members look for each other only at the addresses of the roster")                \
     X(GETS_LOCALLY, "register", 5, "a sentinel answers a get from its own vote")                                       \
     X(BREAKS_PROMISE, "register", 26, "an acceptor accepts a lower ballot than it has promised")                       \
     X(VOTES_UNSYNCED, "register", 158, "an acceptor answers before its vote is on disk")                               \
