@@ -4,7 +4,7 @@
  * told. It then fetches the attributes anew before it checks the mode's bits, but not before it checks the owner or the
  * group. So a file's former owner could still change the mode of a file that belongs to root now. Where only the owner
  * or a member of the group may do something, the request therefore says who asks, and the store checks that against the
- * node as it is now (if_owner and groups in docs/protocol.md).
+ * node as it is now (if_owner and groups in docs/reference/protocol.md).
  */
 #ifndef KV_FSD_ASKER_H
 #define KV_FSD_ASKER_H

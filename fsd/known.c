@@ -217,7 +217,7 @@ static bool is_refusal(int error)
 }
 
 /* Is the directory leased, and does its listing show all names? Of one with a link count of 1 the user sees a part, and
- * the other names are EACCES (docs/users.md). */
+ * the other names are EACCES (docs/operating/users.md). */
 static bool is_listable(struct known *known, uint64_t dir)
 {
     return attr_at(known, dir)->id == dir && attr_at(known, dir)->nlink != 1;

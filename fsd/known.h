@@ -8,7 +8,7 @@
  * Pure: requests, answers and recalls go in, knowledge comes out. Two things are known:
  *
  *   attributes   of the nodes last heard of, and whether they have any xattr. They come from every leased answer. The
- *                answer to a change of ours also tells what the change did to other nodes (docs/protocol.md, "Leases").
+ *                answer to a change of ours also tells what the change did to other nodes (docs/reference/protocol.md, "Leases").
  *   names        of directories that were made here, or listed to the end: a name that is not among them does not
  *                exist. Names are kept as hashes; one too many costs a question, one too few would be an error. Where
  *                programs ask again and again for names that do not exist, the daemon lists the directory of its own

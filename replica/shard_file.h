@@ -1,4 +1,4 @@
-/* shard.conf in the data directory: what a member of a shard must remember. docs/formats.md has the bytes.
+/* shard.conf in the data directory: what a member of a shard must remember. docs/reference/formats.md has the bytes.
  *
  * The file has two halves, which are written in turn, each with a checksum. So a write that a loss of power has torn
  * leaves the half before, a save costs one sync, and it needs no room on a full disk. The commit position changes too

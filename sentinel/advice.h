@@ -1,5 +1,5 @@
 /* Would the failure of any one process or machine be survived? Says so in words, and what to do if not: the rows of the
- * operation `advice` (docs/protocol.md). Pure. */
+ * operation `advice` (docs/reference/protocol.md). Pure. */
 #ifndef KV_SENTINEL_ADVICE_H
 #define KV_SENTINEL_ADVICE_H
 

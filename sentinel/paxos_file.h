@@ -1,4 +1,4 @@
-/* A small file that is replaced as a whole: a magic, the format's version, the content, a CRC (docs/formats.md). */
+/* A small file that is replaced as a whole: a magic, the format's version, the content, a CRC (docs/reference/formats.md). */
 #ifndef KV_SENTINEL_PAXOS_FILE_H
 #define KV_SENTINEL_PAXOS_FILE_H
 

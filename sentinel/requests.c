@@ -1,4 +1,4 @@
-/* What clients, nodes and other sentinels ask of a sentinel. docs/protocol.md describes each operation. */
+/* What clients, nodes and other sentinels ask of a sentinel. docs/reference/protocol.md describes each operation. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/rpc/endpoint.h"

@@ -1,4 +1,4 @@
-/* What a sentinel knows, as rows. docs/protocol.md names their fields. */
+/* What a sentinel knows, as rows. docs/reference/protocol.md names their fields. */
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>

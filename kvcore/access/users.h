@@ -1,4 +1,4 @@
-/* The table of users, from the text of a users file (docs/users.md). Pure. A line is
+/* The table of users, from the text of a users file (docs/operating/users.md). Pure. A line is
  *
  *     NAME HASH RIGHT=PREFIX...          alice $y$j9T$... read=config write=jobs write=session:*
  */

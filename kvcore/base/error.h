@@ -2,7 +2,7 @@
  *
  * An operational failure is a negative int. POSIX conditions are -errno, so that the mount needs no table. Conditions
  * without a POSIX name count up from -999. On the wire and in messages an error is given by its name
- * (docs/protocol.md), never by its number, which differs between machines.
+ * (docs/reference/protocol.md), never by its number, which differs between machines.
  */
 #ifndef KV_BASE_ERROR_H
 #define KV_BASE_ERROR_H

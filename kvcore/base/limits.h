@@ -9,7 +9,7 @@
 
 #include <assert.h>
 
-/* Names (docs/architecture.md, "Namespace") */
+/* Names (docs/internals/overview.md, "Namespace") */
 #define NAME_BYTES_MAX    255
 #define KEY_BYTES_MAX     8191    /* PATH_MAX, from any directory that has a path itself */
 #define OWN_NAME          ".kvfs" /* in the root: a mount shows its own files there, so no key may have this name */

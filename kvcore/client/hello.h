@@ -1,4 +1,4 @@
-/* What a client says first on a connection, and what the node answers (docs/protocol.md, hello). Pure: no connection,
+/* What a client says first on a connection, and what the node answers (docs/reference/protocol.md, hello). Pure: no connection,
  * no clock. */
 #ifndef KV_CLIENT_HELLO_H
 #define KV_CLIENT_HELLO_H

@@ -1,4 +1,4 @@
-/* Seeks a node that is not at the shard where its id was expected (docs/protocol.md, "Ids"). All shards are asked at
+/* Seeks a node that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards are asked at
  * once, and the first that has the node ends the search. So a shard that is down holds up only the search for a node
  * that no other has.
  *

@@ -1,5 +1,5 @@
 /* Makes many shards look like one store: a struct backend in front of one backend for each shard. It has no sockets and
- * no clock of its own. docs/protocol.md, "Clusters", has the rules that it follows.
+ * no clock of its own. docs/reference/protocol.md, "Clusters", has the rules that it follows.
  *
  *   request                                    goes to
  *   a key, or a name in the root               the owner of its slot

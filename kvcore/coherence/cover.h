@@ -41,7 +41,7 @@ void cover_add_all(struct cover *cover, const struct cover *more);
 bool cover_has(const struct cover *cover, uint64_t id);
 bool cover_equal(const struct cover *a, const struct cover *b);
 
-/* A change of a cover, as the log has it (docs/formats.md). */
+/* A change of a cover, as the log has it (docs/reference/formats.md). */
 enum { COVER_CODE_BYTES_MAX = 1 + VARINT_BYTES_MAX + COVER_AREAS_MAX * (2 + VARINT_BYTES_MAX) };
 
 /* Writes that a cover is replaced by `areas`, or grows by them. Returns the end of what it has written. */

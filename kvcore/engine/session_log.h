@@ -1,5 +1,5 @@
 /* Writes lasting sessions to the log and to snapshots, and restores them, so that a restart of the store is only a
- * pause for its clients. docs/formats.md has the bytes. Pure.
+ * pause for its clients. docs/reference/formats.md has the bytes. Pure.
  *
  *   a change           its record names session and message, and has the answer as its result
  *   begins, returns,   a record of its own, or of what the session had to let go: its result is an event

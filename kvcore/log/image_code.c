@@ -8,7 +8,7 @@
  *   names     with MORE_NAMES: directory and name of each, up to IMAGE_NAMES_MAX
  *   xattrs    with MORE_XATTRS: how many, then name and value of each
  *
- * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag. docs/formats.md has
+ * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag. docs/reference/formats.md has
  * more.
  */
 #include "kvcore/log/image_code.h"

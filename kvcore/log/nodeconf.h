@@ -1,4 +1,4 @@
-/* node.conf: what a node must remember beside its data. docs/formats.md has the bytes. */
+/* node.conf: what a node must remember beside its data. docs/reference/formats.md has the bytes. */
 #ifndef KV_LOG_NODECONF_H
 #define KV_LOG_NODECONF_H
 

@@ -1,4 +1,4 @@
-/* A record: the changes of one request, for the log, for replicas and for recovery. docs/formats.md has the bytes.
+/* A record: the changes of one request, for the log, for replicas and for recovery. docs/reference/formats.md has the bytes.
  *
  * A record is atomic: all its effects or none. It is built in a buffer while its request runs, effect by effect:
  *

@@ -1,5 +1,5 @@
 /* A segment is one file of the log, `log-<20 digits>.aof`, named by the index of its first record. It has a header and
- * then frames, each a record (record.h) or a mark. docs/formats.md has the bytes.
+ * then frames, each a record (record.h) or a mark. docs/reference/formats.md has the bytes.
  *
  * MARKS tell a torn tail from damage. After a power loss any part of the unsynced log may be missing. So a bad record
  * with good ones behind it is not damage there, and cutting the log at that place loses no promised change. A bad

@@ -1,5 +1,5 @@
 /* A snapshot is the whole tree of one instant in a file `snapshot-<index>.rdb`. It is taken while the store serves
- * requests, and without fork(2). docs/formats.md has the bytes.
+ * requests, and without fork(2). docs/reference/formats.md has the bytes.
  *
  * TAKING ONE. The store's thread walks the nodes by id in slices (snapshot_slice) and encodes them into blocks. Another
  * thread writes the blocks (snapshot_write), ends the file with fsync, renames it into place and syncs the directory.

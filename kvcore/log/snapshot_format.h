@@ -1,6 +1,6 @@
 /* The format of a snapshot file: a header, then blocks, numbered from 0, each with a checksum. The first block has the
  * slots' sequences, and the last one counts the contents. The blocks between them have the nodes (image_code.h).
- * docs/formats.md has the bytes.
+ * docs/reference/formats.md has the bytes.
  *
  * The header's checksum is the initial value of each block's checksum. So a block of another snapshot is not valid
  * here.

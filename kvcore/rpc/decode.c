@@ -377,7 +377,7 @@ static void read_request(struct decoder *decoder, struct bytes name, const msgpa
     memset(&message->request, 0, sizeof message->request);
     enum kv_op op = kv_op_from_name(name);
     if (op == KV_OP_COUNT) {
-        refuse(message, -ENOSYS, "unknown method '%s'; docs/protocol.md lists them", shown(name).text);
+        refuse(message, -ENOSYS, "unknown method '%s'; docs/reference/protocol.md lists them", shown(name).text);
         return;
     }
     struct reader reader = {decoder, message, kv_op_info(op), params->via.array.ptr, params->via.array.size};

@@ -41,7 +41,7 @@ void decoder_trim(struct decoder *decoder);
 
 enum message_type { MESSAGE_REQUEST = 0, MESSAGE_RESPONSE = 1, MESSAGE_NOTIFICATION = 2 };
 
-/* The message id of the pings by which a client checks that its primary is alive (docs/protocol.md, ping). */
+/* The message id of the pings by which a client checks that its primary is alive (docs/reference/protocol.md, ping). */
 enum { HEARTBEAT_ID = 1 };
 
 struct message {

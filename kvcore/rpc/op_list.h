@@ -1,4 +1,4 @@
-/* The one table of operations. The codec, the server's handlers, the client and docs/protocol.md are generated from
+/* The one table of operations. The codec, the server's handlers, the client and docs/reference/protocol.md are generated from
  * this table or checked against it.
  *
  *   X(SYMBOL, "name", "arguments", options, flags, REPLY)

@@ -1,4 +1,4 @@
-/* The notifications that a server sends (docs/protocol.md, "Leases", "Open files" and "Inodes in use"): `recall` ends
+/* The notifications that a server sends (docs/reference/protocol.md, "Leases", "Open files" and "Inodes in use"): `recall` ends
  * leases, `gone` asks whether unlinked inodes are still in use, and `inuse?` asks which inodes eviction must spare.
  *
  *   [2, "recall", [ticket, change, change, ...]]       change: [id] | [id, true] | [id, name] |

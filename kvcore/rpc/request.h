@@ -175,7 +175,7 @@ struct kv_reply {
     bool leased;                 /* the session may cache this error (ENOENT) until a recall */
     /* With KV_MOVED: HOST:PORT of the node to ask instead; empty: none is known. With KV_DETOUR: the key. */
     struct bytes primary;
-    /* Not 0: another shard of the cluster may know better (docs/protocol.md, "Clusters"). With -ESTALE it is the
+    /* Not 0: another shard of the cluster may know better (docs/reference/protocol.md, "Clusters"). With -ESTALE it is the
      * shard's count of arrivals, else the version of its slot map. */
     uint64_t stamp;
     enum kv_reply_kind kind;

@@ -1,4 +1,4 @@
-/* Decides in a cluster whether a request is served here. docs/protocol.md, "Clusters", tells what clients do about it.
+/* Decides in a cluster whether a request is served here. docs/reference/protocol.md, "Clusters", tells what clients do about it.
  *
  *   its slots are open                         it passes
  *   one is frozen or has just arrived,

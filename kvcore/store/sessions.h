@@ -84,7 +84,7 @@ static inline uint64_t session_lost_hash(uint64_t id)
     return id ? id ^ id >> 32 : 1;
 }
 
-/* Events of a lasting session that the log records; the numbers are those of the log's format (docs/formats.md). */
+/* Events of a lasting session that the log records; the numbers are those of the log's format (docs/reference/formats.md). */
 enum session_event { SESSION_BEGINS = 1, SESSION_LAPSES = 2, SESSION_ENDS = 3, SESSION_COVERS = 4 };
 
 enum { SESSION_COVERS_BYTES_MAX = 1 + 2 * COVER_CODE_BYTES_MAX };

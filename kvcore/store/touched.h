@@ -1,6 +1,6 @@
 /* The other nodes that a request has changed, beside the one in its result. A client that caches attributes learns from
  * the answer what its own changes have done to them, as it learns from recalls about the changes of others
- * (docs/protocol.md, "Leases"). */
+ * (docs/reference/protocol.md, "Leases"). */
 #ifndef KV_STORE_TOUCHED_H
 #define KV_STORE_TOUCHED_H
 

@@ -1,4 +1,4 @@
-/* Decides whether a restricted user may send a request (docs/users.md). Internal to the store.
+/* Decides whether a restricted user may send a request (docs/operating/users.md). Internal to the store.
  *
  *   request ──> warden ──> gate (in a cluster) ──> room ──> handler
  *

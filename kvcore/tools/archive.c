@@ -1,4 +1,4 @@
-/* A whole store in one file: what `kv dump` writes and `kv load` reads. docs/formats.md, "Dump", has the details.
+/* A whole store in one file: what `kv dump` writes and `kv load` reads. docs/reference/formats.md, "Dump", has the details.
  *
  * It is a tar archive in pax format (POSIX.1-2001), compressed by lz4 with a checksum for each block and for the
  * stream. libarchive reads and writes it. So tar and bsdtar can list, unpack and make a dump. Whatever tar does not

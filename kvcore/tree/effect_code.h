@@ -1,4 +1,4 @@
-/* Encodes and decodes one effect inside a record. docs/formats.md has the bytes. */
+/* Encodes and decodes one effect inside a record. docs/reference/formats.md has the bytes. */
 #ifndef KV_TREE_EFFECT_CODE_H
 #define KV_TREE_EFFECT_CODE_H
 

@@ -8,7 +8,7 @@
 
 #include <malloc.h>
 
-static_assert(offsetof(struct node, dentry) == 44, "a small file's fixed part: docs/architecture.md counts on it");
+static_assert(offsetof(struct node, dentry) == 44, "a small file's fixed part: docs/internals/overview.md counts on it");
 static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 
 /* The size of a directory as ls shows it: one block, as on most file systems. */

@@ -257,7 +257,7 @@ class ByKey:
 
 
 class ByShard(ByKey):
-    """A key client of a cluster, by the rules of docs/protocol.md."""
+    """A key client of a cluster, by the rules of docs/reference/protocol.md."""
 
     def __init__(self, addresses, login):
         super().__init__(addresses, login)

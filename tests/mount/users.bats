@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# What the mount of a user with rights for some prefixes shows and allows (docs/users.md).
+# What the mount of a user with rights for some prefixes shows and allows (docs/operating/users.md).
 
 load ../lib
 load ../expect

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Runs the numbered steps of docs/backup.md, as they are written there. Each host is a node on loopback.
+# Runs the numbered steps of docs/operating/backup.md, as they are written there. Each host is a node on loopback.
 
 load ../lib
 load ../expect
@@ -42,7 +42,7 @@ kv_by_names() {
 follow_steps() {
     local commands command
     mapfile -t commands < <(awk -v heading="## $1" '/^## / { inside = $0 == heading } inside && /^       [a-z]/' \
-        "$KV_TOP/docs/backup.md" | sed -E "s,/backup/,$T/backup/,g; s/(^| |\()kv /\1kv_by_names /g")
+        "$KV_TOP/docs/operating/backup.md" | sed -E "s,/backup/,$T/backup/,g; s/(^| |\()kv /\1kv_by_names /g")
     ((${#commands[@]} >= 2))
     for command in "${commands[@]}"; do
         echo "$command"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Replicas as an operator meets them: docs/replicas.md, with real nodes.
+# Replicas as an operator meets them: docs/operating/replicas.md, with real nodes.
 
 load ../lib
 load ../expect

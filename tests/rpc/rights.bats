@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The rights of users as kv meets them: on one node, on a replica, and in a cluster (docs/users.md).
+# The rights of users as kv meets them: on one node, on a replica, and in a cluster (docs/operating/users.md).
 
 load ../lib
 load ../expect

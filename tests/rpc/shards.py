@@ -1,4 +1,4 @@
-"""A stranger talks to the nodes of a cluster, by docs/protocol.md alone.
+"""A stranger talks to the nodes of a cluster, by docs/reference/protocol.md alone.
 
     shards.py CHECK ARGUMENT...
 """

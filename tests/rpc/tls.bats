@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# TLS and logins as people meet them, with the certificates and the clients of docs/security.md. What each side says of
+# TLS and logins as people meet them, with the certificates and the clients of docs/operating/security.md. What each side says of
 # each kind of certificate is in tests/unit/test_tls.c, the guards are in tests/unit/test_door.c.
 
 bats_require_minimum_version 1.5.0
@@ -10,7 +10,7 @@ load ../proxy
 # example LANGUAGE N: the Nth block in that language, for the server's port.
 example() {
     awk -v fence="\`\`\`$1" -v wanted="$2" '/^```$/ { on = 0 } on; $0 == fence { on = ++seen == wanted }' \
-        "$KV_TOP/docs/security.md" | sed "s/7400/${PORT:-7400}/"
+        "$KV_TOP/docs/operating/security.md" | sed "s/7400/${PORT:-7400}/"
 }
 
 setup() {

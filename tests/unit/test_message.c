@@ -243,11 +243,11 @@ static const struct {
 } mistakes[] = {
     CASE("\xa3"
          "foo\x90",
-         -ENOSYS, "unknown method 'foo'; docs/protocol.md lists them"),
-    CASE("\xa0\x90", -ENOSYS, "unknown method ''; docs/protocol.md lists them"),
+         -ENOSYS, "unknown method 'foo'; docs/reference/protocol.md lists them"),
+    CASE("\xa0\x90", -ENOSYS, "unknown method ''; docs/reference/protocol.md lists them"),
     CASE("\xa4"
          "a\x00\xff'\x90",
-         -ENOSYS, "unknown method 'a?\?''; docs/protocol.md lists them"),
+         -ENOSYS, "unknown method 'a?\?''; docs/reference/protocol.md lists them"),
     CASE("\xa3"
          "set\xc0",
          -EINVAL, "set: the parameters must be an array, not nil"),
