@@ -1,10 +1,10 @@
-# kvfs: build, test, install. `make help` lists the goals.
+# kvfs: build, test, install. `make help` lists the targets.
 #
-# Everything built lands below build/, in a folder of its own per sanitizer, so that objects never mix:
-#     make                           build/bin/{kvcored,kvsentinel,kv,kvfs,mount.kvfs}, build/libexec/kvfs/kv-copy
+# All output goes below build/, with a directory for each sanitizer, so that objects never mix:
+#     make                           build/bin/{kvcored,kvsentinel,kvproxy,kv,kvfs,mount.kvfs}, build/libexec/kvfs/kv-copy
 #     make SAN=address,undefined     build/san-address,undefined/bin/...
-# The sources are whatever lies in the folders below; a program whose main is not there yet is left out.
-# No goal needs anything beforehand: Debian packages that are missing are installed first (scripts/install).
+# Sources are found by directory, so a new file needs no line here.
+# Every target first installs the Debian packages that it lacks (scripts/install).
 
 PREFIX ?= /usr/local
 # mount(8) looks for helpers in /sbin only, whatever the prefix; a private prefix keeps to itself.
@@ -50,9 +50,9 @@ TEST_LIBS = $(call ask,TEST_LIBS,--libs cmocka)
 # The sanitizers bring an allocator of their own.
 MALLOC_LIBS = $(if $(SAN),,$(call ask,MALLOC_LIBS,--libs jemalloc))
 
-# Instrumented code draws warnings about paths that do not exist; the plain build refuses every warning.
 CFLAGS ?= -O2 -g
-WARNINGS := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes $(if $(SAN),,-Werror)
+# CI sets WERROR=yes. It is not the default, because a newer compiler with a new warning must not stop a user's build.
+WARNINGS := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes $(if $(WERROR),-Werror)
 SAN_FLAGS := $(if $(SAN),-fsanitize=$(SAN) $(if $(filter-out thread,$(SAN)),-fno-sanitize-recover=all))
 # With gcc's two shared runtimes, the undefined-behaviour sanitizer ignores log_path, and a daemon's report is lost.
 SAN_STATIC = $(if $(and $(findstring address,$(SAN)),$(findstring undefined,$(SAN))), \
@@ -61,29 +61,31 @@ COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame
 # Each program loads the libraries that it uses, and no others.
 LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
-# --- what there is -----------------------------------------------------------------------------------
+# --- sources and products ----------------------------------------------------------------------------
 
-objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard $1))
-MAINS := $(call objects,kvcore/server/main.c kvcore/tools/kv.c kvcore/tools/elsewhere.c kvcore/proxy/main.c sentinel/main.c fsd/main.c)
-CORE := $(filter-out $(MAINS),$(call objects,$(foreach part,base tree log tls rpc access coherence store engine server client tools proxy,kvcore/$(part)/*.c) replica/*.c sentinel/*.c))
-FSD := $(filter-out $(MAINS),$(call objects,fsd/*.c))
+SOURCES := $(sort $(shell find $(wildcard kvcore replica sentinel fsd tests) -name '*.[ch]'))
+# The objects of the sources that match one of the patterns.
+objects = $(patsubst %.c,$(BUILD)/obj/%.o,$(filter %.c,$(filter $1,$(SOURCES))))
+# The sources below tests/ whose file name matches one of the patterns.
+tests_named = $(foreach source,$(filter tests/%,$(SOURCES)),$(if $(filter $1,$(notdir $(source))),$(source)))
+# The unit tests and simulators with these names, in whichever directory they are.
+test_programs = $(patsubst %.c,$(BUILD)/%,$(call tests_named,$(addsuffix .c,$1)))
+
+MAINS := $(call objects,%/main.c kvcore/cli/kv.c kvcore/cli/elsewhere.c)
+CORE := $(filter-out $(MAINS),$(call objects,kvcore/% replica/% sentinel/%))
+FSD := $(filter-out $(MAINS),$(call objects,fsd/%))
 LIBKVCORE := $(BUILD)/libkvcore.a
 LIBKVFS := $(BUILD)/libkvfs.a
+PROGRAMS := $(addprefix $(BIN)/,kvcored kvsentinel kvproxy kv kvfs mount.kvfs) $(LIBEXEC)/kv-copy
 
-PROGRAMS := $(if $(wildcard kvcore/server/main.c),$(BIN)/kvcored) \
-	$(if $(wildcard sentinel/main.c),$(BIN)/kvsentinel) \
-	$(if $(wildcard kvcore/proxy/main.c),$(BIN)/kvproxy) \
-	$(if $(wildcard kvcore/tools/kv.c),$(BIN)/kv $(LIBEXEC)/kv-copy) \
-	$(if $(wildcard fsd/main.c),$(BIN)/kvfs $(BIN)/mount.kvfs)
-# What several tests of a folder share (a model, say) lies beside them, under a name without test_ or fuzz_.
+# Code that several tests share: fixtures, models and simulations.
 LIBTESTS := $(BUILD)/libtests.a
-SHARED := $(filter-out $(foreach kind,unit/test_% sim/test_% sim/simulate.o sim/simulate_% fuzz/fuzz_%,$(BUILD)/obj/tests/$(kind)), \
-	$(call objects,tests/unit/*.c tests/sim/*.c tests/fuzz/*.c))
-UNIT_TESTS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/unit/test_*.c tests/sim/test_*.c))
-FUZZERS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/fuzz/fuzz_*.c))
+SHARED := $(filter-out $(call objects,$(call tests_named,test_% simulate% fuzz_%)), \
+	$(call objects,tests/support/% tests/sim/% tests/fuzz/%))
+UNIT_TESTS := $(call test_programs,test_%)
+FUZZERS := $(call test_programs,fuzz_%)
 COHERENCE_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/coherence/*.c))
 BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
-SOURCES := $(sort $(foreach folder,kvcore/* fsd replica sentinel tests/*,$(wildcard $(folder)/*.c $(folder)/*.h)))
 
 # --- goals -------------------------------------------------------------------------------------------
 
@@ -95,7 +97,7 @@ help:
 	@echo 'make            build the programs into $(BIN)'
 	@echo 'make run        mount a store of your own at ./mnt, until make stop'
 	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover; SHARDS=3: with a cluster of shards'
-	@echo 'make check      all tests; TESTS="tests/mount/x.bats build/tests/unit/test_y" for some of them'
+	@echo 'make check      all tests; TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" for some of them'
 	@echo 'make check LONG=yes      with those that take seconds each, too'
 	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
 	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
@@ -133,8 +135,8 @@ check: all $(UNIT_TESTS) $(COHERENCE_TOOLS)
 differ: SECONDS ?= 60
 differ: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(SEED)' \
-		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) tests/run tests/mount/random_calls.bats \
-		tests/mount/random_calls_by_two_over_unix.bats && \
+		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) tests/run tests/mount/workloads/random_calls.bats \
+		tests/mount/workloads/random_calls_by_two_over_unix.bats && \
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 
 # FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
@@ -182,7 +184,7 @@ cluster-faults: all
 
 # Whole shards under virtual time; SEED=n begins with that one.
 SEEDS ?= 10000
-simulate: $(BUILD)/tests/sim/simulate$(if $(filter cluster,$(KIND)),_cluster)
+simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
 	@$< '$(SEEDS)' $(SEED)
 
 # Not part of check: it makes whole systems of Debian. RELEASES="trixie" takes some of them.
@@ -233,10 +235,10 @@ packages:
 # --- how things are made -----------------------------------------------------------------------------
 
 $(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
-$(BUILD)/obj/sentinel/http.o: CPPFLAGS += $(CURL_CFLAGS)
+$(BUILD)/obj/sentinel/etcd/%.o: CPPFLAGS += $(CURL_CFLAGS)
 $(BUILD)/obj/tests/%.o: CPPFLAGS += $(TEST_CFLAGS) $(FUSE_CFLAGS)
 # Optimized, most of these take longer to compile than to run.
-$(BUILD)/obj/tests/unit/test_%.o: CFLAGS += -Og
+$(BUILD)/obj/tests/unit/%.o: CFLAGS += -Og
 
 $(BUILD)/obj/%.o: %.c Makefile | packages
 	@mkdir -p $(@D)
@@ -252,11 +254,11 @@ $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
 	@rm -f $@
 	$(Q)ar rcs $@ $(filter %.o,$^)
 
-$(BIN)/kvcored: $(BUILD)/obj/kvcore/server/main.o $(LIBKVCORE)
+$(BIN)/kvcored: $(BUILD)/obj/kvcore/kvcored/main.o $(LIBKVCORE)
 $(BIN)/kvsentinel: $(BUILD)/obj/sentinel/main.o $(LIBKVCORE)
 $(BIN)/kvproxy: $(BUILD)/obj/kvcore/proxy/main.o $(LIBKVCORE)
-$(BIN)/kv: $(BUILD)/obj/kvcore/tools/kv.o $(BUILD)/obj/kvcore/tools/elsewhere.o $(LIBKVCORE)
-$(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/tools/kv.o $(LIBKVCORE)
+$(BIN)/kv: $(BUILD)/obj/kvcore/cli/kv.o $(BUILD)/obj/kvcore/cli/elsewhere.o $(LIBKVCORE)
+$(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/cli/kv.o $(LIBKVCORE)
 $(BIN)/kvfs: $(BUILD)/obj/fsd/main.o $(LIBKVFS) $(LIBKVCORE)
 $(BIN)/kvcored $(BIN)/kvproxy: EXTRA_LIBS = $(MALLOC_LIBS)
 $(BIN)/kvfs: EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
@@ -275,25 +277,25 @@ $(BUILD)/tests/%: $(BUILD)/obj/tests/%.o $(LIBTESTS) $(LIBKVFS) $(LIBKVCORE)
 
 $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
 # Counts bytes as the programs' allocator hands them out.
-$(BUILD)/tests/unit/test_tree_memory: EXTRA_LIBS += $(MALLOC_LIBS)
+$(call test_programs,test_tree_memory): EXTRA_LIBS += $(MALLOC_LIBS)
 # Makes it fail.
-$(BUILD)/tests/unit/test_server: EXTRA_LIBS += -Wl,--wrap=calloc
+$(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 # Replaces the name service.
-$(BUILD)/tests/unit/test_resolver: EXTRA_LIBS += -Wl,--wrap=getaddrinfo
+$(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
-$(BIN)/kvsentinel $(BUILD)/tests/unit/test_etcd: EXTRA_LIBS += $(CURL_LIBS)
-# tests/sim/shard_flaws.c breaks the rules of a shard's members in these.
-$(BUILD)/tests/sim/test_shard $(BUILD)/tests/sim/simulate: EXTRA_LIBS += -Wl,--wrap=register_client_swap \
+$(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
+# tests/sim/shard/shard_flaws.c breaks the rules of a shard's members in these.
+$(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
 	$(foreach name,promise acknowledged hand_over tick configured,-Wl,--wrap=shard_$(name))
 
-# tests/sim/paxos_flaws.c breaks the rules of the built-in registers in these.
-$(BUILD)/tests/sim/test_paxos_search $(BUILD)/tests/sim/test_paxos_storm: EXTRA_LIBS += \
+# tests/sim/models/paxos_flaws.c breaks the rules of the built-in registers in these.
+$(call test_programs,test_paxos_search test_paxos_storm): EXTRA_LIBS += \
 	$(foreach name,acceptor_answer proposer_take members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # As the programs have it.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 
--include $(patsubst %.o,%.d,$(MAINS) $(CORE) $(FSD) $(call objects,tests/*/*.c))
+-include $(patsubst %.o,%.d,$(MAINS) $(CORE) $(FSD) $(call objects,tests/%))
 
 # --- install -----------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@
 #ifndef KV_FSD_DEVICE_H
 #define KV_FSD_DEVICE_H
 
-#include "fsd/fs.h"
+#include "fsd/request/fs.h"
 
 enum {
     DEVICE_TURN_MAX = 64,

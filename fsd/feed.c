@@ -1,7 +1,7 @@
 #include "fsd/feed.h"
 
-#include "fsd/closes.h"
 #include "fsd/device.h"
+#include "fsd/locks/closes.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 

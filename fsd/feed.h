@@ -9,10 +9,10 @@
 #ifndef KV_FSD_FEED_H
 #define KV_FSD_FEED_H
 
-#include "fsd/guard.h"
-#include "fsd/notifier.h"
-#include "fsd/open_reporter.h"
-#include "fsd/recalls.h"
+#include "fsd/cache/guard.h"
+#include "fsd/cache/notifier.h"
+#include "fsd/host/open_reporter.h"
+#include "fsd/request/recalls.h"
 #include "kvcore/client/client.h"
 
 struct feed {

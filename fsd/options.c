@@ -1,7 +1,7 @@
 #include "fsd/options.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/rpc/password.h"
+#include "kvcore/topology/password.h"
 
 #include <limits.h>
 #include <pwd.h>

@@ -9,10 +9,10 @@
 #ifndef KV_FSD_OPTIONS_H
 #define KV_FSD_OPTIONS_H
 
-#include "fsd/attr.h"
+#include "fsd/cache/attr.h"
 #include "kvcore/base/buf.h"
-#include "kvcore/rpc/address.h"
 #include "kvcore/tls/settings.h"
+#include "kvcore/topology/address.h"
 
 struct options {
     struct address store; /* main adds its TLS */

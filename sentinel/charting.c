@@ -5,7 +5,7 @@
  * monitor whose shard has left the map is retired, not freed: answers and hints of the registers may still come.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/rpc/member_address.h"
+#include "kvcore/topology/member_address.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>

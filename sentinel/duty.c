@@ -1,12 +1,12 @@
 #include "sentinel/duty.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/net/resolver.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/rpc/packed.h"
-#include "kvcore/rpc/resolver.h"
-#include "sentinel/builtin.h"
+#include "kvcore/topology/packed.h"
 #include "sentinel/embedded.h"
-#include "sentinel/paxos_file.h"
+#include "sentinel/paxos/builtin.h"
+#include "sentinel/paxos/paxos_file.h"
 
 #include <ftw.h>
 #include <stdio.h>

@@ -10,10 +10,10 @@
 #ifndef KV_SENTINEL_DUTY_H
 #define KV_SENTINEL_DUTY_H
 
-#include "kvcore/access/door_settings.h"
-#include "kvcore/rpc/address.h"
-#include "kvcore/rpc/service.h"
-#include "kvcore/rpc/socket_address.h"
+#include "kvcore/auth/door_settings.h"
+#include "kvcore/net/service.h"
+#include "kvcore/net/socket_address.h"
+#include "kvcore/topology/address.h"
 
 enum { DUTY_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 

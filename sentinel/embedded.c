@@ -1,8 +1,8 @@
 #include "sentinel/embedded.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/base/host.h"
-#include "sentinel/builtin.h"
+#include "kvcore/os/host.h"
+#include "sentinel/paxos/builtin.h"
 #include "sentinel/sentinel.h"
 
 #include <stdio.h>

@@ -3,7 +3,7 @@
 #ifndef KV_SENTINEL_EMBEDDED_H
 #define KV_SENTINEL_EMBEDDED_H
 
-#include "sentinel/settings.h"
+#include "sentinel/core/settings.h"
 
 struct embedded_sentinel;
 

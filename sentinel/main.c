@@ -3,11 +3,11 @@
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
-#include "kvcore/rpc/daemon.h"
-#include "sentinel/builtin.h"
-#include "sentinel/etcd.h"
+#include "kvcore/os/daemon.h"
+#include "kvcore/os/standard.h"
+#include "sentinel/etcd/etcd.h"
+#include "sentinel/paxos/builtin.h"
 #include "sentinel/sentinel.h"
 
 #include <argp.h>

@@ -1,9 +1,9 @@
 /* What clients, nodes and other sentinels ask of a sentinel. docs/reference/protocol.md describes each operation. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/rpc/endpoint.h"
-#include "kvcore/rpc/member_address.h"
-#include "kvcore/rpc/socket_address.h"
+#include "kvcore/net/endpoint.h"
+#include "kvcore/net/socket_address.h"
+#include "kvcore/topology/member_address.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>

@@ -10,8 +10,8 @@
 #ifndef KV_SENTINEL_SENTINEL_H
 #define KV_SENTINEL_SENTINEL_H
 
-#include "sentinel/registers.h"
-#include "sentinel/settings.h"
+#include "sentinel/core/registers.h"
+#include "sentinel/core/settings.h"
 
 #include <uv.h>
 

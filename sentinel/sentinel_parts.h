@@ -2,13 +2,13 @@
 #ifndef KV_SENTINEL_SENTINEL_PARTS_H
 #define KV_SENTINEL_SENTINEL_PARTS_H
 
-#include "kvcore/access/door.h"
-#include "kvcore/base/clock.h"
-#include "kvcore/client/peers.h"
-#include "kvcore/rpc/listeners.h"
-#include "kvcore/rpc/slot_map.h"
-#include "sentinel/advice.h"
-#include "sentinel/chronicle.h"
+#include "kvcore/auth/door.h"
+#include "kvcore/client/link/peers.h"
+#include "kvcore/net/listeners.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/topology/slot_map.h"
+#include "sentinel/core/advice.h"
+#include "sentinel/core/chronicle.h"
 #include "sentinel/sentinel.h"
 
 /* One shard's monitor, and what wakes it. */

@@ -72,12 +72,12 @@
 #define FAREWELL_NODES_MAX    (1u << 14) /* nodes in one such question */
 #define FAREWELL_BYTES_MAX    (128u << 20) /* memory of such nodes that counts as free while mounts are asked */
 
-/* Inodes that mounts report as in use (kvcore/store/open_inodes.h) */
+/* Inodes that mounts report as in use (kvcore/store/exec/open_inodes.h) */
 #define OPEN_INODES_MAX           (1u << 14) /* in one mount's report */
 #define OPEN_INODES_TOTAL_MAX     (1u << 20) /* in all reports together; further ids are ignored */
 #define OPEN_INODES_KEY_BYTES_MAX (1u << 20) /* keys in one report, beyond which a mount adds no more */
 
-/* Sessions that outlive their connections (kvcore/store/sessions.h) */
+/* Sessions that outlive their connections (kvcore/store/state/sessions.h) */
 #define SESSIONS_MAX        65536
 #define SESSION_ANSWERS_MAX (1u << 20) /* answers kept for all sessions together */
 #define SESSION_KEPT_MS     3600000    /* how long a disconnected session keeps the answers of its last changes */
@@ -87,7 +87,7 @@
 #define COVER_AREAS_MAX     512 /* areas in which a session is known to have leases, or locks; beyond that: anywhere */
 #define COVER_REVIEW_MAX    65536 /* a session with more leases, or locks, keeps all its areas */
 
-/* Users (kvcore/access/users.h) */
+/* Users (kvcore/auth/users.h) */
 #define USERS_MAX                  65536
 #define USER_NAME_BYTES            64  /* with its end */
 #define USER_HASH_BYTES            384 /* with its end: CRYPT_OUTPUT_SIZE of crypt(3) */
@@ -97,23 +97,23 @@
 #define PASSWORD_BYTES             256 /* with its end */
 #define PASSWORD_UNGUESSABLE_BYTES 32  /* a right password of this length does not wait behind wrong ones */
 
-/* Connections that have not logged in (kvcore/access/door.h) */
+/* Connections that have not logged in (kvcore/auth/door.h) */
 #define STRANGER_MS           10000
 #define STRANGER_MESSAGES_MAX 16
 #define STRANGER_BYTES_MAX    8192 /* one message */
 
-/* What a full server keeps in reserve (kvcore/access/door_limit.c), depending on its limit of open files. */
+/* What a full server keeps in reserve (kvcore/auth/door_limit.c), depending on its limit of open files. */
 #define RESERVE_CONNECTIONS_MIN 12 /* for members, sentinels and the operator */
 #define RESERVE_CONNECTIONS_MAX 256
 #define RESERVE_FILES_MIN       24 /* for the disk and outgoing connections */
 #define RESERVE_FILES_MAX       1024
 #define RESERVE_PENDING_MS      3000 /* for a connection to show that it may use the reserve */
 
-/* Locks (kvcore/base/locks.h) */
+/* Locks (kvcore/locks/locks.h) */
 #define LOCKS_MAX   (1u << 20) /* held by all sessions together */
 #define HOLDERS_MAX (1u << 16) /* open files and processes that have locks, on one mount */
 
-/* History of changes, for watchers (kvcore/store/history.h) */
+/* History of changes, for watchers (kvcore/store/state/history.h) */
 #define HISTORY_BYTES_DEFAULT       (8ull << 20)
 #define HISTORY_NAMES_MAX           16          /* names of one file for which a change is reported */
 #define HISTORY_GAPS_MAX            16          /* that are remembered; what came before the next is forgotten */

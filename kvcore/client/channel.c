@@ -1,9 +1,9 @@
 #include "kvcore/client/channel_parts.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
-#include "kvcore/client/root.h"
+#include "kvcore/client/route/root.h"
+#include "kvcore/os/clock.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -4,9 +4,9 @@
 #ifndef KV_CLIENT_CHANNEL_H
 #define KV_CLIENT_CHANNEL_H
 
-#include "kvcore/client/affinity.h"
 #include "kvcore/client/client.h"
-#include "kvcore/client/router.h"
+#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/route/router.h"
 
 struct channel;
 struct uplink;

@@ -1,6 +1,6 @@
 /* Renews a channel's leases by pings, and tells its user until when they may be trusted (lease.h). */
-#include "kvcore/base/clock.h"
 #include "kvcore/client/channel_parts.h"
+#include "kvcore/os/clock.h"
 
 /* Leases use a clock that counts while this machine sleeps, since the server's clock goes on meanwhile. */
 static int64_t lease_now_ms(void) { return clock_mono_ms(clock_system()); }

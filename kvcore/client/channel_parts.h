@@ -2,11 +2,11 @@
 #ifndef KV_CLIENT_CHANNEL_PARTS_H
 #define KV_CLIENT_CHANNEL_PARTS_H
 
-#include "kvcore/client/alarm.h"
 #include "kvcore/client/channel.h"
 #include "kvcore/client/lease.h"
+#include "kvcore/client/link/uplink.h"
 #include "kvcore/client/pending.h"
-#include "kvcore/client/uplink.h"
+#include "kvcore/os/alarm.h"
 
 /* Two invariants between turns of the loop. While the uplink is up, a request waits only if may_send forbids appending
  * it to the connection. A request that has ended, but whose caller has not been told, is in table.ending, and the

@@ -1,9 +1,9 @@
 #include "kvcore/base/check.h"
-#include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
-#include "kvcore/client/ring.h"
-#include "kvcore/client/root.h"
+#include "kvcore/client/route/ring.h"
+#include "kvcore/client/route/root.h"
+#include "kvcore/os/clock.h"
 
 #include <stdio.h>
 #include <stdlib.h>

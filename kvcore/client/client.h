@@ -8,7 +8,7 @@
  * the new connection. A request that was in flight is sent again if its operation has the flag I. Otherwise it ends
  * with KV_UNCERTAIN, since the server may or may not have carried it out.
  *
- * With `lasting` the client has a session that outlives its connections (kvcore/store/sessions.h). Then changes in
+ * With `lasting` the client has a session that outlives its connections (kvcore/store/state/sessions.h). Then changes in
  * flight are sent again, too, and each happens exactly once. KV_UNCERTAIN remains possible if the server has forgotten
  * the session, and for an order to the server itself, such as `failover`.
  *
@@ -37,10 +37,10 @@
 #ifndef KV_CLIENT_CLIENT_H
 #define KV_CLIENT_CLIENT_H
 
-#include "kvcore/rpc/address.h"
 #include "kvcore/rpc/backend.h"
 #include "kvcore/rpc/recall.h"
-#include "kvcore/rpc/slot_map.h"
+#include "kvcore/topology/address.h"
+#include "kvcore/topology/slot_map.h"
 
 #include <uv.h>
 

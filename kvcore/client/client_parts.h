@@ -10,10 +10,10 @@
 #define KV_CLIENT_CLIENT_PARTS_H
 
 #include "kvcore/client/channel.h"
-#include "kvcore/client/peers.h"
-#include "kvcore/client/watchers.h"
-#include "kvcore/rpc/member_address.h"
+#include "kvcore/client/link/peers.h"
+#include "kvcore/client/watch/watchers.h"
 #include "kvcore/rpc/reply_copy.h"
+#include "kvcore/topology/member_address.h"
 
 #include <sys/queue.h>
 

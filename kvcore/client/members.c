@@ -1,8 +1,8 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
-#include "kvcore/client/root.h"
-#include "kvcore/client/uplink.h"
+#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/route/root.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -23,7 +23,7 @@
 #define KV_CLIENT_PENDING_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/client/stall.h"
+#include "kvcore/client/link/stall.h"
 #include "kvcore/rpc/backend.h"
 
 #include <sys/queue.h>

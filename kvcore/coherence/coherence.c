@@ -1,10 +1,10 @@
 #include "kvcore/coherence/coherence.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/coherence/changes.h"
 #include "kvcore/coherence/grants.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/tree/node.h"
 #include "kvcore/tree/tree.h"
@@ -377,7 +377,7 @@ static void recall_entry(struct coherence *coherence, const struct kv_change *en
 
 /* A kernel updates the dentry of its own rename or create only when the calling process runs again, and the mount
  * cannot observe that. So the mount is told to revalidate the name: it acknowledges that only when the kernel has
- * released the directory's lock, or has invalidated all dentries (fsd/recalls.h). */
+ * released the directory's lock, or has invalidated all dentries (fsd/request/recalls.h). */
 static void revalidate_at_linkers(struct coherence *coherence, const struct node *node, const struct lessee *by)
 {
     for (struct lessee *linker; (linker = leases_take_linker(&coherence->leases, node->id, by));)

@@ -25,7 +25,7 @@
  *
  * WHAT A MOUNT ADDS. A recall makes a kernel ask; it does not give the kernel the new attributes. The answer is from
  * after the change, but the kernel may drop that answer, and serve the program by what the inode had before. So a mount
- * lets an answer leave only where that does no harm, or when the inode has what the answer says (fsd/refresh.h). This
+ * lets an answer leave only where that does no harm, or when the inode has what the answer says (fsd/request/refresh.h). This
  * holds only if no older answer can reach the inode any more. So every answer about a file is leased: the notice of a
  * recall makes the kernel drop all answers that left before it. An answer without a lease has no such end, and the
  * mount itself has to see to that. Directories may go without a lease for a while (leases.h, DAMPING), since programs
@@ -220,7 +220,7 @@ static inline bool coherence_parts(const struct coherence *coherence)
     return !STAILQ_EMPTY(&coherence->farewells.sealed);
 }
 
-/* Sends the query `inuse?` (kvcore/store/open_inodes.h), unless the member has not spoken since its hello. */
+/* Sends the query `inuse?` (kvcore/store/exec/open_inodes.h), unless the member has not spoken since its hello. */
 void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *member);
 
 /* A member whose session is lost; NULL: none. The caller ends the session, which must make the member leave, and calls

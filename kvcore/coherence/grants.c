@@ -1,7 +1,7 @@
 #include "kvcore/coherence/grants.h"
 
-#include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
+#include "kvcore/os/clock.h"
 
 #include <sys/stat.h>
 

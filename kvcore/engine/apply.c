@@ -1,8 +1,8 @@
 #include "kvcore/engine/apply.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/engine/session_log.h"
-#include "kvcore/log/epoch.h"
+#include "kvcore/engine/writer/session_log.h"
+#include "kvcore/persist/aof/epoch.h"
 
 static void tell(struct store_sink *sinks, const struct effect *effect)
 {

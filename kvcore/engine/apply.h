@@ -3,8 +3,8 @@
 #ifndef KV_ENGINE_APPLY_H
 #define KV_ENGINE_APPLY_H
 
-#include "kvcore/log/record.h"
-#include "kvcore/store/store.h"
+#include "kvcore/persist/aof/record.h"
+#include "kvcore/store/exec/store.h"
 
 /* Repeats what the request did: its effects, the answer or event of its session, and the history. The record must be
  * whole, and must follow state->index. `sinks`: those of a running store, which hear of the change; NULL: nobody does.

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/engine/anchor.h"
-#include "kvcore/log/nodeconf.h"
+#include "kvcore/persist/aof/nodeconf.h"
 
 #include <dirent.h>
 #include <fcntl.h>

@@ -6,7 +6,7 @@
 #include "kvcore/engine/engine_parts.h"
 #include "kvcore/engine/heap.h"
 #include "kvcore/engine/start.h"
-#include "kvcore/log/epoch.h"
+#include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
 
 #include <signal.h>

@@ -9,18 +9,18 @@
 #ifndef KV_ENGINE_ENGINE_H
 #define KV_ENGINE_ENGINE_H
 
-#include "kvcore/base/progress.h"
 #include "kvcore/engine/anchor.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/follow.h"
-#include "kvcore/engine/journal.h"
 #include "kvcore/engine/keeping.h"
 #include "kvcore/engine/marks.h"
 #include "kvcore/engine/memory.h"
-#include "kvcore/log/nodeconf.h"
-#include "kvcore/log/recovery.h"
-#include "kvcore/store/store.h"
-#include "kvcore/store/watches.h"
+#include "kvcore/engine/writer/journal.h"
+#include "kvcore/persist/aof/nodeconf.h"
+#include "kvcore/persist/recovery/recovery.h"
+#include "kvcore/store/exec/store.h"
+#include "kvcore/store/exec/watches.h"
+#include "kvcore/text/progress.h"
 
 #include <stdatomic.h>
 #include <uv.h>

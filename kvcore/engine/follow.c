@@ -7,7 +7,7 @@
 #include "kvcore/base/mem.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/engine_parts.h"
-#include "kvcore/log/epoch.h"
+#include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
 
 #include <stdlib.h>

@@ -14,13 +14,13 @@
  * sessions is as the records describe it.
  *
  * NO ID AND NO INDEX IS GIVEN TWICE. Where changes are lost, the next epoch begins behind all that was given
- * (kvcore/log/epoch.h). Its first record tells the others from where on.
+ * (kvcore/persist/aof/epoch.h). Its first record tells the others from where on.
  */
 #ifndef KV_ENGINE_FOLLOW_H
 #define KV_ENGINE_FOLLOW_H
 
 #include "kvcore/base/bytes.h"
-#include "kvcore/log/log_end.h"
+#include "kvcore/persist/aof/log_end.h"
 
 #include <uv.h>
 
@@ -82,7 +82,7 @@ void engine_stand_alone(struct engine *engine);
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes),
                    void (*on_loaded)(void *user, int rc, const char *why), void *user);
 
-/* Keys expire by the primary's clock (kvcore/store/timeline.h). It tells what engine_time_ns returns, and its replicas
+/* Keys expire by the primary's clock (kvcore/store/state/timeline.h). It tells what engine_time_ns returns, and its replicas
  * go by that, so that a key lives as long as it should, whoever leads. */
 int64_t engine_time_ns(const struct engine *engine);
 void engine_heed_time(struct engine *engine, int64_t time_ns);

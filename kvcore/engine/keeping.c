@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/base/size.h"
+#include "kvcore/text/size.h"
 
 #include <stdio.h>
 #include <stdlib.h>

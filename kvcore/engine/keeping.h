@@ -8,7 +8,7 @@
 #ifndef KV_ENGINE_KEEPING_H
 #define KV_ENGINE_KEEPING_H
 
-#include "kvcore/engine/snapshots.h"
+#include "kvcore/engine/writer/snapshots.h"
 #include "kvcore/rpc/durability.h"
 #include "kvcore/tree/evict.h"
 

@@ -5,13 +5,13 @@
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/engine_parts.h"
 #include "kvcore/engine/heap.h"
-#include "kvcore/engine/session_log.h"
 #include "kvcore/engine/start.h"
-#include "kvcore/log/copy.h"
-#include "kvcore/log/cut.h"
-#include "kvcore/log/epoch.h"
-#include "kvcore/log/leftovers.h"
-#include "kvcore/log/segment.h"
+#include "kvcore/engine/writer/session_log.h"
+#include "kvcore/persist/aof/epoch.h"
+#include "kvcore/persist/aof/segment.h"
+#include "kvcore/persist/recovery/copy.h"
+#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/leftovers.h"
 
 #include <stdio.h>
 #include <xxhash.h>

@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
-#include "kvcore/log/epoch.h"
+#include "kvcore/persist/aof/epoch.h"
 
 enum { INDEX_SLACK = 1 << 20 }; /* changes that the store makes without calling marks_admit */
 

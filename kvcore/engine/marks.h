@@ -1,4 +1,4 @@
-/* Keeps the marks of node.conf (kvcore/log/epoch.h) ahead of the ids and indexes that a running store gives: an id or
+/* Keeps the marks of node.conf (kvcore/persist/aof/epoch.h) ahead of the ids and indexes that a running store gives: an id or
  * index is given only below a mark that is on disk.
  *
  *   given ........ due ........ mark        from `due` on the mark is moved, in libuv's pool
@@ -11,8 +11,8 @@
 #define KV_ENGINE_MARKS_H
 
 #include "kvcore/base/id.h"
-#include "kvcore/log/nodeconf.h"
-#include "kvcore/store/store.h"
+#include "kvcore/persist/aof/nodeconf.h"
+#include "kvcore/store/exec/store.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

@@ -7,7 +7,7 @@
 #define KV_ENGINE_MEMORY_H
 
 #include "kvcore/engine/memory_limit.h"
-#include "kvcore/store/store.h"
+#include "kvcore/store/exec/store.h"
 
 #include <uv.h>
 

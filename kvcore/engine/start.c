@@ -1,7 +1,7 @@
 #include "kvcore/engine/start.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/log/epoch.h"
+#include "kvcore/persist/aof/epoch.h"
 
 #include <sys/random.h>
 

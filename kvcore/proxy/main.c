@@ -4,11 +4,11 @@
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/base/standard.h"
 #include "kvcore/base/version.h"
+#include "kvcore/net/endpoint.h"
+#include "kvcore/os/daemon.h"
+#include "kvcore/os/standard.h"
 #include "kvcore/proxy/proxy.h"
-#include "kvcore/rpc/daemon.h"
-#include "kvcore/rpc/endpoint.h"
 #include "kvcore/tls/tls.h"
 
 #include <argp.h>

@@ -17,13 +17,13 @@
 #ifndef KV_PROXY_PROXY_H
 #define KV_PROXY_PROXY_H
 
-#include "kvcore/access/door.h"
+#include "kvcore/auth/door.h"
 #include "kvcore/client/client.h"
+#include "kvcore/net/conn.h"
+#include "kvcore/net/listeners.h"
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/scouts.h"
 #include "kvcore/proxy/settings.h"
-#include "kvcore/rpc/conn.h"
-#include "kvcore/rpc/listeners.h"
 
 struct guest;
 struct forward;

@@ -1,7 +1,7 @@
 #include "kvcore/proxy/scouts.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/client/uplink.h"
+#include "kvcore/client/link/uplink.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
 /* Knows where the primary of each shard is, for tunnels.
  *
- * A scout is an uplink (kvcore/client/uplink.h) that carries no requests. It finds the primary as any client does, and
+ * A scout is an uplink (kvcore/client/link/uplink.h) that carries no requests. It finds the primary as any client does, and
  * always expects an answer, so it pings the primary and asks the other members when that is silent. A client in a
  * tunnel cannot do so itself: it reaches no node but through the proxy.
  *
@@ -13,9 +13,9 @@
 
 #include "kvcore/client/client.h"
 #include "kvcore/proxy/tunnel.h"
-#include "kvcore/rpc/address.h"
 #include "kvcore/rpc/backend.h"
-#include "kvcore/rpc/slot_map.h"
+#include "kvcore/topology/address.h"
+#include "kvcore/topology/slot_map.h"
 
 struct scouts {
     /* Set by the owner before scouts_start; all are borrowed. */

@@ -1,13 +1,13 @@
 #include "kvcore/proxy/settings.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/config_words.h"
-#include "kvcore/base/credential.h"
-#include "kvcore/base/duration.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/why.h"
-#include "kvcore/rpc/password.h"
+#include "kvcore/config/config_words.h"
+#include "kvcore/config/credential.h"
+#include "kvcore/text/duration.h"
 #include "kvcore/tls/options.h"
+#include "kvcore/topology/password.h"
 
 #include <argp.h>
 #include <stdio.h>

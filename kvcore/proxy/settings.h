@@ -3,9 +3,9 @@
 #ifndef KV_PROXY_SETTINGS_H
 #define KV_PROXY_SETTINGS_H
 
-#include "kvcore/access/door_settings.h"
+#include "kvcore/auth/door_settings.h"
 #include "kvcore/base/log.h"
-#include "kvcore/rpc/address.h"
+#include "kvcore/topology/address.h"
 
 #include <stdint.h>
 

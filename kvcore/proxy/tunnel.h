@@ -7,9 +7,9 @@
 #ifndef KV_PROXY_TUNNEL_H
 #define KV_PROXY_TUNNEL_H
 
-#include "kvcore/access/users.h"
-#include "kvcore/rpc/address.h"
-#include "kvcore/rpc/dialer.h"
+#include "kvcore/auth/users.h"
+#include "kvcore/net/dialer.h"
+#include "kvcore/topology/address.h"
 
 #include <sys/queue.h>
 

@@ -15,7 +15,7 @@
 #ifndef KV_SERVER_LEASE_QUEUE_H
 #define KV_SERVER_LEASE_QUEUE_H
 
-#include "kvcore/rpc/conn.h"
+#include "kvcore/net/conn.h"
 #include "kvcore/server/parked.h"
 
 /* One connection's share of the queue. Zeroed, except for `conn`. */

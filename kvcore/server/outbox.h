@@ -14,8 +14,8 @@
 #ifndef KV_SERVER_OUTBOX_H
 #define KV_SERVER_OUTBOX_H
 
-#include "kvcore/engine/journal.h"
-#include "kvcore/rpc/conn.h"
+#include "kvcore/engine/writer/journal.h"
+#include "kvcore/net/conn.h"
 
 struct queue;
 

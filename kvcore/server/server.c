@@ -1,12 +1,12 @@
 #include "kvcore/server/server.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/clock.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
-#include "kvcore/store/cleanup.h"
+#include "kvcore/store/exec/cleanup.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -7,12 +7,12 @@
 #ifndef KV_SERVER_SERVER_H
 #define KV_SERVER_SERVER_H
 
-#include "kvcore/access/door_settings.h"
-#include "kvcore/engine/journal.h"
-#include "kvcore/rpc/conn.h"
-#include "kvcore/rpc/listeners.h"
-#include "kvcore/rpc/service.h"
-#include "kvcore/store/store.h"
+#include "kvcore/auth/door_settings.h"
+#include "kvcore/engine/writer/journal.h"
+#include "kvcore/net/conn.h"
+#include "kvcore/net/listeners.h"
+#include "kvcore/net/service.h"
+#include "kvcore/store/exec/store.h"
 
 struct server;
 

@@ -2,8 +2,8 @@
 #ifndef KV_SERVER_SERVER_INTERNAL_H
 #define KV_SERVER_SERVER_INTERNAL_H
 
-#include "kvcore/access/door.h"
-#include "kvcore/rpc/listeners.h"
+#include "kvcore/auth/door.h"
+#include "kvcore/net/listeners.h"
 #include "kvcore/server/lease_queue.h"
 #include "kvcore/server/outbox.h"
 #include "kvcore/server/parked.h"

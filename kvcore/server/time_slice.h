@@ -9,7 +9,7 @@
 #ifndef KV_SERVER_TIME_SLICE_H
 #define KV_SERVER_TIME_SLICE_H
 
-#include "kvcore/rpc/conn.h"
+#include "kvcore/net/conn.h"
 
 #include <sys/queue.h>
 

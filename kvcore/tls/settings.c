@@ -1,9 +1,9 @@
 #include "kvcore/tls/settings.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/config_words.h"
-#include "kvcore/base/home.h"
 #include "kvcore/base/why.h"
+#include "kvcore/config/config_words.h"
+#include "kvcore/config/home.h"
 
 #include <errno.h>
 #include <stdio.h>

@@ -1,8 +1,8 @@
 #include "kvcore/tls/tls.h"
 
-#include "kvcore/base/credential.h"
-#include "kvcore/base/file_stamp.h"
 #include "kvcore/base/log.h"
+#include "kvcore/config/credential.h"
+#include "kvcore/os/file_stamp.h"
 #include "kvcore/tls/parts.h"
 
 #include <errno.h>

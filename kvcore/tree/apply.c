@@ -3,13 +3,13 @@
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/xattr.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/names.h"
 #include "kvcore/tree/tree.h"
 #include "kvcore/tree/value.h"
 #include "kvcore/tree/watcher.h"
-#include "kvcore/tree/xattr.h"
 
 static bool leaves_alone(const struct effect *effect, const struct node *node)
 {

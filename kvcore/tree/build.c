@@ -10,12 +10,12 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/containers/xattr.h"
 #include "kvcore/tree/bulk.h"
-#include "kvcore/tree/dir.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/id_map.h"
-#include "kvcore/tree/key.h"
-#include "kvcore/tree/xattr.h"
 
 enum { DIR_CAME, DIR_AWAITED, DIR_CONNECTED };
 

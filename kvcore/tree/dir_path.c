@@ -1,7 +1,7 @@
 #include "kvcore/tree/dir_path.h"
 
 #include "kvcore/base/liveness.h"
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
 static const struct node *parent_of(const struct node *dir)

@@ -1,7 +1,7 @@
 #include "kvcore/tree/dir_policy.h"
 
-#include "kvcore/base/duration.h"
-#include "kvcore/tree/xattr.h"
+#include "kvcore/containers/xattr.h"
+#include "kvcore/text/duration.h"
 
 enum { DURATION_TEXT_BYTES = 64 };
 

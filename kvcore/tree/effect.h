@@ -45,7 +45,7 @@ enum effect_kind {
     /* offset: a hash seed, length: an origin; source_offset: the least sequence of new ids. Prepares a tree for nodes
      * of another one. A tree that has nodes must have that seed already, and no higher origin. */
     EFFECT_ALIGN,
-    EFFECT_PLACE, /* value: changes the store's place in its cluster (kvcore/store/placement.h), and not the tree */
+    EFFECT_PLACE, /* value: changes the store's place in its cluster (kvcore/store/state/placement.h), and not the tree */
 };
 
 enum effect_flag {

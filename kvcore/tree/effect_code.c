@@ -17,7 +17,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
-#include "kvcore/tree/key.h"
+#include "kvcore/containers/key.h"
 #include "kvcore/tree/tree.h"
 
 enum { KIND_BITS = 0x1f, MORE_FLAGS = 0x20, MORE_VERSION = 0x40, MORE_TIME = 0x80 };

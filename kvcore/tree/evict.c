@@ -1,6 +1,6 @@
 #include "kvcore/tree/evict.h"
 
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
 enum {

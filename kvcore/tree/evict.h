@@ -1,4 +1,4 @@
-/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it (kvcore/store/eviction.c).
+/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it (kvcore/store/exec/eviction.c).
  *
  * CANDIDATES are regular files, units (dir_policy.h), and empty directories that expiry or eviction has emptied or that
  * a key operation has created. Symlinks, special files and other empty directories are CLUTTER: programs count on them,

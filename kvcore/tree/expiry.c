@@ -2,7 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/tree.h"
 
 static struct expiry_heap *heap_of(struct tree *tree, const struct node *node)

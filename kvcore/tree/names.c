@@ -2,8 +2,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/bulk.h"
-#include "kvcore/tree/dir.h"
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/value.h"
 

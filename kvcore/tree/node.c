@@ -2,13 +2,14 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/tree/dir.h"
-#include "kvcore/tree/step.h"
-#include "kvcore/tree/xattr.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/step.h"
+#include "kvcore/containers/xattr.h"
 
 #include <malloc.h>
 
-static_assert(offsetof(struct node, dentry) == 44, "a small file's fixed part: docs/internals/overview.md counts on it");
+static_assert(offsetof(struct node, dentry) == 44,
+              "a small file's fixed part: docs/internals/overview.md counts on it");
 static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 
 /* The size of a directory as ls shows it: one block, as on most file systems. */

@@ -22,8 +22,8 @@
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/mem.h"
-#include "kvcore/tree/dentry.h"
-#include "kvcore/tree/rope.h"
+#include "kvcore/containers/dentry.h"
+#include "kvcore/containers/rope.h"
 
 #include <sys/stat.h>
 

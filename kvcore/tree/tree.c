@@ -3,10 +3,10 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/key.h"
 #include "kvcore/tree/bulk.h"
-#include "kvcore/tree/dir.h"
 #include "kvcore/tree/id_map.h"
-#include "kvcore/tree/key.h"
 #include "kvcore/tree/walk_cache.h"
 
 #include <stdlib.h>

@@ -18,11 +18,11 @@
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/slot.h"
+#include "kvcore/containers/radix.h"
 #include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
 #include "kvcore/tree/node.h"
-#include "kvcore/tree/radix.h"
 
 struct tree_slot {
     uint64_t next_sequence; /* the next sequence to give */

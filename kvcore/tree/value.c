@@ -2,7 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/id_map.h"
 
 /* Makes everything that points to the node at `was` point to `now`. */

@@ -1,5 +1,5 @@
 #include "kvcore/base/check.h"
-#include "kvcore/tree/dir.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/tree/tree.h"
 
 enum { PAGE = 64 };

@@ -2,8 +2,8 @@
 
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/liveness.h"
-#include "kvcore/tree/dir.h"
-#include "kvcore/tree/key.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/key.h"
 
 #include <stdlib.h>
 

@@ -22,7 +22,7 @@ from typing import Any, Optional
 import rig as rigs
 from report import Report
 
-sys.path.insert(0, os.path.join(rigs.TOP, "tests/rpc"))
+sys.path.insert(0, os.path.join(rigs.TOP, "tests/lib"))
 from stranger import Stranger  # pylint: disable=wrong-import-position
 
 MAXMEMORY_BYTES = 16 << 20

@@ -6,7 +6,7 @@ import sys
 import rig as rigs
 from rig import progress
 
-sys.path.insert(0, os.path.join(rigs.TOP, "tests/rpc"))
+sys.path.insert(0, os.path.join(rigs.TOP, "tests/lib"))
 from stranger import Stranger  # pylint: disable=wrong-import-position
 
 WARM = {"stat": "stat", "read": "open, read, close", "list": "list, per entry"}

@@ -4,7 +4,7 @@
  *   snapshot DIR [KEYS]     take and load one of KEYS keys (a million) of 20 bytes with values of 64, in DIR
  *   snapshot DIR load       only load what is there: to be timed from outside
  */
-#include "kvcore/log/snapshot.h"
+#include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 

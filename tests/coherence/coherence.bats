@@ -2,7 +2,7 @@
 # Random calls by several mounts and key clients, whose results must be explained by some order of all changes: see
 # run.py. `make coherence SECONDS=n SEED=n` runs it for longer.
 
-load ../lib
+load ../lib/common
 
 python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$1" "${@:2}"; }
 

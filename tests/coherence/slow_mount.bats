@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # Which writes wait for a mount whose process is stopped, and what that mount shows afterwards.
 
-load ../lib
-load ../expect
-load ../shard
-load ../cluster
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/cluster
 
 setup() {
     setup_nodes

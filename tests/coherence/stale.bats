@@ -2,7 +2,7 @@
 # Once a change has returned a mount shows it, whatever else happens to the file at that moment: stale.c looks for what is
 # old, for STALE_S seconds each (1). All on one processor, where threads come and go at the worst moments.
 
-load ../lib
+load ../lib/common
 
 looks_at() {
     setup_kvfs

@@ -13,7 +13,7 @@ import time
 from exclusion import FILE, is_shared
 from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Node, is_in_root, key_in
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../rpc"))
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from stranger import Stranger  # pylint: disable=wrong-import-position
 
 NO_ANSWER = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,

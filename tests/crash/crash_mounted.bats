@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # The same as crash.bats with the load on a mount: of a store in the mount's own process, and of a server.
 
-load ../lib
+load ../lib/common
 load crash
 
 @test "kill -9 of a mount that runs the store itself" { crash embedded no; }

@@ -1,8 +1,8 @@
 #!/usr/bin/env bats
 # The machine of a key client dies without closing its connection.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 load hosts
 
 setup() {
@@ -33,7 +33,7 @@ store() { at clients kv -s kv://clients:7400 "$@"; }
 
 # lock_from HOST PORT KEY: a client that waits for the lock, and then stays idle.
 lock_from() {
-    begin_at "$1" env PYTHONPATH="$KV_TOP/tests/rpc" /usr/bin/python3 -Bc 'import os, signal, sys, stranger
+    begin_at "$1" /usr/bin/python3 -Bc 'import os, signal, sys, stranger
 client = stranger.Stranger("kv://clients:" + sys.argv[1], None)
 client.call("hello", {"password": os.environ["KV_PASSWORD"]})
 client.call("lock", sys.argv[2], {"wait": True})

@@ -2,8 +2,8 @@
 # What each durability level costs in system calls of the log, and that a client gets the level it asks for. Counted by
 # strace where the number is exact, else by the server's own figures.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 
 # log_calls COMMAND...: what the store's process does to its log while COMMAND runs, as lines of strace. Sets
 # REGULAR_SYNCS: so many there may be that nobody asks for, one a second.

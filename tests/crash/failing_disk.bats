@@ -2,8 +2,8 @@
 # A failing disk: strace makes one of the store's system calls fail. The write returns an error, reads go on, a snapshot
 # mends the log, and every acknowledged change is there at the next start.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 
 figure() { kv info persistence | sed -n "s/^$1://p"; }
 

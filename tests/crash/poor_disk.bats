@@ -1,8 +1,8 @@
 #!/usr/bin/env bats
 # A full disk: 16 MiB of tmpfs. Writes return an error, reads and deletes go on, and no acknowledged change is lost.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 
 setup() {
     setup_kvfs

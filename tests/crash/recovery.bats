@@ -1,8 +1,8 @@
 #!/usr/bin/env bats
 # What a start finds in a data directory, and what it reports.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 
 log_file() { ls "$T"/data/log-*.aof | tail -n 1; }
 

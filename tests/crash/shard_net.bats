@@ -2,9 +2,9 @@
 # Three nodes on hosts of their own, `a`, `b` and `c`, and their clients on a fourth, while cables are pulled, packets are
 # lost, and clocks are wrong: what was acknowledged stays, nobody reads what is old, and all heals by itself.
 
-load ../lib
-load ../expect
-load ../clocks
+load ../lib/common
+load ../lib/expect
+load ../lib/clocks
 load hosts
 
 setup() {

@@ -2,8 +2,8 @@
 # Members and sentinels that come back at other IP addresses. Host hN has the address 10.77.0.N. A node keeps its data
 # directory and its name on whichever host it runs, and listens on all addresses of that host.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 load ../crash/hosts
 
 setup() {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # Single faults on three hosts that random rounds meet too seldom, or that show only as a long wait.
 
-load ../lib
+load ../lib/common
 load ../crash/hosts
 
 setup() {

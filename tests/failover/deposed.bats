@@ -2,8 +2,8 @@
 # The primary is paused, or cut off from the other hosts but not from its clients. Every kind of client follows the new
 # primary while that lasts, although it was given only the old primary's address.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 load ../crash/hosts
 
 setup() {

@@ -2,7 +2,7 @@
 # Three hosts with a node and a sentinel each, and faults of every kind under load: see rounds.py.
 # `make failover ROUNDS=n SEED=n` runs it for longer.
 
-load ../lib
+load ../lib/common
 load ../crash/hosts
 load rounds
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # A shard with sentinels on three hosts, and TLS: going over to it, a wrong name, and what a failover costs in handshakes.
 
-load ../lib
+load ../lib/common
 load ../crash/hosts
 
 setup() {

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "rpc")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "lib")]
 
 import loads
 import strikes

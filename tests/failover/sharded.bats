@@ -2,7 +2,7 @@
 # A cluster on six hosts, whose slots move while hosts fail and nodes are killed: see sharded.py.
 # `make cluster-faults ROUNDS=n SEED=n` runs it for longer. `make check` runs it with TLS: see links.py.
 
-load ../lib
+load ../lib/common
 load ../crash/hosts
 load rounds
 

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "rpc")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "lib")]
 
 import loads
 from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, choose_links, connect

@@ -8,7 +8,7 @@
  * Notes of the log and messages are byte strings, each behind its length.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/store/store.h"
+#include "kvcore/store/exec/store.h"
 
 #include <stdlib.h>
 

@@ -1,6 +1,6 @@
 /* Reads any bytes as a part of a log, since a disk may return anything. Each frame is tried with the checksum that it
  * has, and again with the right one, which no fuzzer guesses; then every effect in it is decoded. */
-#include "kvcore/log/segment.h"
+#include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>
 

@@ -1,7 +1,7 @@
 /* Loads any bytes as the blocks of a snapshot, behind the checksums. They must be refused, or make a valid tree. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/log/snapshot_load.h"
+#include "kvcore/persist/snapshot/snapshot_load.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,9 +1,9 @@
 /* Reads any text as a users file. It must be refused with its line, or give users whose rights hold for their own
  * prefixes. */
-#include "kvcore/access/users.h"
+#include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/tree/key.h"
+#include "kvcore/containers/key.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

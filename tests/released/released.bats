@@ -1,8 +1,8 @@
 #!/usr/bin/env bats
 # What earlier releases have stored opens whole. `make` in this folder adds one.
 
-load ../lib
-load ../expect
+load ../lib/common
+load ../lib/expect
 
 # opens_whole STORE: a mount of each release's directory shows what its own showed; also when it is opened again, with
 # each listing in the same order.

@@ -1,11 +1,11 @@
 #!/usr/bin/env bats
 # Rolling upgrades from the last release, under load from old and new clients: no error, no lost or repeated write.
 
-load ../lib
-load ../expect
-load ../shard
-load ../sentinel
-load ../cluster
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/cluster
 
 RELEASE=8e19f6d
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # One minute of `make soak`, with the Python cache alone and at a low request rate: see run.py.
 
-load ../lib
+load ../lib/common
 
 python() { /usr/bin/python3 -B "$KV_TOP/tests/soak/$1" "${@:2}"; }
 

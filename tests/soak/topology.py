@@ -13,7 +13,7 @@ import types
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("coherence", "rpc")]
+sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("coherence", "lib")]
 from faults import Faults
 from rig import BIN, PASSWORD, await_for
 from shards import ClusterRig

@@ -1,0 +1,79 @@
+#include "fsd/host/kernel.h"
+
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+
+bool kernel_drops_missing(const char *release)
+{
+    unsigned major, minor;
+    if (sscanf(release, "%u.%u", &major, &minor) != 2)
+        return false;
+    unsigned version = major * 1000 + minor;
+    return version < 6019 || version > 7001;
+}
+
+struct kernel kernel_of_init(const struct fuse_init_in *init)
+{
+    /* This flag is for older kernels to which the fix was ported. */
+    enum { MINOR_OF_EXPIRE = 38, HAS_EXPIRE_ONLY = 1 << (35 - 32) };
+    bool extended = init->minor >= 36 && init->flags & FUSE_INIT_EXT;
+    return (struct kernel){
+        .expires_names = init->minor >= MINOR_OF_EXPIRE || (extended && init->flags2 & HAS_EXPIRE_ONLY),
+        .tells_setid = init->flags & FUSE_HANDLE_KILLPRIV_V2,
+    };
+}
+
+bool kernel_drops_setid(const struct kernel *kernel, const struct fuse_in_header *message)
+{
+    const void *body = message + 1;
+    if (message->opcode == FUSE_WRITE) {
+        uint32_t flags = ((const struct fuse_write_in *)body)->write_flags;
+        return kernel->tells_setid ? flags & FUSE_WRITE_KILL_SUIDGID : message->uid && !(flags & FUSE_WRITE_CACHE);
+    }
+    if (message->opcode != FUSE_SETATTR)
+        return false;
+    uint32_t valid = ((const struct fuse_setattr_in *)body)->valid;
+    if (kernel->tells_setid)
+        return valid & FATTR_KILL_SUIDGID;
+    return valid & (FATTR_UID | FATTR_GID) || (valid & FATTR_SIZE && message->uid);
+}
+
+/* 0 where there is no such setting. */
+static unsigned read_setting(const char *path)
+{
+    unsigned value = 0;
+    FILE *file = fopen(path, "re");
+    if (file && fscanf(file, "%u", &value) != 1)
+        value = 0;
+    if (file)
+        fclose(file);
+    return value;
+}
+
+unsigned kernel_request_timeout(const char *setting)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/proc/sys/fs/fuse/%s", setting);
+    return read_setting(path);
+}
+
+unsigned kernel_background_max(unsigned wanted)
+{
+    unsigned allowed = read_setting("/sys/module/fuse/parameters/max_user_bgreq");
+    return allowed && allowed < wanted ? allowed : wanted;
+}
+
+void kernel_complete_init(const struct kernel *kernel, struct fuse_init_out *answer, unsigned default_timeout_s)
+{
+    /* As in the kernel's fuse.h since 6.15. Older kernels do not use the field. */
+    enum { REQUEST_TIMEOUT = 1 << (42 - 32), REQUEST_TIMEOUT_AT = 40 };
+    static const uint16_t longest_s = UINT16_MAX;
+    answer->flags |= kernel->tells_setid ? FUSE_HANDLE_KILLPRIV_V2 : FUSE_HANDLE_KILLPRIV;
+    if (!default_timeout_s)
+        return;
+    answer->flags |= FUSE_INIT_EXT;
+    answer->flags2 |= REQUEST_TIMEOUT;
+    memcpy((char *)answer + REQUEST_TIMEOUT_AT, &longest_s, sizeof longest_s);
+}

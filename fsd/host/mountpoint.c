@@ -1,0 +1,93 @@
+#include "fsd/host/mountpoint.h"
+
+#include "fsd/host/mounted.h"
+#include "kvcore/base/error.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+void mountpoint_open(const char *path, const char *name)
+{
+    char file[PATH_MAX];
+    int len = snprintf(file, sizeof file, "%s/%s", path, name);
+    int fd = len < (int)sizeof file ? open(file, O_RDONLY | O_CLOEXEC) : -1;
+    if (fd >= 0)
+        close(fd);
+}
+
+bool mountpoint_refuses(const char *path)
+{
+    return faccessat(AT_FDCWD, path, W_OK | X_OK, AT_EACCESS) != 0 && errno == EACCES;
+}
+
+void mountpoint_read_ahead(const char *path, unsigned kib)
+{
+    char device[32], setting[128];
+    if (!mounted_device(path, device, sizeof device))
+        return;
+    snprintf(setting, sizeof setting, "/sys/class/bdi/%s/read_ahead_kb", device);
+    FILE *file = fopen(setting, "we");
+    if (!file)
+        return;
+    fprintf(file, "%u\n", kib);
+    fclose(file);
+}
+
+static bool is_empty(const char *path)
+{
+    DIR *dir = opendir(path);
+    if (!dir)
+        return true; /* a user who may mount here need not be allowed to read the directory */
+    const struct dirent *entry = readdir(dir);
+    while (entry && (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0))
+        entry = readdir(dir);
+    closedir(dir);
+    return !entry;
+}
+
+/* Does the mount's daemon still run? stat(2) would not tell, since the kernel may answer it from its cache. */
+static bool is_alive(const char *path)
+{
+    struct statvfs of_system;
+    return statvfs(path, &of_system) == 0 || errno != ENOTCONN;
+}
+
+int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, char *ret_why,
+                     size_t why_bytes)
+{
+    char real[PATH_MAX];
+    struct stat stat_of;
+    char device[32];
+    bool found = realpath(path, real) && stat(real, &stat_of) == 0;
+    int error = found ? 0 : errno;
+    if (error == ENOTCONN || (found && mounted_device(real, device, sizeof device))) {
+        snprintf(ret_why, why_bytes, "%s: %s; unmount it first: umount %s", path,
+                 found && is_alive(real) ? "kvfs is already mounted here" : "a mount whose daemon is gone", path);
+        return -EBUSY;
+    }
+    if (error) {
+        snprintf(ret_why, why_bytes,
+                 error == ENOENT ? "%s: the mount point does not exist; make the directory first"
+                                 : "%s: the mount point: %s",
+                 path, strerror(error));
+        return -error;
+    }
+    if (!S_ISDIR(stat_of.st_mode)) {
+        snprintf(ret_why, why_bytes, "%s: the mount point is not a directory", path);
+        return -ENOTDIR;
+    }
+    if (!nonempty && !is_empty(real)) {
+        snprintf(ret_why, why_bytes,
+                 "%s: the mount point is not empty; what is in it would be hidden (-o nonempty allows it)", path);
+        return -ENOTEMPTY;
+    }
+    snprintf(ret_path, path_bytes, "%s", real);
+    return 0;
+}

@@ -1,0 +1,142 @@
+#include "fsd/host/open_scan.h"
+
+#include "fsd/host/mounted.h"
+#include "kvcore/base/hash_set.h"
+#include "kvcore/base/id.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+struct scanner {
+    const char *device;
+    unsigned major, minor;
+    struct bytes subdir;
+    struct hash_set *seen_ids, *seen_keys, *seen_namespaces;
+    struct buf dirs, files; /* one struct kv_ref for each inode */
+    struct buf keys;        /* each ends with a NUL */
+    bool truncated;
+};
+
+/* False if the number is in the set already. The mix is a bijection that leaves only 0 at 0. */
+static bool add_new(struct hash_set **set, uint64_t number)
+{
+    uint64_t hash = number * 0x9e3779b97f4a7c15ull;
+    hash ^= hash >> 32;
+    return hash && !hash_set_has(*set, hash) && hash_set_add(set, hash);
+}
+
+static void add_ref(struct scanner *scanner, struct buf *refs, struct kv_ref ref)
+{
+    if (refs->len == OPEN_INODES_MAX * sizeof ref)
+        scanner->truncated = true;
+    else
+        (void)buf_append(refs, &ref, sizeof ref);
+}
+
+/* Follows one of a process's links in /proc. The link's own mode shows how a descriptor was opened. */
+static void scan_link(struct scanner *scanner, int dir_fd, const char *name)
+{
+    struct statx target;
+    struct stat link;
+    if (statx(dir_fd, name, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_TYPE | STATX_INO, &target) != 0 ||
+        target.stx_dev_major != scanner->major || target.stx_dev_minor != scanner->minor || target.stx_ino == ROOT_ID)
+        return;
+    bool is_dir = S_ISDIR(target.stx_mode);
+    if (!is_dir && (fstatat(dir_fd, name, &link, AT_SYMLINK_NOFOLLOW) != 0 || !(link.st_mode & S_IWUSR)))
+        return;
+    if (add_new(&scanner->seen_ids, target.stx_ino))
+        add_ref(scanner, is_dir ? &scanner->dirs : &scanner->files, kv_ref_id(target.stx_ino));
+}
+
+static void scan_descriptors(struct scanner *scanner, int process_fd)
+{
+    int fd = openat(process_fd, "fd", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    DIR *descriptors = fdopendir(fd);
+    if (!descriptors) {
+        close(fd);
+        return;
+    }
+    for (const struct dirent *entry; (entry = readdir(descriptors));)
+        if (entry->d_name[0] != '.')
+            scan_link(scanner, fd, entry->d_name);
+    closedir(descriptors);
+}
+
+static void on_mounted_directory(void *user, const char *path)
+{
+    struct scanner *scanner = user;
+    struct bytes subdir = scanner->subdir;
+    uint64_t hash = 0;
+    for (const char *at = path; *at; at++)
+        hash = (hash ^ (unsigned char)*at) * 0x100000001b3ull;
+    if (!add_new(&scanner->seen_keys, hash))
+        return;
+    if (scanner->keys.len >= OPEN_INODES_KEY_BYTES_MAX)
+        scanner->truncated = true;
+    else if (buf_printf(&scanner->keys, "%.*s%s ", (int)subdir.len, subdir.len ? subdir.data : "",
+                        subdir.len ? path : path + 1) == 0)
+        scanner->keys.data[scanner->keys.len - 1] = '\0';
+}
+
+static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
+{
+    struct stat namespace;
+    int fd = openat(proc_fd, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    /* A process that hides its namespace from this daemon hides the rest too. */
+    if (fstatat(fd, "ns/mnt", &namespace, 0) == 0) {
+        scan_link(scanner, fd, "cwd");
+        scan_link(scanner, fd, "root");
+        scan_descriptors(scanner, fd);
+        if (add_new(&scanner->seen_namespaces, namespace.st_ino))
+            mounted_directories_now(atoi(name), scanner->device, on_mounted_directory, scanner);
+    }
+    close(fd);
+}
+
+/* Moves the findings to the result. A lost directory breaks its programs, so directories have priority. */
+static struct open_scan finish(struct scanner *scanner)
+{
+    for (size_t at = 0; at < scanner->keys.len; at += strlen(scanner->keys.data + at) + 1)
+        add_ref(scanner, &scanner->dirs, kv_ref_key(bytes_of(scanner->keys.data + at)));
+    const struct kv_ref *files = (const struct kv_ref *)(const void *)scanner->files.data;
+    for (size_t i = 0; i < scanner->files.len / sizeof *files; i++)
+        add_ref(scanner, &scanner->dirs, files[i]);
+    buf_close(&scanner->files);
+    hash_set_free(&scanner->seen_ids);
+    hash_set_free(&scanner->seen_keys);
+    hash_set_free(&scanner->seen_namespaces);
+    return (struct open_scan){.refs = scanner->dirs, .keys = scanner->keys, .truncated = scanner->truncated};
+}
+
+void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan)
+{
+    struct scanner scanner = {.device = device, .subdir = subdir};
+    char self[16];
+    if (subdir.len) /* the mount itself uses that directory */
+        add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
+    DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
+    if (processes) {
+        /* This process comes first: another one in its namespace may be in a chroot, and see only some mounts. */
+        snprintf(self, sizeof self, "%d", (int)getpid());
+        scan_process(&scanner, dirfd(processes), self);
+        for (const struct dirent *entry; !atomic_load(cancelled) && (entry = readdir(processes));)
+            if (atoi(entry->d_name) > 0)
+                scan_process(&scanner, dirfd(processes), entry->d_name);
+        closedir(processes);
+    }
+    *ret_scan = finish(&scanner);
+}
+
+void open_scan_close(struct open_scan *scan)
+{
+    buf_close(&scan->refs);
+    buf_close(&scan->keys);
+    *scan = (struct open_scan){0};
+}

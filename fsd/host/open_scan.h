@@ -1,0 +1,33 @@
+/* Finds the inodes of one mount that programs use, by reading /proc (proc(5)):
+ *
+ *   by id    each process's working directory and root, its open directories, and its files that are open for writing
+ *   by key   directories that are the source of a bind mount or have something mounted on them, in any mount namespace
+ *
+ * The scan sees the processes that this daemon may inspect: for root all of its PID namespace, for another user that
+ * user's own. It uses cached attributes only (AT_STATX_DONT_SYNC), so it sends no request to this daemon, or to another
+ * FUSE or NFS server. Mounted directories are named by key because finding their ids would take a path walk.
+ *
+ * Rejected: counting FUSE opens. The mount lets the kernel open files without a request, and FUSE has none for chdir.
+ */
+#ifndef KV_FSD_HOST_OPEN_SCAN_H
+#define KV_FSD_HOST_OPEN_SCAN_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/rpc/request.h"
+
+#include <stdatomic.h>
+
+/* The result of a scan. Zeroed: empty. */
+struct open_scan {
+    struct buf refs; /* one struct kv_ref for each inode; at most OPEN_INODES_MAX, and directories come first */
+    struct buf keys; /* the memory that keys in `refs` point to */
+    bool truncated;  /* more inodes are in use than a report can hold */
+};
+
+/* Scans for the file system with this device number, "0:39". `subdir` is the key of the mounted directory; empty: the
+ * store's root. Ids are those that the kernel shows, and the mount's root is omitted. Returns early once *cancelled is
+ * set. Inodes for which there is no memory are omitted. Takes long on a big host: call it in a worker thread. */
+void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan);
+void open_scan_close(struct open_scan *scan);
+
+#endif

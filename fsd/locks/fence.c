@@ -1,0 +1,139 @@
+#include "fsd/locks/fence.h"
+
+#include "fsd/locks/closes.h"
+#include "kvcore/base/error.h"
+
+void fence_call_close(struct fence_call *fence)
+{
+    buf_close(&fence->bytes);
+    fence->id = 0;
+}
+
+/* The file whose contents the request uses, or on which it takes a lock. 0: none. */
+static uint64_t file_of(const struct fs_call *call, const struct kv_request *request)
+{
+    if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED))
+        return 0;
+    if (request->op == KV_OP_STAT && !call->question.by_file)
+        return 0;
+    if (request->op == KV_OP_SETATTR && !(request->options & KV_OPT_SIZE))
+        return 0;
+    return request->op == KV_OP_COPY ? request->target.id : request->node.id;
+}
+
+/* --- who is fenced --- */
+
+struct search {
+    struct holders *holders;
+    uint32_t thread;
+    const struct holder *last; /* the locks of one owner are listed together */
+    bool found;
+};
+
+static bool on_lost_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct search *search = user;
+    const struct holder *holder = holders_find(search->holders, id, claim->owner);
+    (void)waits;
+    if (!holder || holder != search->last) /* an owner without a holder is still being looked up */
+        search->found = !holder || !search->thread || holders_includes(search->holders, holder, search->thread);
+    search->last = holder;
+    return !search->found;
+}
+
+static bool has_caller_lost(const struct fs_call *call, uint64_t id)
+{
+    struct closes *closes = call->fs->closes;
+    struct search search = {.holders = &closes->holders, .thread = (uint32_t)fuse_req_ctx(call->req)->pid};
+    if (!locks_has(&closes->granted.lost, id))
+        return false;
+    closes_poll(closes, id);
+    locks_each(&closes->granted.lost, id, on_lost_lock, &search);
+    return search.found;
+}
+
+static bool is_fenced(const struct fs_call *call, const struct kv_request *request, uint64_t id)
+{
+    if (request->op == KV_OP_LOCK)
+        return granted_has_lost(&call->fs->closes->granted, id, request->owner);
+    return has_caller_lost(call, id) || (request->op == KV_OP_COPY && has_caller_lost(call, request->node.id));
+}
+
+/* --- requests --- */
+
+static int copy_request(struct fence_call *fence, const struct kv_request *request)
+{
+    fence->bytes.len = 0;
+    int rc = buf_append(&fence->bytes, request->value.data, request->value.len);
+    if (rc == 0)
+        rc = buf_append(&fence->bytes, request->groups.data, request->groups.len);
+    if (rc < 0)
+        return rc;
+    fence->request = *request;
+    if (request->value.len)
+        fence->request.value.data = fence->bytes.data;
+    if (request->groups.len)
+        fence->request.groups.data = fence->bytes.data + request->value.len;
+    return 0;
+}
+
+const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_request *request, uint64_t *options)
+{
+    static const struct kv_reply lost = {.error = KV_LOCKLOST}, no_memory = {.error = -ENOMEM};
+    struct fence_call *fence = &call->fence;
+    struct closes *closes = call->fs->closes;
+    bool is_retry = fence->id;
+    uint64_t id = closes ? file_of(call, request) : 0;
+    fence->id = 0;
+    if (!id)
+        return NULL;
+    if (is_fenced(call, request, id))
+        return &lost;
+    if (request->op == KV_OP_LOCK) {
+        granted_note_conversion(&closes->granted, request);
+        lock_calls_add(&closes->lock_calls, &call->lock, &call->second);
+    }
+    if (!locks_has(&closes->granted.locks, id))
+        return NULL;
+    if (!is_retry) {
+        fence->rejections = 0;
+        if (copy_request(fence, request) < 0)
+            return &no_memory;
+    }
+    fence->id = id;
+    *options |= KV_OPT_LOCKED;
+    return NULL;
+}
+
+const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct fence_call *fence = &call->fence;
+    bool may_be_source = fence->request.op == KV_OP_COPY && reply->error == -ESTALE;
+    if (!fence->id || !fence_is_rejection(reply->error) || may_be_source || call->given_up) {
+        fence->id = 0;
+        return NULL;
+    }
+    fence_note_rejection(call->fs, fence->id, &fence->rejections);
+    return &fence->request;
+}
+
+/* --- losses --- */
+
+/* ESTALE: the file is gone, or hidden from the mount's user. */
+bool fence_is_rejection(int error) { return error == KV_LOCKLOST || error == -ESTALE; }
+
+void fence_note_rejection(struct fs *fs, uint64_t id, unsigned *rejections)
+{
+    if (++*rejections < 2 || !locks_has(&fs->closes->granted.locks, id))
+        return;
+    granted_note_loss(&fs->closes->granted, id);
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
+    notifier_inode(fs->notifier, id, true);                              /* unmaps the pages, and discards dirty ones */
+}
+
+bool fence_forbids_caching(const struct fs *fs, uint64_t id)
+{
+    const struct closes *closes = fs->closes;
+    return closes && (locks_has(&closes->granted.lost, id) ||
+                      (closes->check.is_running && locks_has(&closes->granted.locks, id)));
+}

@@ -1,0 +1,43 @@
+/* Checks after a reconnect that the store still has the mount's locks, by one `stat` with the option `locked` for each
+ * locked file. So a loss is logged without waiting for the holder's next call, and the lock is never reclaimed. */
+#ifndef KV_FSD_LOCKS_LOCK_CHECK_H
+#define KV_FSD_LOCKS_LOCK_CHECK_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/rpc/backend.h"
+
+#include <uv.h>
+
+enum { LOCK_CHECK_PROBES = 64, LOCK_CHECK_RETRY_MS = 250 };
+
+struct fs;
+
+struct lock_probe {
+    struct kv_call call; /* first */
+    struct lock_check *check;
+    uint64_t id;    /* 0: the probe is free */
+    uint64_t round; /* in which it was sent */
+    unsigned rejections;
+};
+
+struct lock_check {
+    struct fs *fs;
+    struct lock_probe probes[LOCK_CHECK_PROBES];
+    struct buf ids;   /* the files that are left in this round, one uint64_t each */
+    uint64_t round;   /* counts the starts */
+    uv_timer_t timer; /* starts a round */
+    bool is_running;
+    bool has_failed; /* a file of this round could not be checked */
+    void (*on_done)(void *user);
+    void *user;
+};
+
+/* Borrows the loop and `fs`. */
+void lock_check_init(struct lock_check *check, uv_loop_t *loop, struct fs *fs);
+/* Probes in flight must stay in memory until the backend is closed. The loop must run once more. */
+void lock_check_close(struct lock_check *check);
+
+/* Starts the check, or starts it over. on_done is called when every file has been checked since the last start. */
+void lock_check_start(struct lock_check *check, void (*on_done)(void *user), void *user);
+
+#endif

@@ -1,0 +1,296 @@
+/* Operations on a file's bytes. */
+#include "fsd/ops/ops.h"
+
+#include "fsd/ops/asker.h"
+#include "fsd/request/direct.h"
+#include "kvcore/base/error.h"
+
+#include <fcntl.h>
+#include <linux/capability.h>
+#include <linux/falloc.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+enum { READ_PIECES_MAX = 512 };
+
+/* The greatest length of a file. */
+static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
+
+/* Answers open, opendir and flush with an error: here ENOSYS means that all is well, and that the kernel need never ask
+ * again. */
+void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+{
+    (void)ino;
+    (void)file;
+    fuse_reply_err(req, ENOSYS);
+}
+
+/* Replies with all pieces in one buffer: there are more of them than writev(2) takes. */
+static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct buf *all = &call->fs->scratch;
+    all->len = 0;
+    int rc = 0;
+    for (size_t i = 0; i < reply->count && rc == 0; i++)
+        rc = buf_append(all, reply->pieces[i].data, reply->pieces[i].len);
+    if (rc < 0)
+        fuse_reply_err(call->req, -rc);
+    else
+        fuse_reply_buf(call->req, all->data, all->len);
+}
+
+/* read: buf, iov, or err. The bytes go from the store's memory to the kernel's. */
+static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct kernel_attr *kernel = call->fs->backend->shared ? inodes_attr(&call->fs->inodes, call->id) : NULL;
+    if (kernel)
+        kernel_attr_read(kernel, false);
+    if (reply->error) {
+        fuse_reply_err(call->req, fs_errno(call, reply->error));
+    } else if (reply->count <= 1) {
+        struct bytes all = kv_reply_bytes(reply);
+        fuse_reply_buf(call->req, all.data, all.len);
+    } else if (reply->count <= READ_PIECES_MAX) {
+        struct iovec pieces[READ_PIECES_MAX];
+        for (size_t i = 0; i < reply->count; i++)
+            pieces[i] = (struct iovec){(void *)(uintptr_t)reply->pieces[i].data, reply->pieces[i].len};
+        fuse_reply_iov(call->req, pieces, (int)reply->count);
+    } else {
+        reply_gathered(call, reply);
+    }
+    return NULL;
+}
+
+void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file)
+{
+    if (own_read(req, ino, size, offset))
+        return;
+    direct_note_others(fs_of(req), id_of_ino(ino), file);
+    struct kv_request request = {
+        .op = KV_OP_READ, .node = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
+    fs_run(req, finish_read, id_of_ino(ino), &request);
+}
+
+/* The kernel has put the bytes into its cache before it sent them, and may keep them there although the write fails.
+ * The answer cannot wait for the notice, which may need a page that this write has locked. So the next read asks for
+ * the attributes first, and waits there until the pages are gone (refresh.h). */
+static void drop_unwritten(const struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    struct kernel_attr *kernel = fs->backend->shared ? inodes_attr(&fs->inodes, call->id) : NULL;
+    if (kernel)
+        kernel_attr_unwritten(kernel);
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
+    if (fs->notifier && inodes_paged(&fs->inodes, call->id))
+        notifier_range(fs->notifier, call->id, call->offset, call->size);
+}
+
+/* write: write, or err */
+static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error) {
+        drop_unwritten(call);
+        fuse_reply_err(call->req, fs_errno(call, reply->error));
+    } else {
+        fuse_reply_write(call->req, call->size);
+    }
+    return NULL;
+}
+
+static const struct kv_request *finish_told_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    direct_told(call->fs);
+    return finish_write(call, reply);
+}
+
+static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || !direct_written(call->fs, call->id, call->offset, call->size))
+        return finish_write(call, reply);
+    call->finish = finish_told_write;
+    fs_await_kernel(call, false);
+    return NULL;
+}
+
+/* The kernel has put the bytes into its cache where it believed the file's end to be. If the end was elsewhere, the
+ * kernel must drop them. On a server it finds that out by itself (FUSE_CAP_AUTO_INVAL_DATA). */
+static const struct kv_request *finish_append(struct fs_call *call, const struct kv_reply *reply)
+{
+    const struct fs *fs = call->fs;
+    if (!reply->error && reply->uint != call->offset + call->size && fs->notifier && !fs->backend->shared)
+        notifier_inode(fs->notifier, call->id, true);
+    return finish_write(call, reply);
+}
+
+/* Makes the request take the file's set-id bits off, unless the asker has CAP_FSETID. Slow: see asker_look. */
+static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
+{
+    struct fs *fs = fs_of(req);
+    struct asker asker;
+    if (fs->setid_left == id) {
+        fs->setid_left = 0;
+        /* The kernel may have asked for the mode since. Attributes only, so this cannot block. */
+        fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
+    }
+    asker_look(req, &asker);
+    if (asker_can(&asker, CAP_FSETID))
+        return;
+    request->options |= KV_OPT_DROP_SETID;
+    if (!fs->view.has_gid) {
+        request->options |= KV_OPT_GROUPS;
+        request->groups = asker.groups;
+    }
+}
+
+/* A write with O_APPEND goes to where the file's end is now. The kernel cannot know that place, since others append
+ * too. A write from a mapping is no append: its offset counts. */
+void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file)
+{
+    bool append = file->flags & O_APPEND && !file->writepage;
+    if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
+        size = (size_t)(MAX_OFFSET - offset); /* write(2): writes as much as there is room for */
+    struct fs_call *call = fs_call(req, append ? finish_append : direct_is(file) ? finish_direct_write : finish_write);
+    if (!call)
+        return;
+    direct_note_others(call->fs, id_of_ino(ino), file);
+    call->id = id_of_ino(ino);
+    call->offset = (uint64_t)offset;
+    call->size = size;
+    struct kv_request request = {
+        .op = append ? KV_OP_APPEND : KV_OP_WRITE, .node = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
+    if (!append)
+        request.offset = call->offset;
+    if (call->fs->setid_left == call->id)
+        drop_setid(req, &request, call->id);
+    else if (call->fs->drops_setid)
+        request.options |= KV_OPT_DROP_SETID;
+    if (file->flags & (O_SYNC | O_DSYNC)) { /* set also for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
+        request.options |= KV_OPT_DURABILITY;
+        request.durability = bytes_of("synced");
+    }
+    fs_submit(call, &request);
+}
+
+/* For fallocate and copy_file_range the kernel does not say whether set-id bits have to go. If it knows that the file
+ * has some, it sends a setattr for that first. If another mount has set them since, they go when a user other than root
+ * changes the file without CAP_FSETID. */
+static void drop_unseen_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
+{
+    if (fuse_req_ctx(req)->uid || fs_of(req)->setid_left == id)
+        drop_setid(req, request, id);
+}
+
+/* fallocate: err. The kernel updates the file size that it has cached by itself. */
+void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length, struct fuse_file_info *file)
+{
+    (void)file;
+    struct kv_request request = {.op = KV_OP_FALLOCATE,
+                                 .node = kv_ref_id(id_of_ino(ino)),
+                                 .offset = (uint64_t)offset,
+                                 .length = (uint64_t)length};
+    switch (mode) {
+    case 0:
+        break;
+    case FALLOC_FL_KEEP_SIZE:
+        request.options = KV_OPT_KEEP_SIZE;
+        break;
+    case FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE:
+        request.options = KV_OPT_HOLE;
+        break;
+    case FALLOC_FL_ZERO_RANGE:
+        request.options = KV_OPT_ZERO;
+        break;
+    case FALLOC_FL_ZERO_RANGE | FALLOC_FL_KEEP_SIZE:
+        request.options = KV_OPT_ZERO | KV_OPT_KEEP_SIZE;
+        break;
+    default:
+        fuse_reply_err(req, EOPNOTSUPP);
+        return;
+    }
+    drop_unseen_setid(req, &request, id_of_ino(ino));
+    fs_run(req, finish_none, id_of_ino(ino), &request);
+}
+
+/* lseek: lseek, or err. Only SEEK_DATA and SEEK_HOLE come here. */
+static const struct kv_request *finish_sought(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error)
+        fuse_reply_err(call->req, fs_errno(call, reply->error));
+    else
+        fuse_reply_lseek(call->req, (off_t)reply->uint);
+    return NULL;
+}
+
+/* The store may not have yet what a program has changed through a mapping, and the kernel does not write it back by
+ * itself for an lseek. So before a hole is skipped, the kernel must write back its pages there; otherwise cp(1) would
+ * leave them out. */
+static const struct kv_request *finish_seek_data(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct notifier *notifier = call->fs->notifier;
+    uint64_t offset = call->second.offset, skipped = reply->error ? 0 : reply->uint - offset;
+    bool skips = reply->error ? reply->error == -ENXIO : skipped > 0;
+    if (!skips || !notifier || !notifier_range(notifier, call->id, offset, skipped))
+        return finish_sought(call, reply);
+    call->finish = finish_sought;
+    fs_await_kernel(call, true);
+    return NULL;
+}
+
+void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct fuse_file_info *file)
+{
+    (void)file;
+    if (own_is(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
+        fuse_reply_err(req, EINVAL); /* cp(1) works without SEEK_DATA, too */
+        return;
+    }
+    struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_sought : finish_seek_data);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->second = (struct kv_request){.op = KV_OP_SEEK, .node = kv_ref_id(call->id), .offset = (uint64_t)offset};
+    if (whence == SEEK_HOLE)
+        call->second.options = KV_OPT_HOLE;
+    fs_submit(call, &call->second);
+}
+
+/* copy_file_range: write, or err */
+static const struct kv_request *finish_copy(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error)
+        fuse_reply_err(call->req, fs_errno(call, reply->error));
+    else
+        fuse_reply_write(call->req, (size_t)reply->uint);
+    return NULL;
+}
+
+void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fuse_file_info *file, fuse_ino_t target,
+                        off_t target_offset, struct fuse_file_info *target_file, size_t length, int flags)
+{
+    (void)file;
+    (void)target_file;
+    if (flags) {
+        fuse_reply_err(req, EINVAL);
+        return;
+    }
+    struct kv_request request = {.op = KV_OP_COPY,
+                                 .node = kv_ref_id(id_of_ino(ino)),
+                                 .offset = (uint64_t)offset,
+                                 .target = kv_ref_id(id_of_ino(target)),
+                                 .target_offset = (uint64_t)target_offset,
+                                 .length = length};
+    drop_unseen_setid(req, &request, id_of_ino(target));
+    fs_run(req, finish_copy, id_of_ino(target), &request);
+}
+
+/* fsync, fsyncdir: err. The store syncs everything that it has changed, so fdatasync cannot do less. */
+void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_info *file)
+{
+    (void)datasync;
+    (void)file;
+    if (own_is(ino)) {
+        fuse_reply_err(req, 0);
+        return;
+    }
+    struct kv_request request = {.op = KV_OP_SYNC, .node = kv_ref_id(id_of_ino(ino))};
+    fs_run(req, finish_none, id_of_ino(ino), &request);
+}

@@ -1,0 +1,208 @@
+/* Extended attributes (xattr(7)). A request with size 0 asks how long the answer would be; if the size is too small,
+ * the answer is ERANGE. */
+#include "fsd/ops/ops.h"
+
+#include "fsd/ops/asker.h"
+#include "kvcore/base/error.h"
+
+#include <linux/capability.h>
+#include <sys/xattr.h>
+
+static bool starts_with(const char *name, const char *start) { return strncmp(name, start, strlen(start)) == 0; }
+
+/* Returns `name` as a constant if it is that of an ACL, else NULL. */
+static const char *acl_name(const char *name)
+{
+    return strcmp(name, ACL_ACCESS) == 0 ? ACL_ACCESS : strcmp(name, ACL_DEFAULT) == 0 ? ACL_DEFAULT : NULL;
+}
+
+/* Refuses names in namespaces that the store does not have. */
+static bool refuse_name(fuse_req_t req, const char *name)
+{
+    static const char *const namespaces[] = {"user.", "trusted.", "security."};
+    if (acl_name(name))
+        return false;
+    int error = EOPNOTSUPP;
+    for (size_t i = 0; i < sizeof namespaces / sizeof namespaces[0]; i++)
+        if (starts_with(name, namespaces[i]))
+            error = name[strlen(namespaces[i])] ? 0 : EINVAL;
+    if (error)
+        fuse_reply_err(req, error);
+    return error;
+}
+
+static void reply_bytes(struct fs_call *call, const char *data, size_t len)
+{
+    if (!call->size)
+        fuse_reply_xattr(call->req, len);
+    else if (len > call->size)
+        fuse_reply_err(call->req, ERANGE);
+    else
+        fuse_reply_buf(call->req, data, len);
+}
+
+/* getxattr: xattr, buf, or err */
+static const struct kv_request *finish_getxattr(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct bytes value = reply->error ? (struct bytes){0} : kv_reply_bytes(reply);
+    if (reply->error)
+        fuse_reply_err(call->req, fs_errno(call, reply->error));
+    else
+        reply_bytes(call, value.data, value.len);
+    return NULL;
+}
+
+/* user.kv.* is what the store knows of each node. These names are not listed, and count as no xattrs. */
+static bool is_virtual(const char *name) { return starts_with(name, "user.kv."); }
+
+void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
+{
+    if (refuse_name(req, name) || own_getxattr(req, ino))
+        return;
+    if (!is_virtual(name) && fs_knows(fs_of(req)) && known_plain(&fs_of(req)->known, id_of_ino(ino))) {
+        fuse_reply_err(req, ENODATA);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_getxattr);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->size = size;
+    struct kv_request request = {.op = KV_OP_GETXATTR, .node = kv_ref_id(id_of_ino(ino)), .name = bytes_of(name)};
+    fs_submit(call, &request);
+}
+
+/* setxattr, removexattr: err. A change to user.kv.* may change attributes that the kernel has cached. */
+static const struct kv_request *finish_setxattr(struct fs_call *call, const struct kv_reply *reply)
+{
+    fuse_ino_t ino = ino_of_id(call->id);
+    bool ours = call->flags;
+    struct fuse_session *session = call->fs->session;
+    finish_none(call, reply);
+    if (ours && !reply->error)
+        fuse_lowlevel_notify_inval_inode(session, ino, -1, 0); /* attributes only, so this cannot block */
+    return NULL;
+}
+
+static void run_setxattr(fuse_req_t req, const struct kv_request *request)
+{
+    struct fs_call *call = fs_call(req, finish_setxattr);
+    if (!call)
+        return;
+    call->id = request->node.id;
+    call->flags = request->name.len > 8 && memcmp(request->name.data, "user.kv.", 8) == 0;
+    fs_submit(call, request);
+}
+
+/* Sets or removes an ACL, which only the owner may do: the access ACL sets the mode, as chmod(2) does. */
+static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *request)
+{
+    struct buf value = {0};
+    int rc = buf_append(&value, request->value.data, request->value.len);
+    struct fs_call *call = rc == 0 ? fs_call(req, finish) : NULL;
+    if (rc < 0)
+        fuse_reply_err(req, ENOMEM);
+    if (!call) {
+        buf_close(&value);
+        return;
+    }
+    call->id = request->node.id;
+    call->kept = value;
+    call->second = *request;
+    call->second.value = buf_bytes(&value);
+    fs_submit(call, asker_entitle(call));
+}
+
+void op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags)
+{
+    if (refuse_name(req, name))
+        return;
+    const char *acl = acl_name(name);
+    struct kv_request request = {
+        .op = KV_OP_SETXATTR,
+        .options = (flags & XATTR_CREATE ? KV_OPT_NX : 0) | (flags & XATTR_REPLACE ? KV_OPT_XX : 0),
+        .node = kv_ref_id(id_of_ino(ino)),
+        .name = bytes_of(acl ? acl : name),
+        .value = bytes_make(value, size),
+    };
+    if (acl)
+        run_acl(req, finish_none, &request);
+    else
+        run_setxattr(req, &request);
+}
+
+/* Setting an ACL to nothing removes it, and it is no error then if there was none. */
+static const struct kv_request *finish_remove_acl(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error != -ENODATA)
+        return finish_none(call, reply);
+    fuse_reply_err(call->req, 0);
+    return NULL;
+}
+
+void op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
+{
+    if (refuse_name(req, name))
+        return;
+    if (refresh_asker(&fs_of(req)->refresh, req)) { /* the thread only wants the inode's lock */
+        fuse_reply_err(req, ENODATA);
+        return;
+    }
+    const char *acl = acl_name(name);
+    struct kv_request request = {
+        .op = KV_OP_REMOVEXATTR, .node = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};
+    if (acl)
+        run_acl(req, finish_remove_acl, &request);
+    else
+        run_setxattr(req, &request);
+}
+
+static bool bytes_start_with(struct bytes name, const char *start)
+{
+    return name.len >= strlen(start) && memcmp(name.data, start, strlen(start)) == 0;
+}
+
+/* Is the name hidden from this user? Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
+static bool is_hidden(fuse_req_t req, struct bytes name)
+{
+    return bytes_start_with(name, "trusted.") && !asker_is_capable(req, CAP_SYS_ADMIN);
+}
+
+/* listxattr: xattr, buf, or err. The names one after the other, each with its terminator. */
+static const struct kv_request *finish_listxattr(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct buf *names = &call->fs->scratch;
+    int rc = reply->error;
+    names->len = 0;
+    for (size_t i = 0; i < reply->count && rc == 0; i++) {
+        if (is_hidden(call->req, reply->entries[i].name))
+            continue;
+        rc = buf_append(names, reply->entries[i].name.data, reply->entries[i].name.len);
+        rc = rc ? rc : buf_append(names, "", 1);
+    }
+    if (rc < 0)
+        fuse_reply_err(call->req, fs_errno(call, rc));
+    else
+        reply_bytes(call, names->data, names->len);
+    return NULL;
+}
+
+void op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
+{
+    if (own_listxattr(req, ino, size))
+        return;
+    if (fs_knows(fs_of(req)) && known_plain(&fs_of(req)->known, id_of_ino(ino))) {
+        if (size)
+            fuse_reply_buf(req, NULL, 0);
+        else
+            fuse_reply_xattr(req, 0);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_listxattr);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->size = size;
+    struct kv_request request = {.op = KV_OP_LISTXATTR, .node = kv_ref_id(id_of_ino(ino))};
+    fs_submit(call, &request);
+}

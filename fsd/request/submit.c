@@ -1,0 +1,325 @@
+/* Calls: how they begin, wait and end. fs.h has the whole picture. */
+#include "fsd/request/fs.h"
+
+#include "fsd/host/signals.h"
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/os/clock.h"
+
+#include <stdlib.h>
+
+static void forget_deadline(struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    if (!call->deadline_ms)
+        return;
+    *(call->previous ? &call->previous->next : &fs->first) = call->next;
+    *(call->next ? &call->next->previous : &fs->last) = call->previous;
+    call->deadline_ms = 0;
+}
+
+static void call_free(struct fs_call *call)
+{
+    struct fs *fs = call->fs;
+    forget_deadline(call);
+    buf_close(&call->kept);
+    fence_call_close(&call->fence);
+    call->next = fs->free_calls;
+    fs->free_calls = call;
+    if (call->tells)
+        gone_told(&fs->gone, call->era);
+    call->tells = false;
+}
+
+/* Must the store sync this change before it answers? For writes to a file the kernel says so itself (op_write). */
+static bool is_synced(const struct fs *fs, const struct kv_request *request)
+{
+    return fs->syncs_changes && kv_op_info(request->op)->flags & KV_OP_W && request->op != KV_OP_WRITE &&
+           request->op != KV_OP_APPEND;
+}
+
+/* Sends a request to the store. With leases, a server's answer is to tell more, so that less has to be asked later; a
+ * listing asks for that itself. */
+static const struct kv_reply *ask(struct fs_call *call, const struct kv_request *request)
+{
+    struct fs *fs = call->fs;
+    const struct kv_op_info *info = kv_op_info(request->op);
+    call->recall_count = fs->recall_count;
+    fs->own.requests++;
+    if (is_synced(fs, request)) {
+        fs->asked = *request;
+        fs->asked.options |= KV_OPT_DURABILITY;
+        fs->asked.durability = bytes_of("synced");
+        request = &fs->asked;
+    }
+    if (!fs->backend->shared)
+        return backend_submit(fs->backend, request, &call->call);
+    if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
+        releases_send(&fs->releases); /* this change may need the memory of released nodes */
+    fs->asked = *request;
+    if (fs->leased && request->op != KV_OP_READDIR)
+        fs->asked.options |= info->options & KV_OPT_LEASE;
+    const struct kv_reply *reply = fence_prepare(call, request, &fs->asked.options);
+    if (reply)
+        return reply;
+    call->ask = known_ask(&fs->known, &fs->asked);
+    reply = backend_submit(fs->backend, &fs->asked, &call->call);
+    if (reply)
+        known_answer(&fs->known, &call->ask, reply);
+    return reply;
+}
+
+/* Goes from reply to reply until the operation is done or has to wait. True: it waits. */
+static bool advance(struct fs_call *call, const struct kv_reply *reply)
+{
+    while (reply) {
+        const struct kv_request *next = fence_retry(call, reply);
+        if (!next)
+            next = call->finish(call, reply);
+        if (call->awaits_kernel)
+            return true;
+        if (!next) {
+            call_free(call);
+            return false;
+        }
+        reply = ask(call, next);
+    }
+    return true;
+}
+
+static void list_on(struct fs *fs);
+
+static void on_page(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct fs_lister *lister = (struct fs_lister *)call;
+    lister->asking = false;
+    known_answer(&lister->fs->known, &lister->ask, reply);
+    if (!reply->error)
+        list_on(lister->fs);
+}
+
+/* Asks for one more page of a directory before the kernel asks for names in it (known_wants_page). */
+static void list_on(struct fs *fs)
+{
+    struct fs_lister *lister = &fs->lister;
+    struct kv_request request;
+    if (lister->asking || !known_wants_page(&fs->known, &request))
+        return;
+    lister->ask = known_ask(&fs->known, &request);
+    const struct kv_reply *reply = backend_submit(fs->backend, &request, &lister->call);
+    lister->asking = !reply;
+    if (reply)
+        known_answer(&fs->known, &lister->ask, reply);
+}
+
+static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
+{
+    struct fs_call *call = (struct fs_call *)kv_call;
+    struct fs *fs = call->fs;
+    bool missed = reply->error == -ENOENT;
+    if (fs->backend->shared)
+        known_answer(&fs->known, &call->ask, reply);
+    advance(call, reply);
+    busy_poll_served(&fs->busy);
+    if (missed)
+        list_on(fs);
+}
+
+void fs_await_kernel(struct fs_call *call, bool asks)
+{
+    call->awaits_kernel = true;
+    call->asks_when_told = asks;
+    call->next_awaiting = call->fs->awaiting;
+    call->fs->awaiting = call;
+}
+
+void fs_told(struct fs *fs)
+{
+    static const struct kv_reply nothing = {0};
+    struct fs_call *call = fs->awaiting;
+    fs->awaiting = NULL;
+    while (call) {
+        struct fs_call *next = call->next_awaiting;
+        call->awaits_kernel = false;
+        advance(call, call->asks_when_told ? ask(call, &call->second) : &nothing);
+        call = next;
+    }
+}
+
+static void stop_awaiting(struct fs_call *call, int code)
+{
+    struct fs_call **at = &call->fs->awaiting;
+    while (*at != call)
+        at = &(*at)->next_awaiting;
+    *at = call->next_awaiting;
+    call->awaits_kernel = false;
+    advance(call, &(struct kv_reply){.error = code});
+}
+
+static void give_up(struct fs_call *call, int code)
+{
+    call->given_up = true;
+    if (call->awaits_kernel)
+        stop_awaiting(call, code);
+    else
+        backend_cancel(call->fs->backend, &call->call, code);
+}
+
+/* Is the interrupted call to end? A call that waits for a lock ends at every signal (fcntl(2), flock(2)). A call that
+ * waits for a server also ends at signals by which somebody wishes the program to end. */
+static bool is_to_end(const struct fs_call *call)
+{
+    return call->waits || signals_end(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
+}
+
+static void on_interrupt(fuse_req_t req, void *user)
+{
+    (void)req;
+    struct fs_call *call = user;
+    if (!backend_connected(call->fs->backend) && is_to_end(call)) {
+        give_up(call, -EINTR);
+        return;
+    }
+    if (call->waits)
+        backend_withdraw(call->fs->backend, &call->call);
+    fs_set_deadline(call, -EINTR);
+}
+
+static void on_deadline(uv_timer_t *timer)
+{
+    struct fs *fs = timer->data;
+    int64_t now_ms = (int64_t)uv_now(timer->loop);
+    while (fs->first && fs->first->deadline_ms <= now_ms) {
+        struct fs_call *call = fs->first;
+        forget_deadline(call);
+        if (call->end_code == -EINTR && !is_to_end(call))
+            fs_set_deadline(call, -EINTR); /* checked again later: the kernel does not report further signals */
+        else
+            give_up(call, call->end_code);
+    }
+    if (fs->first)
+        uv_timer_start(timer, on_deadline, (uint64_t)(fs->first->deadline_ms - now_ms), 0);
+}
+
+struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
+{
+    struct fs *fs = fs_of(req);
+    struct fs_call *call = fs->free_calls;
+    if (call) {
+        fs->free_calls = call->next;
+    } else {
+        call = fs->call_count < FS_CALLS_MAX ? calloc(1, sizeof *call) : NULL;
+        if (!call) {
+            fuse_reply_err(req, EAGAIN);
+            return NULL;
+        }
+        fs->call_count++;
+        call->fs = fs;
+        call->call.on_reply = on_reply;
+    }
+    call->req = req;
+    call->finish = finish;
+    call->id = 0;
+    call->flags = 0;
+    call->waits = call->awaits_kernel = call->given_up = false;
+    call->question = (struct fs_question){.asks_birth = fs->asks_birth};
+    return call;
+}
+
+static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref *ref, struct fs_dentry *ret_dentry)
+{
+    ret_dentry->dir = ret_dentry->id = ret_dentry->name_len = 0;
+    if (ref->kind != KV_REF_NAME || !fs_records_dentries(fs))
+        return;
+    CHECK(ref->name.len <= NAME_BYTES_MAX);
+    ret_dentry->dir = ref->id;
+    ret_dentry->name_len = (uint8_t)ref->name.len;
+    memcpy(ret_dentry->name, ref->name.data, ref->name.len);
+    if (op == KV_OP_RENAME) /* not at the reply, which a lookup that finds the name missing may overtake */
+        ret_dentry->id = dentries_find(&fs->dentries, ref->id, ref->name);
+}
+
+bool fs_submit(struct fs_call *call, const struct kv_request *request)
+{
+    static const struct kv_reply refused = {.error = -EPERM};
+    copy_dentry(call->fs, request->op, &request->node, &call->dentry);
+    copy_dentry(call->fs, request->op, &request->target, &call->target);
+    if (own_concerns(request))
+        return advance(call, &refused);
+    if (!advance(call, ask(call, request)))
+        return false;
+    enum kv_reply_kind kind = kv_op_info(request->op)->reply;
+    call->tells = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
+    if (call->tells)
+        call->era = gone_tells(&call->fs->gone);
+    fuse_req_interrupt_func(call->req, on_interrupt, call);
+    return true;
+}
+
+void fs_set_deadline(struct fs_call *call, int code)
+{
+    struct fs *fs = call->fs;
+    if (call->deadline_ms)
+        return;
+    call->end_code = code;
+    call->deadline_ms = (int64_t)uv_now(fs->timer.loop) + FS_GRACE_MS;
+    call->next = NULL;
+    call->previous = fs->last;
+    *(fs->last ? &fs->last->next : &fs->first) = call;
+    fs->last = call;
+    if (!uv_is_active((uv_handle_t *)&fs->timer))
+        uv_timer_start(&fs->timer, on_deadline, FS_GRACE_MS, 0);
+}
+
+void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_request *request)
+{
+    struct fs_call *call = fs_call(req, finish);
+    if (!call)
+        return;
+    call->id = id;
+    fs_submit(call, request);
+}
+
+int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struct attr_view *view)
+{
+    uint64_t seed;
+    int rc = uv_random(NULL, NULL, &seed, sizeof seed, 0, NULL);
+    if (rc < 0)
+        return rc;
+    *fs = (struct fs){.backend = backend, .view = *view};
+    known_init(&fs->known, seed);
+    dentries_init(&fs->dentries, seed);
+    fs->lister = (struct fs_lister){.call.on_reply = on_page, .fs = fs};
+    fs->root = attr_unknown_root(clock_real_ns(clock_system()));
+    gone_init(&fs->gone, &fs->inodes);
+    fs->timer.data = fs;
+    busy_poll_init(&fs->busy, loop);
+    refresh_init(&fs->refresh, loop, fs);
+    rc = releases_init(&fs->releases, loop, backend);
+    return rc < 0 ? rc : uv_timer_init(loop, &fs->timer);
+}
+
+void fs_close(struct fs *fs)
+{
+    while (fs->free_calls) {
+        struct fs_call *call = fs->free_calls;
+        fs->free_calls = call->next;
+        fs->call_count--;
+        free(call);
+    }
+    CHECK(!fs->call_count);
+    releases_close(&fs->releases);
+    gone_close(&fs->gone);
+    own_close(&fs->own);
+    known_close(&fs->known);
+    refresh_end(&fs->refresh);
+    refresh_close(&fs->refresh);
+    inodes_close(&fs->inodes);
+    dentries_close(&fs->dentries);
+    buf_close(&fs->scratch);
+    buf_close(&fs->groups);
+    uv_close((uv_handle_t *)&fs->timer, NULL);
+    busy_poll_close(&fs->busy);
+}
+
+void fs_turn_end(struct fs *fs) { releases_send_soon(&fs->releases); }

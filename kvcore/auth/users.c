@@ -1,0 +1,314 @@
+/* The table keeps a copy of the text, in which each word is ended by a NUL, and the decoded prefixes in a second block
+ * of the same size. The grants point into both.
+ *
+ * A message repeats a word only where its form shows that it is no password: a password with blanks in place of the
+ * hash, or one in front of the name, must not reach a log.
+ */
+#include "kvcore/auth/users.h"
+
+#include "kvcore/text/hex.h"
+#include "kvcore/text/text.h"
+
+#include <errno.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+struct entry {
+    struct user user;
+    size_t line;
+};
+
+struct users {
+    struct entry *entries; /* sorted by name */
+    size_t count, capacity;
+    char *text, *prefixes;
+};
+
+struct parser {
+    struct users *users;
+    char *rest;   /* of the line */
+    char *prefix; /* where the next decoded prefix goes */
+    size_t line;
+    char *why;
+    size_t why_bytes;
+};
+
+__attribute__((format(printf, 2, 3))) static int refuse(struct parser *parser, const char *format, ...)
+{
+    int len = snprintf(parser->why, parser->why_bytes, "line %zu: ", parser->line);
+    va_list arguments;
+    va_start(arguments, format);
+    if (len >= 0 && (size_t)len < parser->why_bytes)
+        vsnprintf(parser->why + len, parser->why_bytes - (size_t)len, format, arguments);
+    va_end(arguments);
+    return -EINVAL;
+}
+
+/* --- words --- */
+
+/* NULL: the line ends, or a comment begins. */
+static char *next_word(struct parser *parser)
+{
+    char *word = parser->rest;
+    for (size_t blank; (blank = text_blank_len(word));)
+        word += blank;
+    if (*word == '\0' || *word == '#')
+        return NULL;
+    char *end = word;
+    while (*end && !text_blank_len(end))
+        end++;
+    parser->rest = end + text_blank_len(end);
+    *end = '\0';
+    return word;
+}
+
+static bool is_alphanumeric(char letter)
+{
+    return (letter >= '0' && letter <= '9') || ((letter | 0x20) >= 'a' && (letter | 0x20) <= 'z');
+}
+
+bool user_name_is_valid(struct bytes name)
+{
+    if (name.len == 0 || name.len >= USER_NAME_BYTES)
+        return false;
+    for (size_t i = 0; i < name.len; i++) {
+        char letter = name.data[i];
+        if (!is_alphanumeric(letter) && letter != '_' && (i == 0 || (letter != '.' && letter != '-' && letter != '@')))
+            return false;
+    }
+    return true;
+}
+
+/* $id$, then parameters and salt, then `$` and the hash proper (crypt(5)). */
+static bool is_hash(const char *word)
+{
+    enum { PROPER_BYTES_MIN = 22 };
+    size_t len = strlen(word), id_end = 1;
+    if (word[0] != '$' || len >= USER_HASH_BYTES)
+        return false;
+    while (is_alphanumeric(word[id_end]))
+        id_end++;
+    for (size_t i = 0; i < len; i++)
+        if (word[i] <= ' ' || word[i] > '~')
+            return false;
+    const char *last = strrchr(word, '$');
+    return id_end > 1 && word[id_end] == '$' && last > word + id_end && strlen(last + 1) >= PROPER_BYTES_MIN;
+}
+
+/* --- prefixes --- */
+
+/* What is wrong with the decoded prefix; NULL: nothing. */
+static const char *prefix_flaw(struct bytes prefix, bool is_open)
+{
+    if (prefix.len > PREFIX_BYTES_MAX)
+        return "is longer than 512 bytes: give the right for a directory above it";
+    for (size_t start = 0, end; prefix.len && start <= prefix.len; start = end + 1) {
+        const char *slash = memchr(prefix.data + start, '/', prefix.len - start);
+        end = slash ? (size_t)(slash - prefix.data) : prefix.len;
+        struct bytes name = bytes_make(prefix.data + start, end - start);
+        if (name.len > NAME_BYTES_MAX)
+            return "has a component of more than 255 bytes, which no key has";
+        if (is_open && !slash)
+            break;
+        if (name.len == 0)
+            return "has an empty component: write one '/' between two names";
+        if (bytes_equal(name, bytes_of(".")) || bytes_equal(name, bytes_of("..")))
+            return "has a component '.' or '..': write the key from the root, or / for everything";
+    }
+    return NULL;
+}
+
+/* A '/' at either end means nothing. Returns what is wrong; NULL: nothing. */
+static const char *decode_prefix(struct parser *parser, struct grant *grant)
+{
+    const char *in = grant->text + (grant->text[0] == '/');
+    char *out = parser->prefix;
+    if (grant->text[0] == '\0')
+        return "is empty: write a key, or / for everything";
+    for (; *in; in++) {
+        if (*in == '*' && in[1])
+            return "has a '*' that is not at its end: write %2A for that character in a name";
+        if (*in == '"' || *in == '\'' || *in == ',')
+            return "has a quote or a comma: give each prefix a right of its own; in a name write %20 for a space, %2C "
+                   "for a comma, %22 and %27 for quotes";
+        if (*in == '*') {
+            grant->is_open = true;
+        } else if (*in == '%') {
+            int high = hex_digit(in[1]), low = high < 0 ? -1 : hex_digit(in[2]);
+            if (low < 0 || high + low == 0)
+                return "has a '%' without the two hexadecimal digits of a byte other than 0: write %25 for '%' itself";
+            *out++ = (char)(high * 16 + low);
+            in += 2;
+        } else if (*in != '/' || in[1] || out == parser->prefix) {
+            *out++ = *in;
+        }
+    }
+    grant->prefix = bytes_make(parser->prefix, (size_t)(out - parser->prefix));
+    parser->prefix = out;
+    return prefix_flaw(grant->prefix, grant->is_open);
+}
+
+/* --- lines --- */
+
+static int parse_grant(struct parser *parser, const char *word, struct user *user)
+{
+    struct rights *rights = &user->rights;
+    struct grant grant = {0};
+    for (enum right right = RIGHT_READ; right <= RIGHT_ADMIN; right++) {
+        size_t len = strlen(right_name(right));
+        if (strncmp(word, right_name(right), len) == 0 && word[len] == '=')
+            grant = (struct grant){.right = right, .text = word + len + 1};
+    }
+    if (!grant.text)
+        return refuse(parser,
+                      "word %zu is no right: write read=PREFIX, write=PREFIX or admin=PREFIX, without blanks; a space "
+                      "in a prefix is %%20",
+                      rights->count + 3);
+    const char *flaw = decode_prefix(parser, &grant);
+    if (flaw)
+        return refuse(parser, "the prefix in '%.64s' %s", word, flaw);
+    if (rights->count == USER_GRANTS_MAX)
+        return refuse(parser, "%s has more than %d rights: put the keys below fewer prefixes", user->name,
+                      USER_GRANTS_MAX);
+    struct grant *grants = realloc(rights->grants, (rights->count + 1) * sizeof *grants);
+    if (!grants)
+        return -ENOMEM;
+    rights->grants = grants;
+    grants[rights->count++] = grant;
+    return 0;
+}
+
+static struct user *add_user(struct users *users, size_t line)
+{
+    if (users->count == users->capacity) {
+        size_t capacity = users->capacity ? 2 * users->capacity : 8;
+        struct entry *entries = realloc(users->entries, capacity * sizeof *entries);
+        if (!entries)
+            return NULL;
+        users->entries = entries;
+        users->capacity = capacity;
+    }
+    users->entries[users->count] = (struct entry){.line = line};
+    return &users->entries[users->count++].user;
+}
+
+static int parse_line(struct parser *parser)
+{
+    const char *name = next_word(parser);
+    if (!name)
+        return 0;
+    if (!user_name_is_valid(bytes_of(name)))
+        return refuse(parser,
+                      "the first word is no name: write NAME HASH RIGHT..., with blanks between them; a name has up to "
+                      "%d letters, digits and . _ - @",
+                      USER_NAME_BYTES - 1);
+    const char *hash = next_word(parser);
+    if (!hash || !is_hash(hash))
+        return refuse(parser, "the second word is no hash of a password: write what `kv passwd` prints, which begins "
+                              "with $y$ or the like, and never the password itself");
+    if (parser->users->count == USERS_MAX)
+        return refuse(parser, "there are more than %d users: remove some", USERS_MAX);
+    struct user *user = add_user(parser->users, parser->line);
+    if (!user)
+        return -ENOMEM;
+    strcpy(user->name, name);
+    strcpy(user->hash, hash);
+    int rc = 0;
+    for (const char *word; rc == 0 && (word = next_word(parser));)
+        rc = parse_grant(parser, word, user);
+    return rc;
+}
+
+static int parse_lines(struct parser *parser, char *line, const char *text_end)
+{
+    for (char *end; line < text_end; line = end + 1) {
+        parser->line++;
+        end = line + strcspn(line, "\r\n");
+        if (*end == '\0' && end < text_end)
+            return refuse(parser, "there is a byte 0: save the file as text in UTF-8");
+        if (end[0] == '\r' && end[1] == '\n')
+            *end++ = '\0';
+        *end = '\0';
+        parser->rest = line;
+        int rc = parse_line(parser);
+        if (rc < 0)
+            return rc;
+    }
+    return 0;
+}
+
+static int compare_entries(const void *a, const void *b)
+{
+    const struct entry *one = a, *other = b;
+    int order = strcmp(one->user.name, other->user.name);
+    return order ? order : (one->line > other->line) - (one->line < other->line);
+}
+
+static int sort(struct parser *parser)
+{
+    struct entry *entries = parser->users->entries;
+    if (entries)
+        qsort(entries, parser->users->count, sizeof *entries, compare_entries);
+    for (size_t i = 1; i < parser->users->count; i++)
+        if (strcmp(entries[i - 1].user.name, entries[i].user.name) == 0) {
+            parser->line = entries[i].line;
+            return refuse(parser, "%s is in line %zu already: write all rights of a user in one line",
+                          entries[i].user.name, entries[i - 1].line);
+        }
+    return 0;
+}
+
+/* --- the table --- */
+
+int users_parse(struct bytes text, struct users **ret_users, char *why, size_t why_bytes)
+{
+    struct users *users = calloc(1, sizeof *users);
+    struct parser parser = {.users = users, .why = why, .why_bytes = why_bytes};
+    int rc = users && (users->text = calloc(1, text.len + 1)) && (users->prefixes = malloc(text.len + 1)) ? 0 : -ENOMEM;
+    if (rc == 0 && text.len) {
+        memcpy(users->text, text.data, text.len);
+        parser.prefix = users->prefixes;
+        rc = parse_lines(&parser, users->text, users->text + text.len);
+    }
+    if (rc == 0)
+        rc = sort(&parser);
+    if (rc == -ENOMEM)
+        refuse(&parser, "there is no memory for the users");
+    if (rc < 0)
+        users_free(users);
+    else
+        *ret_users = users;
+    return rc;
+}
+
+void users_free(struct users *users)
+{
+    if (!users)
+        return;
+    for (size_t i = 0; i < users->count; i++)
+        free(users->entries[i].user.rights.grants);
+    free(users->entries);
+    free(users->text);
+    free(users->prefixes);
+    free(users);
+}
+
+static int compare_name(const void *name, const void *entry)
+{
+    return bytes_compare(*(const struct bytes *)name, bytes_of(((const struct entry *)entry)->user.name));
+}
+
+const struct user *users_find(const struct users *users, struct bytes name)
+{
+    const struct entry *entry =
+        users_count(users) ? bsearch(&name, users->entries, users->count, sizeof *entry, compare_name) : NULL;
+    return entry ? &entry->user : NULL;
+}
+
+size_t users_count(const struct users *users) { return users ? users->count : 0; }
+
+const struct user *users_at(const struct users *users, size_t index)
+{
+    return index < users_count(users) ? &users->entries[index].user : NULL;
+}

@@ -1,0 +1,242 @@
+#include "kvcore/auth/users_file.h"
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/log.h"
+#include "kvcore/os/file_stamp.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/inotify.h>
+#include <unistd.h>
+
+enum {
+    LOOK_MS = 1000,
+    READS_MAX = 8,
+    SETTLE_MS = 200,   /* for a file without a last line end */
+    WRITER_MS = 10000, /* for one that its writer has not closed, if it ends with a line end */
+};
+
+struct users_file {
+    char path[PATH_MAX];
+    struct users *users;
+    struct buf text;                             /* of `users` */
+    struct file_stamp stamp;                     /* when the file was last read */
+    uint64_t writer_until_ms;                    /* somebody is writing it; 0: nobody is known to */
+    bool is_unsettled;                           /* it is to be read again, even if the stamp is the same */
+    bool is_unread;                              /* the last read has failed */
+    char complaint[PATH_MAX + ERROR_TEXT_BYTES]; /* the last one in the log; "": the file is fine */
+    users_file_on_change *on_change;
+    void *owner;
+    int inotify; /* negative: there is none, and no `watch` */
+    uv_poll_t watch;
+    uv_timer_t timer;
+    unsigned open; /* handles */
+};
+
+/* --- reading --- */
+
+/* Does not wait for the writer of a pipe. */
+static int read_text(const char *path, struct buf *text, char *why, size_t why_bytes)
+{
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    int rc = fd < 0 ? -errno : lseek(fd, 0, SEEK_SET) < 0 ? -ESPIPE : buf_read_all(text, fd, USERS_FILE_BYTES_MAX);
+    if (fd >= 0)
+        close(fd);
+    if (rc < 0)
+        snprintf(why, why_bytes, "users file %s: %s", path,
+                 rc == -ESPIPE ? "a pipe cannot be read again; name a file" : strerror(-rc));
+    return rc;
+}
+
+static int parse(const char *path, const struct buf *text, struct users **ret_users, char *why, size_t why_bytes)
+{
+    char reason[ERROR_TEXT_BYTES] = "out of memory";
+    int rc = users_parse(buf_bytes(text), ret_users, reason, sizeof reason);
+    if (rc < 0)
+        snprintf(why, why_bytes, "users file %s: %s", path, reason);
+    return rc;
+}
+
+/* Takes the text, if it is a table. */
+static int adopt(struct users_file *file, struct buf *text, char *why, size_t why_bytes)
+{
+    struct users *before = file->users;
+    int rc = parse(file->path, text, &file->users, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    buf_close(&file->text);
+    file->text = *text;
+    *text = (struct buf){0};
+    size_t count = users_count(file->users);
+    log_info("%s has changed: there %s %zu user%s", file->path, count == 1 ? "is" : "are", count,
+             count == 1 ? "" : "s");
+    file->on_change(file->owner, file->users);
+    users_free(before);
+    return 0;
+}
+
+/* --- noticing --- */
+
+/* Returns whether inotify has news of the file. Two changes within one tick of the file system's clock may leave the
+ * same stamp. */
+static bool take_events(struct users_file *file)
+{
+    _Alignas(struct inotify_event) char events[4096];
+    const char *slash = strrchr(file->path, '/'), *name = slash ? slash + 1 : file->path;
+    bool has_news = false;
+    for (ssize_t len; file->inotify >= 0 && (len = read(file->inotify, events, sizeof events)) > 0;)
+        for (const char *at = events; at < events + len;) {
+            const struct inotify_event *event = (const void *)at;
+            at += sizeof *event + event->len;
+            has_news |= event->mask & IN_Q_OVERFLOW;
+            if (!event->len || strcmp(event->name, name) != 0)
+                continue;
+            has_news = true;
+            file->writer_until_ms = event->mask & IN_MODIFY ? uv_now(file->timer.loop) + WRITER_MS : 0;
+        }
+    return has_news;
+}
+
+static void on_timer(uv_timer_t *timer);
+
+/* `is_settled`: the file has had its time. */
+static void read_again(struct users_file *file, bool is_settled)
+{
+    struct buf text = {0};
+    char why[sizeof file->complaint] = "";
+    file->is_unsettled = true;
+    if (uv_now(file->timer.loop) < file->writer_until_ms)
+        return;
+    int rc = read_text(file->path, &text, why, sizeof why);
+    for (int i = 0; i < READS_MAX && take_events(file); i++) { /* it has changed under the read */
+        text.len = 0;
+        why[0] = '\0';
+        rc = read_text(file->path, &text, why, sizeof why);
+    }
+    bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
+    bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
+    file->is_unsettled = take_events(file) || uv_now(file->timer.loop) < file->writer_until_ms ||
+                         (looks_cut && (!is_settled || file->writer_until_ms));
+    file->is_unread = rc < 0;
+    if (file->is_unsettled) {
+        uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
+    } else {
+        rc = differs ? adopt(file, &text, why, sizeof why) : rc;
+        if (rc < 0 && strcmp(why, file->complaint) != 0)
+            log_error("%s; the users stay as they were", why);
+        memcpy(file->complaint, why, sizeof why);
+    }
+    buf_close(&text);
+}
+
+/* Returns whether the file was read. */
+static bool look(struct users_file *file)
+{
+    bool has_changed = take_events(file);
+    has_changed |= file_stamp_renew(&file->stamp, file->path);
+    if (has_changed)
+        read_again(file, false);
+    return has_changed;
+}
+
+void users_file_look(struct users_file *file) { look(file); }
+
+/* A file that could not be read is tried again, too: the reason may have been a lack of descriptors. */
+static void on_timer(uv_timer_t *timer)
+{
+    struct users_file *file = timer->data;
+    if (!look(file) && (file->is_unsettled || file->is_unread))
+        read_again(file, true);
+}
+
+static void on_events(uv_poll_t *watch, int status, int events)
+{
+    struct users_file *file = watch->data;
+    (void)status, (void)events;
+    if (!take_events(file))
+        return;
+    file_stamp_renew(&file->stamp, file->path);
+    read_again(file, false);
+}
+
+static void watch(struct users_file *file, uv_loop_t *loop)
+{
+    char folder[PATH_MAX];
+    uv_timer_init(loop, &file->timer);
+    uv_timer_start(&file->timer, on_timer, LOOK_MS, LOOK_MS);
+    file->timer.data = file->watch.data = file;
+    file->open = 1;
+    file->inotify = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
+    int rc = file->inotify < 0 ? -1
+                               : inotify_add_watch(file->inotify, dirname(strcpy(folder, file->path)),
+                                                   IN_MODIFY | IN_CLOSE_WRITE | IN_MOVED_TO);
+    rc = rc < 0 ? -errno : uv_poll_init(loop, &file->watch, file->inotify);
+    if (rc == 0) {
+        uv_poll_start(&file->watch, UV_READABLE, on_events);
+        file->open++;
+        return;
+    }
+    log_warning("changes of %s may take a second to count: inotify: %s", file->path, strerror(-rc));
+    if (file->inotify >= 0)
+        close(file->inotify);
+    file->inotify = -1;
+}
+
+/* --- life --- */
+
+static void free_memory(struct users_file *file)
+{
+    users_free(file->users);
+    buf_close(&file->text);
+    free(file);
+}
+
+int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
+                   struct users_file **ret_file, char *why, size_t why_bytes)
+{
+    struct users_file *file = calloc(1, sizeof *file);
+    if (!file) {
+        snprintf(why, why_bytes, "users file %s: out of memory", path);
+        return -ENOMEM;
+    }
+    snprintf(file->path, sizeof file->path, "%s", path);
+    file->on_change = on_change;
+    file->owner = owner;
+    file_stamp_renew(&file->stamp, path);
+    int rc = read_text(path, &file->text, why, why_bytes);
+    if (rc == 0)
+        rc = parse(path, &file->text, &file->users, why, why_bytes);
+    if (rc < 0) {
+        free_memory(file);
+        return rc;
+    }
+    watch(file, loop);
+    *ret_file = file;
+    return 0;
+}
+
+static void on_closed(uv_handle_t *handle)
+{
+    struct users_file *file = handle->data;
+    if (--file->open == 0)
+        free_memory(file);
+}
+
+void users_file_free(struct users_file *file)
+{
+    if (!file)
+        return;
+    uv_close((uv_handle_t *)&file->timer, on_closed);
+    if (file->inotify < 0)
+        return;
+    uv_close((uv_handle_t *)&file->watch, on_closed);
+    close(file->inotify);
+}
+
+const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }
+
+const char *users_file_complaint(const struct users_file *file) { return file ? file->complaint : ""; }

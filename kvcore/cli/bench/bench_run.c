@@ -1,0 +1,529 @@
+#include "kvcore/cli/bench/bench.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/client/client.h"
+#include "kvcore/net/dialer.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* At most CONNECTING_MAX connections are being made at a time: more would overflow the listener's backlog, and then
+ * wait a second each. The first one is made alone, to find out which address works. */
+enum { CONNECTING_MAX = 128, PROGRESS_MS = 250 };
+
+enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_GREETING, CLIENT_READY, CLIENT_GONE };
+
+struct bench_call {
+    struct kv_call call;
+    struct bench_client *client;
+};
+
+struct bench_client {
+    struct client *routed; /* not NULL: this has the requests, and not `conn` */
+    struct bench_call *calls;
+    struct conn conn;
+    struct dialer dialer;
+    struct bench *bench;
+    enum client_state state;
+    unsigned outstanding;
+    uint64_t sent_ns;
+    uint64_t now_ns; /* time of the current batch of answers; 0: not read yet */
+};
+
+struct bench {
+    struct bench_options options;
+    uv_loop_t loop;
+    struct conn_hub hub;
+    uv_timer_t timer;             /* shows progress, and notices silence */
+    union socket_address address; /* the one that the first connection has reached */
+    struct bench_client *clients;
+    unsigned started, ready;
+    bool has_shards;
+    /* A shard is measured on plain connections, which cost least. The tracker finds its primary and notices a failover,
+     * after which the run continues on routed clients. NULL: the store has no replicas. */
+    struct client *tracker;
+    struct kv_call probe; /* the tracker's request while the run makes no progress */
+    bool is_probing, primary_changed;
+    struct address_node target; /* of the plain connections */
+    bool needs_tracker;
+    struct buf encoded;      /* with shards: the batch that is being submitted ... */
+    struct decoder *decoder; /* ... and what takes it apart */
+    uint64_t chance;
+    int error; /* the error that ends the run */
+    char why[ERROR_TEXT_BYTES];
+    /* The fields below are about the current run. */
+    const char *name;
+    const struct bench_batch *batch;
+    struct bench_result *result;
+    uint64_t requests, issued;
+    uint64_t start_ns, end_ns;
+    uint64_t seen_answered, silent_since_ns;
+    bool shown;
+};
+
+__attribute__((format(printf, 3, 4))) static void give_up(struct bench *bench, int code, const char *format, ...)
+{
+    if (!bench->error) {
+        va_list args;
+        va_start(args, format);
+        vsnprintf(bench->why, sizeof bench->why, format, args);
+        va_end(args);
+        bench->error = code;
+    }
+    uv_stop(&bench->loop);
+}
+
+/* --- a run ------------------------------------------------------------------------------------------------------ */
+
+static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply);
+
+static int batch_submit(struct bench_client *client, unsigned count)
+{
+    struct bench *bench = client->bench;
+    const size_t *ends = bench->batch->ends;
+    struct message message;
+    for (unsigned i = 0; i < count; i++) {
+        size_t start = i ? ends[i - 1] : 0;
+        int rc = message_decode(bench->decoder, bytes_make(bench->encoded.data + start, ends[i] - start), &message);
+        if (rc < 0 || message.error)
+            return rc < 0 ? rc : message.error;
+        client->calls[i] = (struct bench_call){.call.on_reply = on_routed_answer, .client = client};
+        const struct kv_reply *refusal =
+            backend_submit(client_backend(client->routed), &message.request, &client->calls[i].call);
+        if (refusal)
+            return refusal->error;
+    }
+    return 0;
+}
+
+static void batch_send(struct bench_client *client, uint64_t now_ns)
+{
+    struct bench *bench = client->bench;
+    uint64_t left = bench->requests - bench->issued;
+    unsigned count = left < bench->batch->count ? (unsigned)left : bench->batch->count;
+    if (count == 0)
+        return;
+    bench->encoded.len = 0;
+    int rc = bench_batch_append(bench->batch, count, bench->options.keyspace, &bench->chance,
+                                client->routed ? &bench->encoded : &client->conn.out);
+    if (rc == 0 && client->routed)
+        rc = batch_submit(client, count);
+    if (rc < 0) {
+        give_up(bench, rc, "a batch cannot be sent: %s", error_text(rc));
+        return;
+    }
+    bench->issued += count;
+    client->outstanding = count;
+    client->sent_ns = now_ns;
+}
+
+static void error_count(struct bench_result *result, enum kv_op op, const struct kv_reply *reply)
+{
+    if (op == KV_OP_GET && reply->error == -ENOENT) {
+        result->misses++;
+        return;
+    }
+    if (result->errors++ == 0) {
+        result->first_error = reply->error;
+        memcpy(result->first_text, reply->text, sizeof result->first_text);
+    }
+}
+
+static void answer_count(struct bench_client *client, const struct kv_reply *reply, uint64_t now_ns)
+{
+    struct bench *bench = client->bench;
+    struct bench_result *result = bench->result;
+    histogram_add(&result->latency_ns, now_ns - client->sent_ns);
+    if (reply->error)
+        error_count(result, bench->batch->op, reply);
+    result->answered++;
+    if (--client->outstanding > 0)
+        return;
+    batch_send(client, now_ns);
+    if (result->answered == bench->requests) {
+        bench->end_ns = now_ns;
+        uv_stop(&bench->loop);
+    }
+}
+
+static void on_answer(struct bench_client *client, const struct message *message)
+{
+    struct bench *bench = client->bench;
+    struct kv_reply reply;
+    if (client->outstanding == 0 || message->type != MESSAGE_RESPONSE || message->id >= bench->batch->count ||
+        decode_result(bench->hub.decoder, bench->batch->op, 0, &reply) < 0) {
+        give_up(bench, -EPROTO, "%s: an answer makes no sense", bench->options.address.text);
+        return;
+    }
+    if (!client->now_ns)
+        client->now_ns = uv_hrtime();
+    answer_count(client, &reply, client->now_ns);
+}
+
+static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct bench_client *client = ((struct bench_call *)call)->client;
+    if (reply->error == KV_UNCERTAIN && !client->bench->error) { /* a failover: another request takes its place */
+        client->bench->issued--;
+        if (--client->outstanding == 0)
+            batch_send(client, uv_hrtime());
+        return;
+    }
+    if (reply->error == -ECONNREFUSED)
+        give_up(client->bench, reply->error, "%s", reply->text);
+    if (!client->bench->error)
+        answer_count(client, reply, uv_hrtime());
+}
+
+/* --- connections ------------------------------------------------------------------------------------------------ */
+
+static void connect_more(struct bench *bench);
+static void follow_failover(struct bench *bench);
+
+static void on_hello_answer(struct bench_client *client, const struct message *message)
+{
+    struct bench *bench = client->bench;
+    struct kv_reply reply;
+    if (message->type != MESSAGE_RESPONSE || decode_result(bench->hub.decoder, KV_OP_HELLO, 0, &reply) < 0) {
+        give_up(bench, -EPROTO, "%s: what answers there is no kvfs store", bench->options.address.text);
+        return;
+    }
+    if (reply.error == KV_MOVED && bench->ready == 0) { /* routed clients follow the redirect */
+        bench->has_shards = true;
+        uv_stop(&bench->loop);
+        return;
+    }
+    if (reply.error) {
+        give_up(bench, reply.error, "%s: %s", bench->options.address.text,
+                reply.text[0] ? reply.text : error_text(reply.error));
+        return;
+    }
+    client->state = CLIENT_READY;
+    for (size_t i = 0; i < reply.count; i++) {
+        bench->has_shards |= bench->ready == 0 && strcmp(reply.fields[i].name, "cluster") == 0;
+        bench->needs_tracker |= !bench->options.replica && strcmp(reply.fields[i].name, "members") == 0;
+    }
+    if (++bench->ready == bench->options.clients || bench->has_shards)
+        uv_stop(&bench->loop);
+    else
+        connect_more(bench);
+}
+
+static void on_message(struct conn *conn, const struct message *message)
+{
+    struct bench_client *client = conn->owner;
+    if (client->bench->error)
+        return;
+    if (client->state == CLIENT_READY)
+        on_answer(client, message);
+    else
+        on_hello_answer(client, message);
+}
+
+static void on_batch_end(struct conn *conn)
+{
+    struct bench_client *client = conn->owner;
+    client->now_ns = 0;
+}
+
+static void on_close(struct conn *conn, int error)
+{
+    struct bench_client *client = conn->owner;
+    struct bench *bench = client->bench;
+    if (bench->has_shards) { /* it has only told us so */
+        client->state = CLIENT_GONE;
+        return;
+    }
+    bool nonsense = error == -EPROTO || error == -E2BIG;
+    client->state = CLIENT_GONE;
+    if (bench->tracker && bench->result && !bench->error && !nonsense) {
+        follow_failover(bench);
+        return;
+    }
+    give_up(bench, nonsense ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
+            nonsense          ? "what answers there is no kvfs store"
+            : error == KV_TLS ? conn_why(conn, error)
+            : error           ? uv_strerror(error)
+                              : "the server closed a connection");
+}
+
+static const struct conn_handler handler = {
+    .on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
+
+static int greet(struct bench_client *client)
+{
+    struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_CLIENT, .name = bytes_of("kv bench")};
+    const struct address *address = &client->bench->options.address;
+    login_into_hello(&address->login, &hello);
+    if (client->bench->options.replica)
+        hello.options |= KV_OPT_REPLICA;
+    client->state = CLIENT_GREETING;
+    int rc = encode_request(&client->conn.out, 0, &hello);
+    conn_flush(&client->conn);
+    return rc;
+}
+
+static void on_dialed(struct conn *conn, int status, const char *errmsg)
+{
+    struct bench_client *client = conn->owner;
+    struct bench *bench = client->bench;
+    if (status == 0 && bench->ready == 0 && conn->handle.type == UV_TCP)
+        status = socket_address_of_peer(&conn->handle, &bench->address);
+    if (status == 0)
+        status = greet(client);
+    if (status < 0)
+        give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, errmsg ? errmsg : uv_strerror(status));
+}
+
+static int client_start(struct bench *bench, struct bench_client *client)
+{
+    const struct address *address = &bench->options.address;
+    const struct dial_target target = {.path = address->kind == ADDRESS_UNIX ? address->path : NULL,
+                                       .host = bench->target.host,
+                                       .port = bench->target.port,
+                                       .address = bench->ready ? &bench->address : NULL,
+                                       .tls = address->login.tls};
+    client->bench = bench;
+    client->conn.reads_always = true;
+    int rc = conn_init(&client->conn, &bench->hub, target.path, &handler, client);
+    if (rc < 0)
+        return rc;
+    client->state = CLIENT_CONNECTING;
+    return dialer_start(&client->dialer, &client->conn, &target, on_dialed);
+}
+
+static void connect_more(struct bench *bench)
+{
+    while (bench->started < bench->options.clients &&
+           bench->started - bench->ready < (bench->ready ? CONNECTING_MAX : 1)) {
+        int rc = client_start(bench, &bench->clients[bench->started++]);
+        if (rc < 0) {
+            give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, uv_strerror(rc));
+            return;
+        }
+    }
+}
+
+static struct client_options routed_options(const struct bench *bench)
+{
+    return (struct client_options){.name = "kv bench",
+                                   .timeout_ms = bench->options.timeout_ms,
+                                   .fail_fast = !bench->result,
+                                   .from_replica = bench->options.replica,
+                                   .parent = bench->tracker};
+}
+
+static void routed_start(struct bench *bench, const struct client_options *options, struct client **ret_client)
+{
+    int rc = client_new(&bench->loop, &bench->options.address, options, ret_client);
+    if (rc < 0)
+        give_up(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
+}
+
+/* `statfs` makes the client connect to all shards before the clock runs. */
+static void routed_await(struct bench *bench, struct client *routed)
+{
+    const struct kv_reply *reply = bench->error ? NULL : client_call(routed, &(struct kv_request){.op = KV_OP_STATFS});
+    if (reply && reply->error)
+        give_up(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
+}
+
+/* Replaces the plain connections by routed clients. */
+static void connect_routed(struct bench *bench)
+{
+    const struct client_options options = routed_options(bench);
+    bench->has_shards = true;
+    bench->decoder = decoder_new();
+    CHECK(bench->decoder);
+    for (unsigned i = 0; i < bench->started; i++)
+        conn_close(&bench->clients[i].conn, -ECANCELED);
+    for (unsigned i = 0; i < bench->options.clients && !bench->error; i++) {
+        struct bench_client *client = &bench->clients[i];
+        client->bench = bench;
+        client->calls = calloc(bench->options.pipeline, sizeof *client->calls);
+        CHECK(client->calls);
+        routed_start(bench, &options, &client->routed);
+        if (!bench->result)
+            routed_await(bench, client->routed);
+    }
+}
+
+/* --- failovers -------------------------------------------------------------------------------------------------- */
+
+/* The requests that the old primary has not replied to are replaced by new ones. */
+static void follow_failover(struct bench *bench)
+{
+    connect_routed(bench);
+    for (unsigned i = 0; i < bench->options.clients && !bench->error; i++) {
+        bench->issued -= bench->clients[i].outstanding;
+        bench->clients[i].outstanding = 0;
+        batch_send(&bench->clients[i], uv_hrtime());
+    }
+}
+
+static void on_tracker_break(void *user) { ((struct bench *)user)->primary_changed = true; }
+
+static void tracker_start(struct bench *bench)
+{
+    struct client_options options = routed_options(bench);
+    options.on_break = on_tracker_break;
+    options.user = bench;
+    routed_start(bench, &options, &bench->tracker);
+    routed_await(bench, bench->tracker);
+}
+
+static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    (void)reply;
+    ((struct bench *)((char *)call - offsetof(struct bench, probe)))->is_probing = false;
+}
+
+/* A client looks for a new primary only while it waits for a reply. */
+static void tracker_probe(struct bench *bench)
+{
+    if (bench->is_probing)
+        return;
+    bench->probe = (struct kv_call){.on_reply = on_probe_reply};
+    bench->is_probing =
+        !backend_submit(client_backend(bench->tracker), &(struct kv_request){.op = KV_OP_STATFS}, &bench->probe);
+}
+
+/* --- noticing silence --------------------------------------------------------------------------------------------- */
+
+static void progress_show(struct bench *bench, uint64_t now_ns)
+{
+    double seconds = (double)(now_ns - bench->start_ns) / 1e9;
+    fprintf(stderr, "\r%s: %.0f requests per second, %d%%\033[K", bench->name,
+            (double)bench->result->answered / seconds, (int)(bench->result->answered * 100 / bench->requests));
+    bench->shown = true;
+}
+
+/* Ends the run after too long a silence. At first every new connection counts as a sign of life, then every answer. */
+static void on_tick(uv_timer_t *timer)
+{
+    struct bench *bench = timer->data;
+    uint64_t now_ns = uv_hrtime(),
+             answered = bench->has_shards && bench->result ? bench->result->answered : bench->hub.bytes_in;
+    if (bench->options.progress && bench->result)
+        progress_show(bench, now_ns);
+    if (bench->tracker && bench->result && !bench->has_shards && bench->primary_changed)
+        follow_failover(bench);
+    else if (bench->tracker && !bench->has_shards && answered == bench->seen_answered)
+        tracker_probe(bench);
+    if (answered != bench->seen_answered) {
+        bench->seen_answered = answered;
+        bench->silent_since_ns = now_ns;
+    } else if (bench->options.timeout_ms && (now_ns - bench->silent_since_ns) / 1000000 >= bench->options.timeout_ms) {
+        give_up(bench, -ETIMEDOUT, "%s: no answer%s within %g s", bench->options.address.text,
+                dialer_is_resolving(&bench->clients[0].dialer) ? " from the name service" : "",
+                bench->options.timeout_ms / 1000.0);
+    }
+}
+
+/* Runs the loop until an error, or until the work is done. */
+static int watch(struct bench *bench)
+{
+    bench->silent_since_ns = uv_hrtime();
+    uv_timer_start(&bench->timer, on_tick, PROGRESS_MS, PROGRESS_MS);
+    uv_run(&bench->loop, UV_RUN_DEFAULT);
+    uv_timer_stop(&bench->timer);
+    if (bench->shown)
+        fprintf(stderr, "\r\033[K");
+    bench->shown = false;
+    return bench->error;
+}
+
+/* --- public ----------------------------------------------------------------------------------------------------- */
+
+int bench_open(const struct bench_options *options, struct bench **ret_bench, char *ret_why, size_t why_bytes)
+{
+    struct bench *bench = calloc(1, sizeof *bench);
+    CHECK(bench);
+    bench->options = *options;
+    bench->chance = options->seed ? options->seed : 1;
+    bench->clients = calloc(options->clients, sizeof *bench->clients);
+    CHECK(bench->clients);
+    CHECK(uv_loop_init(&bench->loop) == 0);
+    CHECK(conn_hub_init(&bench->hub, &bench->loop) == 0);
+    uv_timer_init(&bench->loop, &bench->timer);
+    bench->timer.data = bench;
+    bench->has_shards = options->address.by_hash;
+    bench->target.port = options->address.port;
+    memcpy(bench->target.host, options->address.host, sizeof bench->target.host);
+    if (!bench->has_shards && (options->address.other_count || options->address.by_sentinels)) {
+        tracker_start(bench);
+        if (!bench->error)
+            (void)client_node(bench->tracker, &bench->target);
+    }
+    if (!bench->has_shards && !bench->error)
+        connect_more(bench);
+    if (!bench->has_shards && !bench->error)
+        watch(bench);
+    if (bench->has_shards)
+        connect_routed(bench);
+    else if (bench->needs_tracker && !bench->tracker && !bench->error)
+        tracker_start(bench);
+    if (bench->error) {
+        int code = bench->error;
+        snprintf(ret_why, why_bytes, "%s", bench->why);
+        bench_close(bench);
+        return code;
+    }
+    *ret_bench = bench;
+    return 0;
+}
+
+int bench_run(struct bench *bench, const char *name, const struct bench_batch *batch, uint64_t requests,
+              struct bench_result *ret_result, char *ret_why, size_t why_bytes)
+{
+    *ret_result = (struct bench_result){0};
+    bench->name = name;
+    bench->batch = batch;
+    bench->result = ret_result;
+    bench->requests = requests;
+    bench->issued = 0;
+    bench->start_ns = uv_hrtime();
+    uv_update_time(&bench->loop);
+    for (unsigned i = 0; i < bench->options.clients; i++) {
+        batch_send(&bench->clients[i], uv_hrtime());
+        if (!bench->has_shards)
+            conn_flush(&bench->clients[i].conn);
+    }
+    int rc = watch(bench);
+    ret_result->elapsed_ns = bench->end_ns - bench->start_ns;
+    bench->result = NULL;
+    if (rc < 0)
+        snprintf(ret_why, why_bytes, "%s", bench->why);
+    return rc;
+}
+
+void bench_close(struct bench *bench)
+{
+    bench->error = bench->error ? bench->error : -ECANCELED;
+    for (unsigned i = 0; i < bench->options.clients; i++)
+        if (bench->clients[i].routed)
+            client_free(bench->clients[i].routed, NULL, NULL);
+    if (bench->tracker)
+        client_free(bench->tracker, NULL, NULL);
+    for (unsigned i = 0; i < bench->started && !bench->has_shards; i++)
+        if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE) {
+            dialer_cancel(&bench->clients[i].dialer);
+            conn_close(&bench->clients[i].conn, -ECANCELED);
+        }
+    uv_close((uv_handle_t *)&bench->timer, NULL);
+    /* Each closing connection stops the loop, so run it again until nothing is left in it. */
+    while (uv_run(&bench->loop, UV_RUN_DEFAULT))
+        ;
+    conn_hub_close(&bench->hub);
+    while (uv_run(&bench->loop, UV_RUN_DEFAULT))
+        ;
+    CHECK(uv_loop_close(&bench->loop) == 0);
+    for (unsigned i = 0; i < bench->options.clients; i++)
+        free(bench->clients[i].calls);
+    buf_close(&bench->encoded);
+    decoder_free(bench->decoder);
+    free(bench->clients);
+    free(bench);
+}

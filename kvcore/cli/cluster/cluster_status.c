@@ -1,0 +1,311 @@
+/* kv cluster status: asks every node once, makes one JSON object of the answers, and prints that, or tables of it. */
+#include "kvcore/base/check.h"
+#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/sentinels.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3, COLUMNS_MAX = 8 };
+
+/* --- asking ------------------------------------------------------------------------------------------------------- */
+
+static json_t *ranges_json(const struct slot_set *slots)
+{
+    struct buf text = {0};
+    CHECK(slots_text(&text, slots, UINT_MAX) == 0);
+    json_t *json = json_stringn(text.len ? text.data : "", text.len);
+    buf_close(&text);
+    return json;
+}
+
+static void add_member(json_t *members, const char *address, const char *role, const char *state, bool in_sync)
+{
+    json_array_append_new(
+        members, json_pack("{sssssssb}", "address", address, "role", role, "state", state, "in_sync", in_sync));
+}
+
+/* As the primary sees them. */
+static void add_members(struct cluster *cluster, const struct node_view *primary, json_t *members)
+{
+    const struct kv_reply *reply =
+        cluster_call(cluster, primary->address, &(struct kv_request){.op = KV_OP_REPLICAS}, CLUSTER_ASK_MS);
+    json_t *rows = reply->error ? NULL : rows_json(reply);
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        add_member(members, sentinels_text(row, "address"), sentinels_text(row, "role"), sentinels_text(row, "state"),
+                   json_integer_value(json_object_get(row, "in_sync")));
+    }
+    if (!json_array_size(rows))
+        add_member(members, primary->address, "primary", "serving", true);
+    json_decref(rows);
+}
+
+static void add_unled_members(struct cluster *cluster, const char *addresses, json_t *members)
+{
+    char address[ROSTER_ADDRESS_BYTES];
+    struct node_view view;
+    while (addresses_next(&addresses, address))
+        add_member(members, address, "unknown",
+                   cluster_look(cluster, address, &view) < 0 ? "silent"
+                   : view.serves                             ? "foreign"
+                                                             : "waiting",
+                   false);
+}
+
+/* One object for each group of slots, with some of the files that tie it. */
+static void add_ties(struct cluster *cluster, const struct node_view *primary, json_t *groups)
+{
+    struct ties ties;
+    json_t *keys = json_array(), *by_group = json_object(), *seen = json_object();
+    char name[16];
+    ties_init(&ties);
+    (void)cluster_read_ties(cluster, primary->address, &ties, keys);
+    for (size_t i = 0; i < json_array_size(keys); i++) {
+        const json_t *pair = json_array_get(keys, i);
+        unsigned group = ties_group(&ties, (unsigned)json_integer_value(json_array_get(pair, 0)));
+        snprintf(name, sizeof name, "%u", group);
+        if (!json_object_get(by_group, name)) {
+            struct slot_set slots = {0};
+            for (unsigned slot = group; slot < SLOTS; slot++)
+                if (ties_group(&ties, slot) == group)
+                    slot_set_add(&slots, slot);
+            json_t *row = json_pack("{sisos[]}", "shard", (int)primary->number, "slots", ranges_json(&slots), "keys");
+            json_object_set(by_group, name, json_object_get(row, "keys"));
+            json_array_append_new(groups, row);
+        }
+        char *key = json_dumps(json_array_get(pair, 1), JSON_ENCODE_ANY);
+        CHECK(key);
+        if (!json_object_get(seen, key)) /* a file is told once for each of its slots */
+            json_array_append(json_object_get(by_group, name), json_array_get(pair, 1));
+        json_object_set_new(seen, key, json_true());
+        free(key);
+    }
+    json_decref(keys);
+    json_decref(by_group);
+    json_decref(seen);
+}
+
+static const char *state_of(const json_t *members)
+{
+    for (size_t i = 0; i < json_array_size(members); i++)
+        if (!json_is_true(json_object_get(json_array_get(members, i), "in_sync")))
+            return "degraded";
+    return "ok";
+}
+
+static void set_number(json_t *row, const char *name, uint64_t number)
+{
+    json_object_set_new(row, name, json_integer((json_int_t)number));
+}
+
+/* `source`: NULL where it does not answer. */
+static json_t *move_json(const struct map_move *move, const struct node_view *source)
+{
+    bool knows = source && source->move == move->number;
+    json_t *row =
+        json_pack("{sIsisisisoss}", "number", (json_int_t)move->number, "from", (int)move->from, "to", (int)move->to,
+                  "slot_count", (int)slot_set_count(&move->slots), "slots", ranges_json(&move->slots), "stage",
+                  knows    ? source->stage
+                  : source ? "waiting"
+                           : "stuck");
+    set_number(row, "sent_nodes", knows ? source->sent_nodes : 0);
+    set_number(row, "sent_bytes", knows ? source->sent_bytes : 0);
+    return row;
+}
+
+static void add_shard(struct cluster *cluster, const struct map_shard *shard, json_t *status)
+{
+    const struct map_move *move = slot_map_move_of(cluster->map, shard->number);
+    struct node_view view;
+    struct slot_set slots;
+    json_t *members = json_array();
+    slot_map_slots_of(cluster->map, shard->number, &slots);
+    bool serves = cluster_primary(cluster, shard->number, 0, &view) == 0;
+    json_t *note = output_json_bytes(bytes_of(serves ? "" : cluster->why));
+    if (serves)
+        add_members(cluster, &view, members);
+    else
+        add_unled_members(cluster, shard->addresses, members);
+    json_t *row =
+        json_pack("{sisssssisososo}", "shard", (int)shard->number, "state", serves ? state_of(members) : "down",
+                  "primary", serves ? view.address : "", "slot_count", (int)slot_set_count(&slots), "slots",
+                  ranges_json(&slots), "members", members, "note", note);
+    json_array_append_new(json_object_get(status, "shards"), row);
+    if (move && move->from == shard->number)
+        json_array_append_new(json_object_get(status, "moves"), move_json(move, serves ? &view : NULL));
+    if (!serves)
+        return;
+    set_number(row, "nodes", view.nodes - 1); /* without the root, which all have */
+    set_number(row, "used_bytes", view.used_bytes);
+    set_number(row, "max_bytes", view.max_bytes);
+    add_ties(cluster, &view, json_object_get(status, "ties"));
+}
+
+static json_t *sentinels_json(struct cluster *cluster)
+{
+    const struct kv_reply *reply = cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_SENTINELS}, 0);
+    json_t *rows = reply->error ? json_array() : rows_json(reply);
+    for (uint32_t i = 0; reply->error && i < cluster->home.sentinels.count; i++)
+        json_array_append_new(rows, json_pack("{ssssss}", "address", cluster->home.sentinels.addresses[i], "state",
+                                              "silent", "note", ""));
+    for (size_t i = 0; i < json_array_size(rows); i++)
+        if (strcmp(sentinels_text(json_array_get(rows, i), "state"), "this") == 0)
+            json_object_set_new(json_array_get(rows, i), "state", json_string("up"));
+    return rows;
+}
+
+/* --- printing ----------------------------------------------------------------------------------------------------- */
+
+struct column {
+    const char *name, *field;
+    enum { CELL_AS_IT_IS, CELL_SIZE, CELL_RANGES } kind;
+};
+
+/* "1.4MiB": a cell is one word. */
+static void size_word(struct buf *out, uint64_t bytes)
+{
+    struct size_text size = progress_size(bytes);
+    int digits = (int)strcspn(size.text, " ");
+    CHECK(buf_printf(out, "%.*s%s", digits, size.text, size.text + digits + 1) == 0);
+}
+
+/* What the row does not tell is shown as "-". The cell may borrow `room`. */
+static struct kv_field cell_of(const json_t *row, const struct column *column, struct buf *room)
+{
+    const json_t *value = json_object_get(row, column->field);
+    struct kv_field cell = {.name = column->name, .number = (uint64_t)json_integer_value(value)};
+    struct slot_set slots = {0};
+    if (json_is_integer(value) && column->kind == CELL_SIZE)
+        size_word(room, cell.number);
+    else if (column->kind == CELL_RANGES && slots_parse(sentinels_text(row, column->field), &slots))
+        CHECK(slots_text(room, &slots, RANGES_SHOWN) == 0);
+    else if (json_is_boolean(value))
+        cell.text = bytes_of(json_is_true(value) ? "yes" : "no");
+    else if (!json_is_integer(value))
+        cell.text = bytes_of(sentinels_text(row, column->field));
+    if (room->len)
+        cell.text = buf_bytes(room);
+    return cell;
+}
+
+static void print_table(const struct tool *tool, const json_t *list, const struct column *columns)
+{
+    struct rows rows = {0};
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        struct kv_field cells[COLUMNS_MAX];
+        struct buf room[COLUMNS_MAX] = {0};
+        struct kv_reply line = {.kind = KV_REPLY_ROWS, .fields = cells};
+        for (; line.count < COLUMNS_MAX && columns[line.count].name; line.count++)
+            cells[line.count] = cell_of(json_array_get(list, i), &columns[line.count], &room[line.count]);
+        cells[0].begins = true;
+        rows_add(&rows, tool, &line);
+        while (line.count)
+            buf_close(&room[--line.count]);
+    }
+    if (json_array_size(list))
+        puts("");
+    rows_print(&rows);
+    rows_close(&rows);
+}
+
+static void print_members(const struct tool *tool, const json_t *shards)
+{
+    static const struct column columns[COLUMNS_MAX] = {{"shard", "shard", CELL_AS_IT_IS},
+                                                       {"member", "address", CELL_AS_IT_IS},
+                                                       {"role", "role", CELL_AS_IT_IS},
+                                                       {"state", "state", CELL_AS_IT_IS},
+                                                       {"in_sync", "in_sync", CELL_AS_IT_IS}};
+    json_t *all = json_array();
+    for (size_t i = 0; i < json_array_size(shards); i++) {
+        const json_t *shard = json_array_get(shards, i), *members = json_object_get(shard, "members");
+        for (size_t j = 0; j < json_array_size(members); j++) {
+            json_t *row = json_copy(json_array_get(members, j));
+            json_object_set(row, "shard", json_object_get(shard, "shard"));
+            json_array_append_new(all, row);
+        }
+    }
+    print_table(tool, all, columns);
+    json_decref(all);
+}
+
+static void print_ties(const json_t *groups)
+{
+    for (size_t i = 0; i < json_array_size(groups); i++) {
+        const json_t *group = json_array_get(groups, i), *keys = json_object_get(group, "keys");
+        printf("%sHard links tie the slots %s of shard %d together:", i ? "" : "\n", sentinels_text(group, "slots"),
+               (int)json_integer_value(json_object_get(group, "shard")));
+        for (size_t j = 0; j < json_array_size(keys) && j < KEYS_SHOWN; j++) {
+            const char *key = json_string_value(json_array_get(keys, j));
+            putchar(' ');
+            output_name(stdout, bytes_of(key ? key : "(not UTF-8; see --json)"), key);
+        }
+        if (json_array_size(keys) > KEYS_SHOWN)
+            printf(" and %zu more", json_array_size(keys) - KEYS_SHOWN);
+        putchar('\n');
+    }
+}
+
+static void print_note(const json_t *row, unsigned *count)
+{
+    const char *about = sentinels_text(row, "address"), *note = sentinels_text(row, "note");
+    if (note[0])
+        printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
+}
+
+static void print_status(const struct cluster *cluster, const json_t *status)
+{
+    static const struct column shard_columns[COLUMNS_MAX] = {
+        {"shard", "shard", CELL_AS_IT_IS},      {"state", "state", CELL_AS_IT_IS},
+        {"primary", "primary", CELL_AS_IT_IS},  {"files", "nodes", CELL_AS_IT_IS},
+        {"memory", "used_bytes", CELL_SIZE},    {"of", "max_bytes", CELL_SIZE},
+        {"slots", "slot_count", CELL_AS_IT_IS}, {"ranges", "slots", CELL_RANGES},
+    };
+    static const struct column move_columns[COLUMNS_MAX] = {
+        {"move", "number", CELL_AS_IT_IS},
+        {"from", "from", CELL_AS_IT_IS},
+        {"to", "to", CELL_AS_IT_IS},
+        {"stage", "stage", CELL_AS_IT_IS},
+        {"sent_files", "sent_nodes", CELL_AS_IT_IS},
+        {"sent", "sent_bytes", CELL_SIZE},
+        {"slots", "slot_count", CELL_AS_IT_IS},
+        {"ranges", "slots", CELL_RANGES},
+    };
+    static const struct column sentinel_columns[COLUMNS_MAX] = {{"sentinel", "address", CELL_AS_IT_IS},
+                                                                {"state", "state", CELL_AS_IT_IS}};
+    const json_t *shards = json_object_get(status, "shards"), *sentinels = json_object_get(status, "sentinels");
+    unsigned notes = 0;
+    printf("cluster %llu, map %llu\n", (unsigned long long)cluster->map->cluster,
+           (unsigned long long)cluster->map->version);
+    print_table(cluster->tool, shards, shard_columns);
+    print_members(cluster->tool, shards);
+    print_table(cluster->tool, json_object_get(status, "moves"), move_columns);
+    print_table(cluster->tool, sentinels, sentinel_columns);
+    print_ties(json_object_get(status, "ties"));
+    print_note(status, &notes);
+    for (size_t i = 0; i < json_array_size(shards); i++)
+        print_note(json_array_get(shards, i), &notes);
+    for (size_t i = 0; i < json_array_size(sentinels); i++)
+        print_note(json_array_get(sentinels, i), &notes);
+}
+
+int cluster_status(struct cluster *cluster, const char *unread)
+{
+    const struct slot_map *map = cluster->map;
+    json_t *status = json_pack("{sIsIs[]s[]s[]}", "cluster", (json_int_t)map->cluster, "map", (json_int_t)map->version,
+                               "shards", "moves", "ties");
+    for (uint32_t i = 0; i < map->shard_count; i++)
+        add_shard(cluster, &map->shards[i], status);
+    json_object_set_new(status, "sentinels", sentinels_json(cluster));
+    json_object_set_new(status, "note",
+                        json_sprintf("%s%s", unread[0] ? "this is a node's copy of the map: " : "", unread));
+    if (cluster->tool->json)
+        output_json(json_incref(status));
+    else
+        print_status(cluster, status);
+    json_decref(status);
+    return EXIT_OK;
+}

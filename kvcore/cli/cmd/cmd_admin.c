@@ -1,0 +1,302 @@
+/* Commands about the node itself: info, ping. */
+#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
+#include "kvcore/client/route/merge.h"
+#include "kvcore/rpc/reply_copy.h"
+
+#include <ctype.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+/* --- info ------------------------------------------------------------------------------------------------------- */
+
+/* The length of the section in "section.field"; 0: there is none. */
+static size_t section_len(const char *name)
+{
+    const char *point = strchr(name, '.');
+    return point ? (size_t)(point - name) : 0;
+}
+
+static const char *field_name(const char *name)
+{
+    size_t len = section_len(name);
+    return len ? name + len + 1 : name;
+}
+
+static void info_print(const struct kv_reply *reply)
+{
+    struct bytes section = {"", 0};
+    for (size_t i = 0; i < reply->count; i++) {
+        const struct kv_field *field = &reply->fields[i];
+        struct bytes its = bytes_make(field->name, section_len(field->name));
+        if (!bytes_equal(its, section)) {
+            printf("%s# %c%.*s\n", i ? "\n" : "", toupper((unsigned char)its.data[0]), (int)its.len - 1, its.data + 1);
+            section = its;
+        }
+        printf("%s:", field_name(field->name));
+        if (field->text.data)
+            output_bytes(field->text);
+        else
+            printf("%" PRIu64, field->number);
+        fputc('\n', stdout);
+    }
+}
+
+static json_t *object_get_or_new(json_t *object, const char *name)
+{
+    json_t *member = json_object_get(object, name);
+    if (!member) {
+        member = json_object();
+        json_object_set_new(object, name, member);
+    }
+    return member;
+}
+
+static json_t *info_json(const struct kv_reply *reply)
+{
+    json_t *root = json_object();
+    for (size_t i = 0; i < reply->count; i++) {
+        const struct kv_field *field = &reply->fields[i];
+        char section[64];
+        snprintf(section, sizeof section, "%.*s", (int)section_len(field->name), field->name);
+        json_t *object = section[0] ? object_get_or_new(root, section) : root;
+        json_t *value = field->text.data ? output_json_bytes(field->text) : json_integer((json_int_t)field->number);
+        json_object_set_new(object, field_name(field->name), value);
+    }
+    return root;
+}
+
+/* --- info of several shards --- */
+
+#define SHARDS_SECTION "shards"
+
+/* The other sections are about a node, and sums of them would mean nothing. */
+static bool has_totals(struct bytes section)
+{
+    static const char *const sections[] = {"memory", "keyspace", "stats", "sessions", "locks", "clients", "net"};
+    for (size_t i = 0; i < sizeof sections / sizeof sections[0]; i++)
+        if (bytes_equal(section, bytes_of(sections[i])))
+            return true;
+    return false;
+}
+
+static const struct kv_field *field_of(const struct kv_reply *reply, const char *name)
+{
+    for (size_t i = 0; i < reply->count; i++)
+        if (strcmp(reply->fields[i].name, name) == 0)
+            return &reply->fields[i];
+    return NULL;
+}
+
+static json_t *shard_json(const struct shards *shards, const struct kv_reply *info)
+{
+    static const char *const names[] = {"keyspace.nodes", "memory.used_bytes", "memory.max_bytes",
+                                        "clients.connections", "stats.requests"};
+    json_t *line = json_pack("{ssss}", "address", shards->address, "state", info->error ? "down" : "up");
+    for (size_t i = 0; !info->error && i < sizeof names / sizeof names[0]; i++) {
+        const struct kv_field *field = field_of(info, names[i]);
+        json_object_set_new(line, field_name(names[i]), json_integer(field ? (json_int_t)field->number : 0));
+    }
+    return line;
+}
+
+/* Sums up the shards that answer, and adds a member to `lines` for each shard. */
+static int gather_shards(struct tool *tool, struct reply_copy *totals, json_t *lines)
+{
+    const struct kv_request request = {.op = KV_OP_INFO};
+    struct shards shards;
+    char name[32];
+    int worst = shards_begin(&shards, tool);
+    while (shards_next(&shards)) {
+        const struct kv_reply *info = tool_call(tool, &request);
+        snprintf(name, sizeof name, "shard%" PRIu32, tool->shard);
+        json_object_set_new(lines, name, shard_json(&shards, info));
+        if (info->error) {
+            int exit_code = tool_check(tool, NULL, info);
+            worst = exit_code > worst ? exit_code : worst;
+        } else if (totals->reply.count) {
+            merge_figures(totals->items, totals->reply.count, info);
+        } else {
+            CHECK(reply_copy_set(totals, info) == 0);
+        }
+    }
+    shards_end(&shards);
+    return worst;
+}
+
+static void take_totals(struct reply_copy *own, const struct kv_reply *totals)
+{
+    struct kv_field *fields = own->items;
+    for (size_t i = 0; i < own->reply.count; i++) {
+        const struct kv_field *total = field_of(totals, fields[i].name);
+        if (total && has_totals(bytes_make(fields[i].name, section_len(fields[i].name))))
+            fields[i].number = total->number;
+    }
+}
+
+/* "shard1:address=a:7400,state=up,nodes=7,..." */
+static void print_shards(json_t *lines)
+{
+    const char *name, *field;
+    json_t *line, *value;
+    puts("# Shards");
+    json_object_foreach(lines, name, line)
+    {
+        const char *before = ":";
+        fputs(name, stdout);
+        json_object_foreach(line, field, value)
+        {
+            if (json_is_string(value))
+                printf("%s%s=%s", before, field, json_string_value(value));
+            else
+                printf("%s%s=%" JSON_INTEGER_FORMAT, before, field, json_integer_value(value));
+            before = ",";
+        }
+        fputc('\n', stdout);
+    }
+}
+
+/* `lines`: of the shards; NULL: none are shown. */
+static void info_show(const struct tool *tool, const struct kv_reply *reply, json_t *lines)
+{
+    if (tool->json) {
+        json_t *root = info_json(reply);
+        if (lines)
+            json_object_set(root, SHARDS_SECTION, lines);
+        output_json(root);
+        return;
+    }
+    info_print(reply);
+    if (lines && reply->count)
+        fputc('\n', stdout);
+    if (lines)
+        print_shards(lines);
+}
+
+/* Shows the node's answer with totals in place of its own counts. */
+static int info_show_all(struct tool *tool, const struct kv_reply *reply, bool with_lines)
+{
+    struct reply_copy own = {0}, totals = {0};
+    json_t *lines = json_object();
+    CHECK(reply_copy_set(&own, reply) == 0);
+    int exit_code = gather_shards(tool, &totals, lines);
+    take_totals(&own, &totals.reply);
+    info_show(tool, &own.reply, with_lines ? lines : NULL);
+    json_decref(lines);
+    reply_copy_close(&totals);
+    reply_copy_close(&own);
+    return exit_code;
+}
+
+int run_info(struct tool *tool, int argc, char **argv)
+{
+    static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
+    struct args args;
+    bool only_node = false;
+    args_begin(&args, tool, argc, argv, "", options);
+    while (args_next(&args) != ARGS_END)
+        only_node = true;
+    args_expect(&args, 0, 1);
+    bool only_lines = args.count && strcmp(args.words[0], SHARDS_SECTION) == 0;
+    struct kv_request request = {.op = KV_OP_INFO};
+    if (args.count)
+        request.name = bytes_of(args.words[0]);
+    const struct kv_reply *reply = tool_call(tool, &request);
+    bool several = !only_node && tool->client && (tool->address.by_hash || client_in_cluster(tool->client));
+    if (several && only_lines)
+        return info_show_all(tool, &(struct kv_reply){.kind = KV_REPLY_MAP}, true);
+    if (reply->error)
+        return tool_check(tool, NULL, reply);
+    if (several && (!args.count || has_totals(request.name)))
+        return info_show_all(tool, reply, !args.count);
+    info_show(tool, reply, NULL);
+    return EXIT_OK;
+}
+
+/* --- ping ------------------------------------------------------------------------------------------------------- */
+
+struct ping_times {
+    int64_t sent, answered;
+    double min_us, max_us, sum_us;
+};
+
+static int ping_once(struct tool *tool, struct ping_times *times, double *ret_us)
+{
+    struct kv_request request = {.op = KV_OP_PING};
+    uint64_t begin_ns = uv_hrtime();
+    times->sent++;
+    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    if (exit_code)
+        return exit_code;
+    double us = (double)(uv_hrtime() - begin_ns) / 1000;
+    times->min_us = times->answered && times->min_us < us ? times->min_us : us;
+    times->max_us = times->max_us > us ? times->max_us : us;
+    times->sum_us += us;
+    times->answered++;
+    *ret_us = us;
+    return EXIT_OK;
+}
+
+static void sleep_ms(int64_t ms)
+{
+    struct timespec wait = {ms / 1000, ms % 1000 * 1000000};
+    fflush(stdout);
+    nanosleep(&wait, NULL);
+}
+
+static void ping_summary(const struct tool *tool, const struct ping_times *times)
+{
+    double mean_us = times->answered ? times->sum_us / (double)times->answered : 0;
+    if (tool->json)
+        output_json(json_pack("{s:I,s:I,s:f,s:f,s:f}", "sent", (json_int_t)times->sent, "answered",
+                              (json_int_t)times->answered, "min_us", times->min_us, "mean_us", mean_us, "max_us",
+                              times->max_us));
+    else if (times->answered)
+        printf("%" PRId64 " sent, %" PRId64 " answered, min/mean/max %.1f/%.1f/%.1f us\n", times->sent, times->answered,
+               times->min_us, mean_us, times->max_us);
+}
+
+/* The first ping is not measured, since it makes the connection. */
+static int ping_many(struct tool *tool, int64_t count, int64_t interval_ms)
+{
+    struct ping_times warm_up = {0}, times = {0};
+    double us;
+    int exit_code = ping_once(tool, &warm_up, &us);
+    for (int64_t i = 0; i < count && exit_code == EXIT_OK; i++) {
+        if (i)
+            sleep_ms(interval_ms);
+        exit_code = ping_once(tool, &times, &us);
+        if (exit_code == EXIT_OK && !tool->json)
+            printf("PONG %.1f us\n", us);
+    }
+    ping_summary(tool, &times);
+    return exit_code;
+}
+
+int run_ping(struct tool *tool, int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"count", required_argument, NULL, 'c'}, {"interval", required_argument, NULL, 'i'}, ARGS_COMMON};
+    struct args args;
+    int64_t count = 0, interval_ms = 1000;
+    args_begin(&args, tool, argc, argv, "c:i:", options);
+    for (int option; (option = args_next(&args)) != ARGS_END;)
+        if (option == 'c')
+            count = args_integer(&args, "-c", optarg, 1, INT32_MAX);
+        else
+            interval_ms = args_duration_ms(&args, optarg);
+    args_expect(&args, 0, 0);
+    if (count)
+        return ping_many(tool, count, interval_ms);
+    struct kv_request request = {.op = KV_OP_PING};
+    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    if (exit_code == EXIT_OK)
+        puts(tool->json ? "\"PONG\"" : "PONG");
+    return exit_code;
+}

@@ -1,0 +1,130 @@
+/* Commands about the server's disk: snapshot, sync. */
+#include "kvcore/base/error.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/common/shards.h"
+#include "kvcore/text/progress.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <time.h>
+
+enum { LOOK_MS = 20, IDLE_POLLS_MAX = 500 / LOOK_MS };
+
+/* A number in the reply of `info persistence`; 0: there is none of this name. */
+static uint64_t figure(const struct kv_reply *info, const char *name)
+{
+    for (size_t i = 0; i < info->count; i++)
+        if (strcmp(info->fields[i].name, name) == 0)
+            return info->fields[i].number;
+    return 0;
+}
+
+static void wait_a_little(void)
+{
+    struct timespec wait = {0, LOOK_MS * 1000000L};
+    nanosleep(&wait, NULL);
+}
+
+/* A node forgets a requested snapshot when it restarts or reloads its store, and after a failover the client may be
+ * connected to another node. Lowers *index if the node has truncated its log. */
+static int request_again(struct tool *tool, uint64_t *index)
+{
+    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SNAPSHOT});
+    if (reply->error == KV_LOADING)
+        return EXIT_OK;
+    if (reply->error == 0 && reply->uint < *index)
+        *index = reply->uint;
+    return tool_check(tool, NULL, reply);
+}
+
+/* Waits until a snapshot contains *index. If a snapshot fails meanwhile, that is reported. */
+static int await_snapshot(struct tool *tool, uint64_t *index)
+{
+    struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("persistence")};
+    struct progress bar;
+    uint64_t failed_before = 0;
+    unsigned idle_polls = 0;
+    int exit_code = EXIT_OK;
+    progress_begin(&bar, "snapshot", false);
+    for (bool first = true; exit_code == EXIT_OK; first = false) {
+        const struct kv_reply *info = tool_call(tool, &request);
+        exit_code = tool_check(tool, NULL, info);
+        if (exit_code || figure(info, "persistence.snapshot_index") >= *index)
+            break;
+        uint64_t failed = figure(info, "persistence.snapshots_failed");
+        failed_before = first || failed < failed_before ? failed : failed_before;
+        if (failed > failed_before) {
+            progress_clear(&bar);
+            tool_complain(tool, "the snapshot failed; the server's log and `kv info persistence` say why");
+            return EXIT_FAILED;
+        }
+        progress_show_part(&bar, figure(info, "persistence.snapshot_done"), figure(info, "persistence.snapshot_total"));
+        idle_polls = figure(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
+        if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
+            exit_code = request_again(tool, index);
+        wait_a_little();
+    }
+    progress_clear(&bar);
+    return exit_code;
+}
+
+/* `address`: of the shard, to print before the index; "": there is only one. Adds the index to `all`. */
+static int take_snapshot(struct tool *tool, bool wait, const char *address, json_t *all)
+{
+    struct kv_request request = {.op = KV_OP_SNAPSHOT};
+    const struct kv_reply *reply = tool_call(tool, &request);
+    uint64_t index = reply->uint;
+    int exit_code = tool_check(tool, NULL, reply);
+    if (exit_code == EXIT_OK && wait)
+        exit_code = await_snapshot(tool, &index);
+    if (exit_code == EXIT_OK && *address && tool->json)
+        json_object_set_new(all, address, json_integer((json_int_t)index));
+    else if (exit_code == EXIT_OK)
+        printf("%s%s%" PRIu64 "\n", address, *address ? " " : "", index);
+    return exit_code;
+}
+
+/* Goes on after a shard that fails. */
+static int take_snapshots(struct tool *tool, bool wait)
+{
+    struct shards shards;
+    json_t *all = json_object();
+    int worst = shards_begin(&shards, tool);
+    while (shards_next(&shards)) {
+        int exit_code = take_snapshot(tool, wait, shards.address, all);
+        worst = exit_code > worst ? exit_code : worst;
+    }
+    if (tool->json && shards.map)
+        output_json(json_incref(all));
+    json_decref(all);
+    shards_end(&shards);
+    return worst;
+}
+
+int run_snapshot(struct tool *tool, int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"wait", no_argument, NULL, 'w'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
+    struct args args;
+    bool wait = false, all = tool->address.by_hash;
+    args_begin(&args, tool, argc, argv, "w", options);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        wait |= option == 'w';
+        all |= option == 'a';
+    }
+    args_expect(&args, 0, 0);
+    return all ? take_snapshots(tool, wait) : take_snapshot(tool, wait, "", NULL);
+}
+
+int run_sync(struct tool *tool, int argc, char **argv)
+{
+    struct args args;
+    args_words(&args, tool, argc, argv, 0, 0);
+    struct kv_request request = {.op = KV_OP_SYNC};
+    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    if (exit_code == EXIT_OK)
+        tool_print_done(tool);
+    return exit_code;
+}

@@ -1,0 +1,110 @@
+/* kv policy: shows or changes the settings of a directory (kvcore/tree/dir_policy.h). */
+#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/tree/dir_policy.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { SETTINGS = 2 };
+
+static const struct {
+    const char *name, *xattr;
+} settings[SETTINGS] = {{"evict", XATTR_EVICT}, {"default-ttl", XATTR_DEFAULT_TTL}};
+
+static bool inherits(const char *value) { return strcmp(value, "inherit") == 0; }
+
+static int change_setting(struct tool *tool, const char *key, const char *xattr, const char *value)
+{
+    struct kv_request request = {
+        .op = inherits(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
+    if (!inherits(value))
+        request.value = bytes_of(value);
+    const struct kv_reply *reply = tool_call(tool, &request);
+    if (reply->error != -EPERM)
+        return reply->error == -ENODATA ? EXIT_OK : tool_check(tool, key, reply);
+    tool_complain(tool, "the server is too old for settings of a directory; upgrade it");
+    return EXIT_FAILED;
+}
+
+/* Finds the setting on the directory `key` or above it, and shortens `key` to the directory that has it. The reply is
+ * ENODATA if there is none. A directory that the user may not read counts as one without the setting. */
+static const struct kv_reply *find_setting(struct tool *tool, char *key, const char *xattr)
+{
+    for (;;) {
+        const struct kv_request request = {.op = KV_OP_GETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
+        const struct kv_reply *reply = tool_call(tool, &request);
+        char *slash = strrchr(key, '/');
+        if (reply->error != -ENODATA || !*key)
+            return reply;
+        *(slash ? slash : key) = '\0';
+    }
+}
+
+static void print_setting(const char *name, const struct kv_reply *reply, const char *inherited_from)
+{
+    printf("%s: ", name);
+    output_bytes(reply->error ? bytes_of("not set") : kv_reply_bytes(reply));
+    if (!reply->error && inherited_from) {
+        fputs(" (from ", stdout);
+        output_name(stdout, bytes_of(*inherited_from ? inherited_from : "/"), true);
+        fputc(')', stdout);
+    }
+    fputc('\n', stdout);
+}
+
+static int show_settings(struct tool *tool, const char *key)
+{
+    json_t *all = json_object();
+    int exit_code = EXIT_OK;
+    for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++) {
+        char *from = strdup(key);
+        CHECK(from);
+        const struct kv_reply *reply = find_setting(tool, from, settings[i].xattr);
+        if (reply->error && reply->error != -ENODATA)
+            exit_code = tool_check(tool, from, reply);
+        else if (!tool->json)
+            print_setting(settings[i].name, reply, strcmp(from, key) ? from : NULL);
+        else
+            json_object_set_new(all, settings[i].name,
+                                reply->error ? json_null()
+                                             : json_pack("{soso}", "value", output_json_bytes(kv_reply_bytes(reply)),
+                                                         "from", output_json_bytes(bytes_of(from))));
+        free(from);
+    }
+    if (exit_code == EXIT_OK && tool->json)
+        output_json(json_incref(all));
+    json_decref(all);
+    return exit_code;
+}
+
+int run_policy(struct tool *tool, int argc, char **argv)
+{
+    static const struct option options[] = {
+        {"evict", required_argument, NULL, 'e'}, {"default-ttl", required_argument, NULL, 't'}, ARGS_COMMON};
+    const char *values[SETTINGS] = {NULL};
+    struct args args;
+    args_begin(&args, tool, argc, argv, "", options);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        size_t i = option == 't';
+        values[i] = optarg;
+        if (!inherits(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
+            args_fail(&args, "--%s takes %s, or inherit", settings[i].name,
+                      i ? "a duration from 1ms to 100 years, such as 30m" : "never, unit");
+    }
+    args_expect(&args, 1, 1);
+    const char *key = args_directory(args.words[0]);
+    if (!values[0] && !values[1])
+        return show_settings(tool, key);
+    int exit_code = EXIT_OK;
+    for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++)
+        if (values[i])
+            exit_code = change_setting(tool, key, settings[i].xattr, values[i]);
+    if (exit_code == EXIT_OK)
+        tool_print_done(tool);
+    return exit_code;
+}

@@ -1,0 +1,234 @@
+/* kv sentinel: chooses the verb, and carries out status, check, failover, add and remove. */
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/address_match.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/sentinels.h"
+#include "kvcore/topology/member_address.h"
+
+#include <stdio.h>
+
+/* --- status ------------------------------------------------------------------------------------------------------- */
+
+enum { COLUMNS_MAX = 8, CELL_BYTES = 32 };
+
+struct column {
+    const char *name, *field;
+    enum { CELL_AS_IT_IS, CELL_YES_OR_NO, CELL_MS, CELL_OF_MEMBERS } kind;
+};
+
+/* What the row does not tell is shown as "-". The cell may borrow `room`. */
+static struct kv_field cell_of(const json_t *row, const struct column *column, char room[CELL_BYTES])
+{
+    const json_t *value = json_object_get(row, column->field);
+    long long number = json_integer_value(value);
+    struct kv_field cell = {.name = column->name, .number = (uint64_t)number};
+    if (!json_is_integer(value))
+        cell.text = bytes_of(sentinels_text(row, column->field));
+    if (!json_is_integer(value) || column->kind == CELL_AS_IT_IS)
+        return cell;
+    if (column->kind == CELL_YES_OR_NO)
+        snprintf(room, CELL_BYTES, "%s", number ? "yes" : "no");
+    else if (column->kind == CELL_OF_MEMBERS)
+        snprintf(room, CELL_BYTES, "%lld/%d", number, (int)json_integer_value(json_object_get(row, "members")));
+    else if (number >= 10000 || (number && number % 1000 == 0))
+        snprintf(room, CELL_BYTES, "%llds", number / 1000);
+    else
+        snprintf(room, CELL_BYTES, "%lldms", number);
+    cell.text = bytes_of(room);
+    return cell;
+}
+
+static void print_table(const struct tool *tool, const json_t *list, const struct column *columns)
+{
+    struct rows rows = {0};
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        struct kv_field cells[COLUMNS_MAX];
+        char room[COLUMNS_MAX][CELL_BYTES];
+        struct kv_reply line = {.kind = KV_REPLY_ROWS, .fields = cells};
+        for (; columns[line.count].name; line.count++)
+            cells[line.count] = cell_of(json_array_get(list, i), &columns[line.count], room[line.count]);
+        cells[0].begins = true;
+        rows_add(&rows, tool, &line);
+    }
+    rows_print(&rows);
+    rows_close(&rows);
+}
+
+/* `subject`: the field that says what a note is about. `*count`: how many notes stand before. */
+static void print_notes(const json_t *list, const char *subject, unsigned *count)
+{
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        const json_t *row = json_array_get(list, i);
+        const char *about = sentinels_text(row, subject), *note = sentinels_text(row, "note");
+        if (note[0])
+            printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
+    }
+}
+
+static void print_status(const struct tool *tool, const json_t *status)
+{
+    static const struct column shard_columns[COLUMNS_MAX] = {
+        {"shard", "name", CELL_AS_IT_IS},         {"state", "state", CELL_AS_IT_IS},
+        {"primary", "primary", CELL_AS_IT_IS},    {"in_sync", "in_sync", CELL_OF_MEMBERS},
+        {"epoch", "epoch", CELL_AS_IT_IS},        {"quorum", "quorum", CELL_AS_IT_IS},
+        {"down_after", "down_after_ms", CELL_MS},
+    };
+    static const struct column node_columns[COLUMNS_MAX + 1] = {
+        {"shard", "name", CELL_AS_IT_IS},        {"node", "address", CELL_AS_IT_IS},
+        {"role", "role", CELL_AS_IT_IS},         {"state", "state", CELL_AS_IT_IS},
+        {"in_sync", "in_sync", CELL_YES_OR_NO},  {"index", "index", CELL_AS_IT_IS},
+        {"priority", "priority", CELL_AS_IT_IS}, {"heard", "heard_ms", CELL_MS},
+    };
+    static const struct column sentinel_columns[COLUMNS_MAX] = {{"sentinel", "address", CELL_AS_IT_IS},
+                                                                {"state", "state", CELL_AS_IT_IS}};
+    const json_t *shards = json_object_get(status, "shards"), *nodes = json_object_get(status, "nodes");
+    const json_t *sentinels = json_object_get(status, "sentinels");
+    unsigned notes = 0;
+    print_table(tool, shards, shard_columns);
+    puts(json_array_size(shards) ? ""
+                                 : "No shard is watched: kvsentinel.conf has no `monitor NAME { ... }`, and no shard "
+                                   "of a cluster has a replica.\n");
+    print_table(tool, nodes, node_columns);
+    if (json_array_size(nodes))
+        puts("");
+    print_table(tool, sentinels, sentinel_columns);
+    print_notes(shards, "name", &notes);
+    print_notes(nodes, "address", &notes);
+    print_notes(sentinels, "address", &notes);
+}
+
+static int run_status(struct tool *tool, int argc, char **argv)
+{
+    static const enum kv_op ops[] = {KV_OP_SHARDS, KV_OP_NODES, KV_OP_SENTINELS};
+    struct args args;
+    args_words(&args, tool, argc, argv, 0, 1);
+    int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
+    json_t *status = json_object(), *rows;
+    for (size_t i = 0; exit_code == EXIT_OK && i < sizeof ops / sizeof ops[0]; i++)
+        if ((exit_code = sentinels_ask(tool, ops[i], &rows)) == EXIT_OK)
+            json_object_set_new(status, kv_op_info(ops[i])->name, rows);
+    if (exit_code == EXIT_OK && tool->json)
+        output_json(json_incref(status));
+    else if (exit_code == EXIT_OK)
+        print_status(tool, status);
+    json_decref(status);
+    return exit_code;
+}
+
+/* --- check -------------------------------------------------------------------------------------------------------- */
+
+static int run_advice(struct tool *tool, int argc, char **argv)
+{
+    struct args args;
+    json_t *rows;
+    bool is_safe = true;
+    args_words(&args, tool, argc, argv, 0, 1);
+    int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
+    if (exit_code == EXIT_OK)
+        exit_code = sentinels_ask(tool, KV_OP_ADVICE, &rows);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        const char *name = sentinels_text(row, "name"), *level = sentinels_text(row, "level");
+        is_safe &= strcmp(level, "danger") != 0;
+        if (!tool->json)
+            printf("%-7s  %s%s%s\n", level, name, name[0] ? ": " : "", sentinels_text(row, "text"));
+    }
+    if (tool->json)
+        output_json(json_incref(rows));
+    json_decref(rows);
+    return is_safe ? EXIT_OK : EXIT_NO;
+}
+
+/* --- orders ------------------------------------------------------------------------------------------------------- */
+
+static int run_hand_over(struct tool *tool, int argc, char **argv)
+{
+    struct args args;
+    args_words(&args, tool, argc, argv, 0, 2);
+    int exit_code = sentinels_find_named(&args, SENTINELS_ITS_SHARD);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    if (!tool->address.monitor[0])
+        args_fail(&args, "name the shard; `kv sentinel status` shows the names");
+    tool_disconnect(tool);
+    char *words[] = {argv[0], args.count == 2 ? args.words[1] : NULL, NULL};
+    return run_failover(tool, words[1] ? 2 : 1, words);
+}
+
+/* Replaces the address by its spelling in the list of sentinels, if exactly one entry matches it. */
+static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BYTES])
+{
+    const struct kv_reply *reply = sentinels_call(tool, KV_OP_SENTINELS, 0);
+    json_t *rows = reply->error ? NULL : rows_json(reply);
+    const char *match = NULL;
+    unsigned matches = 0;
+    tool_disconnect(tool);
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const char *listed = sentinels_text(json_array_get(rows, i), "address");
+        if (address_match(tool->loop, listed, address)) {
+            match = listed;
+            matches++;
+        }
+    }
+    if (matches == 1)
+        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", match);
+    json_decref(rows);
+}
+
+/* The sentinel in question is not the one to ask: it has no say yet, or soon none any more. */
+static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op op)
+{
+    struct args args;
+    struct address parsed;
+    struct address_node node;
+    char address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
+    args_words(&args, tool, argc, argv, 1, 1);
+    if (member_address_with_port(args.words[0], KV_SENTINEL_PORT_DEFAULT, address, why, sizeof why) < 0)
+        args_fail(&args, "%s: %s", args.words[0], why);
+    int exit_code = sentinels_find(tool, NULL, SENTINELS_ITS_SHARD);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    if (op == KV_OP_DISMISS)
+        use_listed_address(tool, address);
+    CHECK(address_parse_host_port(address, &parsed, why, sizeof why) == 0);
+    memcpy(node.host, parsed.host, sizeof node.host);
+    node.port = parsed.port;
+    sentinels_leave_out(tool, &node);
+    if (tool->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel tries for 30 s, and then says what is missing */
+        tool->timeout_ms += 30000;
+    return shard_order(tool, &(struct kv_request){.op = op, .name = bytes_of(address)});
+}
+
+static int run_add(struct tool *tool, int argc, char **argv)
+{
+    return change_sentinels(tool, argc, argv, KV_OP_ENROLL);
+}
+
+static int run_remove(struct tool *tool, int argc, char **argv)
+{
+    return change_sentinels(tool, argc, argv, KV_OP_DISMISS);
+}
+
+int run_sentinel(struct tool *tool, int argc, char **argv)
+{
+    static const struct {
+        const char *name;
+        command_run *run;
+    } verbs[] = {{"status", run_status}, {"events", run_events}, {"check", run_advice},   {"failover", run_hand_over},
+                 {"add", run_add},       {"remove", run_remove}, {"release", run_release}};
+    int at = 1;
+    while (at < argc && argv[at][0] == '-') /* no option takes a value */
+        at++;
+    if (at == argc)
+        return run_status(tool, argc, argv);
+    const char *verb = argv[at];
+    memmove(argv + 1, argv, (size_t)at * sizeof *argv);
+    for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
+        if (strcmp(verbs[i].name, verb) == 0)
+            return verbs[i].run(tool, argc - 1, argv + 1);
+    args_fail(&(struct args){.tool = tool}, "there is no '%s'; a shard is shown by `kv sentinel status NAME`", verb);
+}

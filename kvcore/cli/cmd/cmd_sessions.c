@@ -1,0 +1,119 @@
+/* Commands about the store's users: clients, locks. */
+#include "kvcore/base/check.h"
+#include "kvcore/base/limits.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/cli/common/shards.h"
+
+static int run_kill(struct tool *tool, uint64_t session)
+{
+    const struct kv_request request = {.op = KV_OP_KILL, .ticket = session};
+    return tool_check(tool, NULL, tool_call(tool, &request));
+}
+
+/* The number at the start of the last row. */
+static uint64_t last_session(const struct kv_reply *reply)
+{
+    const struct kv_field *field = &reply->fields[reply->count - 1];
+    while (!field->begins)
+        field--;
+    return field->number;
+}
+
+static uint32_t count_rows(const struct kv_reply *reply)
+{
+    uint32_t rows = 0;
+    for (size_t i = 0; i < reply->count; i++)
+        rows += reply->fields[i].begins;
+    return rows;
+}
+
+/* Adds the rows, each with the column `server` unless that is "". */
+static void add_rows(struct rows *rows, const struct tool *tool, const struct kv_reply *reply, const char *server)
+{
+    const struct kv_field column = {.name = "server", .text = bytes_of(server)};
+    struct buf fields = {0};
+    for (size_t i = 0; i < reply->count; i++) {
+        CHECK(buf_append(&fields, &reply->fields[i], sizeof column) == 0);
+        if (*server && (i + 1 == reply->count || reply->fields[i + 1].begins))
+            CHECK(buf_append(&fields, &column, sizeof column) == 0);
+    }
+    rows_add(rows, tool,
+             &(struct kv_reply){.fields = (const struct kv_field *)(void *)fields.data,
+                                .count = fields.len / sizeof column});
+    buf_close(&fields);
+}
+
+/* Reads page by page up to the first one that is not full. An empty page may never come, since others may connect
+ * meanwhile. */
+static int read_clients(struct tool *tool, const char *server, struct rows *rows)
+{
+    struct kv_request request = {.op = KV_OP_CLIENTS, .options = KV_OPT_SINCE | KV_OPT_LIMIT, .limit = LISTING_MAX};
+    for (;;) {
+        const struct kv_reply *reply = tool_call(tool, &request);
+        if (reply->error)
+            return tool_check(tool, NULL, reply);
+        add_rows(rows, tool, reply, server);
+        if (count_rows(reply) < request.limit)
+            return EXIT_OK;
+        request.offset = last_session(reply);
+    }
+}
+
+/* Of several shards, those that answer are shown. */
+static int show_clients(struct tool *tool, bool all)
+{
+    struct shards shards = {0};
+    struct rows rows = {0};
+    int worst = all ? shards_begin(&shards, tool) : read_clients(tool, "", &rows);
+    while (all && shards_next(&shards)) {
+        int exit_code = read_clients(tool, shards.address, &rows);
+        worst = exit_code > worst ? exit_code : worst;
+    }
+    if (worst == EXIT_OK || shards.map)
+        rows_print(&rows);
+    rows_close(&rows);
+    shards_end(&shards);
+    return worst;
+}
+
+int run_clients(struct tool *tool, int argc, char **argv)
+{
+    static const struct option longs[] = {
+        {"kill", required_argument, NULL, 'k'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
+    struct args args;
+    int64_t kill = 0;
+    bool all = tool->address.by_hash;
+    args_begin(&args, tool, argc, argv, "", longs);
+    for (int option; (option = args_next(&args)) != ARGS_END;)
+        if (option == 'a')
+            all = true;
+        else
+            kill = args_integer(&args, "a session", optarg, 1, INT64_MAX);
+    args_expect(&args, 0, 0);
+    if (kill && all)
+        args_fail(&args, "each node numbers its sessions by itself: name the one that has it, by -s kv://SERVER");
+    return kill ? run_kill(tool, (uint64_t)kill) : show_clients(tool, all);
+}
+
+int run_locks(struct tool *tool, int argc, char **argv)
+{
+    struct args args;
+    args_words(&args, tool, argc, argv, 0, 1);
+    const char *key = args.count ? args.words[0] : NULL;
+    struct kv_request request = {.op = KV_OP_LOCKS, .options = KV_OPT_LIMIT, .limit = LISTING_MAX};
+    struct rows rows = {0};
+    if (key)
+        request.node = tool_ref(key);
+    const struct kv_reply *reply = tool_call(tool, &request);
+    int exit_code = tool_check(tool, key, reply);
+    if (exit_code != EXIT_OK)
+        return exit_code;
+    rows_add(&rows, tool, reply);
+    if (count_rows(reply) >= request.limit)
+        tool_complain(tool, "these are the first %u, there may be more; `kv info locks` counts them", request.limit);
+    rows_print(&rows);
+    rows_close(&rows);
+    return exit_code;
+}

@@ -1,0 +1,258 @@
+/* kv passwd, kv whoami. */
+#include "kvcore/auth/hashes.h"
+#include "kvcore/auth/users.h"
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/common/rows.h"
+#include "kvcore/text/text.h"
+#include "kvcore/topology/password.h"
+
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+int run_whoami(struct tool *tool, int argc, char **argv)
+{
+    struct args args;
+    struct rows rows = {0};
+    args_words(&args, tool, argc, argv, 0, 0);
+    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_WHOAMI});
+    if (reply->error)
+        return tool_check(tool, NULL, reply);
+    if (!tool->json && reply->count && !reply->fields[0].text.len) {
+        puts("no user: this connection may do everything");
+        return EXIT_OK;
+    }
+    rows_add(&rows, tool, reply);
+    rows_print(&rows);
+    rows_close(&rows);
+    return EXIT_OK;
+}
+
+/* --- the password --- */
+
+static bool ask(const struct tool *tool, const char *prompt, char ret_password[PASSWORD_BYTES])
+{
+    const char *typed = getpass(prompt);
+    if (typed && typed[0] && strlen(typed) < PASSWORD_BYTES)
+        return strcpy(ret_password, typed);
+    tool_complain(tool, "a password has 1 to %d bytes", PASSWORD_BYTES - 1);
+    return false;
+}
+
+/* False after a message. */
+static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BYTES])
+{
+    char again[PASSWORD_BYTES], why[ERROR_TEXT_BYTES];
+    if (!isatty(STDIN_FILENO)) {
+        if (password_read_stream(stdin, "standard input", ret_password, PASSWORD_BYTES, why, sizeof why) == 0)
+            return true;
+        tool_complain(tool, "%s", why);
+        return false;
+    }
+    if (!ask(tool, "Password: ", ret_password) || !ask(tool, "The same again: ", again))
+        return false;
+    if (strcmp(ret_password, again) != 0)
+        tool_complain(tool, "the two differ; nothing was done");
+    return strcmp(ret_password, again) == 0;
+}
+
+/* --- the line, and the file --- */
+
+static void add_rights(struct buf *text, const struct args *args)
+{
+    for (int i = 1; i < args->count; i++)
+        CHECK(buf_printf(text, " %s", args->words[i]) == 0);
+}
+
+/* Ends the program unless the words make one valid line. */
+static void check_words(const struct args *args)
+{
+    static const char some_hash[] = "$y$j9T$0123456789012345678901$0123456789012345678901234567890123456789012";
+    struct buf line = {0};
+    struct users *users;
+    char why[ERROR_TEXT_BYTES];
+    if (!user_name_is_valid(bytes_of(args->words[0])))
+        args_fail(args, "'%s' is no name for a user: write 1 to %d letters, digits, '.', '_', '-' and '@'",
+                  args->words[0], USER_NAME_BYTES - 1);
+    for (int i = 1; i < args->count; i++)
+        if (strpbrk(args->words[i], " \t\r\n"))
+            args_fail(args, "'%s': each right is one word; a space in a prefix is written %%20", args->words[i]);
+    CHECK(buf_printf(&line, "%s %s", args->words[0], some_hash) == 0);
+    add_rights(&line, args);
+    if (users_parse(buf_bytes(&line), &users, why, sizeof why) < 0)
+        args_fail(args, "%s", why + (strncmp(why, "line 1: ", 8) == 0 ? 8 : 0));
+    users_free(users);
+    buf_close(&line);
+}
+
+static const char *skip(const char *at, const char *end, const char *set, bool within)
+{
+    while (at < end && (*at && strchr(set, *at)) == within)
+        at++;
+    return at;
+}
+
+/* What is to become of a user's line. */
+struct edit {
+    const struct args *args; /* the name, and the new rights; without any the line keeps its own */
+    const char *hash;        /* NULL: it keeps its own */
+    bool deletes;
+};
+
+/* Where the user's line begins, or else the end. */
+static const char *find_line(struct bytes text, const char *name)
+{
+    const char *end = text.data + text.len, *line = text.data + text_mark_len(text);
+    while (line < end) {
+        const char *word = skip(line, end, " \t", true), *rest = skip(word, end, " \t\r\n", false);
+        if (bytes_equal(bytes_make(word, (size_t)(rest - word)), bytes_of(name)))
+            break;
+        rest = skip(rest, end, "\n", false);
+        line = rest + (rest < end);
+    }
+    return line;
+}
+
+/* Makes the new text, and returns what was done. NULL: that takes a user who is there. */
+static const char *rewrite(struct bytes old, const struct edit *edit, struct buf *text)
+{
+    const char *name = edit->args->words[0], *end = old.data + old.len, *line = find_line(old, name);
+    const char *hash = skip(skip(skip(line, end, " \t", true), end, " \t\r\n", false), end, " \t", true);
+    const char *rest = skip(hash, end, " \t\r\n", false);
+    struct bytes new_hash = edit->hash ? bytes_of(edit->hash) : bytes_make(hash, (size_t)(rest - hash));
+    if (line == end && !edit->hash)
+        return NULL;
+    CHECK(buf_append(text, old.data, (size_t)(line - old.data)) == 0);
+    if (edit->deletes) {
+        rest = skip(rest, end, "\n", false);
+        rest += rest < end;
+    } else {
+        CHECK(buf_printf(text, "%s%s %.*s", line == end && old.len && end[-1] != '\n' ? "\n" : "", name,
+                         (int)new_hash.len, new_hash.data) == 0);
+        add_rights(text, edit->args);
+        rest = edit->args->count > 1 ? skip(rest, end, "\r\n", false) : rest;
+    }
+    CHECK(buf_append(text, rest, (size_t)(end - rest)) == 0);
+    if (!text->len || text->data[text->len - 1] != '\n')
+        CHECK(buf_append(text, "\n", 1) == 0);
+    return edit->deletes ? "removed" : line == end ? "added" : "changed";
+}
+
+/* By a rename, so that a node never reads half of it. `old`: the file that is replaced, whose owner and mode stay. */
+static int replace(const char *path, const struct stat *old, struct bytes text)
+{
+    char draft[PATH_MAX + 16];
+    snprintf(draft, sizeof draft, "%s.XXXXXX", path);
+    int fd = mkostemp(draft, O_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    errno = ENOSPC; /* for a short write */
+    bool is_done = write(fd, text.data, text.len) == (ssize_t)text.len && fchown(fd, old->st_uid, old->st_gid) == 0 &&
+                   fchmod(fd, old->st_mode & 07777) == 0 && fsync(fd) == 0 && rename(draft, path) == 0;
+    int rc = is_done ? 0 : -errno;
+    close(fd);
+    if (rc < 0)
+        unlink(draft);
+    return rc;
+}
+
+/* Opens the file that has this name now, and locks it against another kv passwd. */
+static int open_locked(const char *given, int flags, char ret_path[PATH_MAX], struct stat *ret_stat)
+{
+    for (;;) {
+        struct stat named;
+        int fd = open(given, O_RDWR | O_CLOEXEC | flags, 0600);
+        if (fd < 0)
+            return -errno;
+        int rc = lockf(fd, F_LOCK, 0) < 0 || fstat(fd, ret_stat) < 0 || !realpath(given, ret_path) ? -errno : 0;
+        if (rc == 0 && !S_ISREG(ret_stat->st_mode))
+            rc = -EINVAL;
+        if (rc == 0 && stat(ret_path, &named) == 0 && named.st_ino == ret_stat->st_ino)
+            return fd;
+        close(fd);
+        if (rc < 0)
+            return rc;
+    }
+}
+
+static int edit_file(const struct tool *tool, const char *file, const struct edit *edit)
+{
+    char path[PATH_MAX], why[ERROR_TEXT_BYTES] = "";
+    const char *name = edit->args->words[0], *done = NULL;
+    struct buf old = {0}, text = {0};
+    struct users *users = NULL;
+    struct stat found;
+    int fd = open_locked(file, edit->hash ? O_CREAT : 0, path, &found);
+    int rc = fd < 0 ? fd : buf_read_all(&old, fd, USERS_FILE_BYTES_MAX);
+    if (rc == 0 && !(done = rewrite(old.len ? buf_bytes(&old) : bytes_of(""), edit, &text)))
+        snprintf(why, sizeof why, "it has no user %s", name);
+    if (rc == 0)
+        rc = done ? users_parse(buf_bytes(&text), &users, why, sizeof why) : -ENOENT;
+    if (rc == 0)
+        rc = replace(path, &found, buf_bytes(&text));
+    if (rc < 0)
+        tool_complain(tool, "%s is not changed: %s", file, why[0] ? why : error_text(rc));
+    else if (tool->json)
+        output_json(json_string(done));
+    else
+        printf("%s %s\n", done, name);
+    if (fd >= 0)
+        close(fd);
+    users_free(users);
+    buf_close(&old);
+    buf_close(&text);
+    return rc < 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+static int print_line(const struct tool *tool, const struct args *args, const char *hash)
+{
+    struct buf line = {0};
+    CHECK(buf_printf(&line, "%s%s%s", args->count ? args->words[0] : "", args->count ? " " : "", hash) == 0);
+    add_rights(&line, args);
+    if (tool->json)
+        output_json(json_stringn(line.data, line.len));
+    else
+        printf("%.*s\n", (int)line.len, line.data);
+    buf_close(&line);
+    return EXIT_OK;
+}
+
+int run_passwd(struct tool *tool, int argc, char **argv)
+{
+    static const struct option longs[] = {{"file", required_argument, NULL, 'f'},
+                                          {"keep-password", no_argument, NULL, 'k'},
+                                          {"delete", no_argument, NULL, 'D'},
+                                          ARGS_COMMON};
+    char password[PASSWORD_BYTES], hash[USER_HASH_BYTES];
+    const char *file = NULL;
+    bool keeps = false;
+    struct args args;
+    struct edit edit = {.args = &args};
+    args_begin(&args, tool, argc, argv, "f:kD", longs);
+    for (int option; (option = args_next(&args)) != ARGS_END;) {
+        file = option == 'f' ? optarg : file;
+        keeps |= option == 'k';
+        edit.deletes |= option == 'D';
+    }
+    if ((keeps || edit.deletes) && !file)
+        args_fail(&args, "-k and -D change a users file: name it by -f");
+    args_expect(&args, keeps ? 2 : file ? 1 : 0, edit.deletes ? 1 : -1);
+    if (args.count)
+        check_words(&args);
+    if (keeps || edit.deletes)
+        return edit_file(tool, file, &edit);
+    if (!read_password(tool, password))
+        return EXIT_FAILED;
+    int rc = hashes_make(password, hash);
+    edit.hash = hash;
+    if (rc == 0)
+        return file ? edit_file(tool, file, &edit) : print_line(tool, &args, hash);
+    tool_complain(tool, "crypt(3) makes no hash: %s", error_text(rc));
+    return EXIT_FAILED;
+}

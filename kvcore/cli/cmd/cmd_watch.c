@@ -1,0 +1,241 @@
+/* kv watch: prints changes as they happen.
+ *
+ * Each answer ends with the place from which to continue: an index, or with several shards a cursor. So no event is
+ * lost or printed twice, neither between two requests nor while the server is away; then the client library repeats the
+ * request by itself.
+ */
+#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/client/watch/events.h"
+#include "kvcore/client/watch/watch_place.h"
+#include "kvcore/os/ignored.h"
+
+#include <inttypes.h>
+#include <signal.h>
+#include <stdlib.h>
+
+struct watch {
+    struct tool *tool;
+    struct kv_request request;
+    struct buf cursor;
+    bool places;   /* print the place behind each page */
+    int64_t count; /* number of events still to print; 0: no limit */
+    bool raw;      /* print keys without quotes where the line stays unambiguous */
+    bool any;      /* an event was printed */
+    bool lost;     /* the connection was lost */
+    uv_signal_t interrupt;
+    uv_timer_t timer;
+};
+
+/* --- events ----------------------------------------------------------------------------------------------------- */
+
+static void print_json(const struct event *event)
+{
+    json_t *object = json_object();
+    json_object_set_new(object, "index", json_integer((json_int_t)event->index));
+    json_object_set_new(object, "time_ns", json_integer((json_int_t)event->time_ns));
+    json_object_set_new(object, "event", output_json_bytes(event->what));
+    json_object_set_new(object, "key", output_json_bytes(event->key));
+    if (event->to.data)
+        json_object_set_new(object, "to", output_json_bytes(event->to));
+    if (event->dir)
+        json_object_set_new(object, "dir", json_true());
+    CHECK(json_dumpf(object, stdout, JSON_COMPACT) == 0 || output_failed());
+    json_decref(object);
+    fputc('\n', stdout);
+}
+
+/* What --since takes to go on behind the last row of an answer. The caller frees it. */
+static char *place_text(const struct event *last)
+{
+    char *text;
+    CHECK((last->cursor.len ? asprintf(&text, "%.*s", (int)last->cursor.len, last->cursor.data)
+                            : asprintf(&text, "%" PRIu64, last->index)) >= 0);
+    return text;
+}
+
+static void print_place(const struct watch *watch, const struct event *last)
+{
+    char *text = place_text(last);
+    printf(watch->tool->json ? "{\"event\":\"place\",\"place\":\"%s\"}\n" : "%s place\n", text);
+    free(text);
+}
+
+/* Prints the events of a page, and continues behind them. True: the requested number was printed. */
+static bool print_page(struct watch *watch, const struct kv_reply *reply)
+{
+    struct event event;
+    bool enough = false;
+    for (size_t at = 0; events_next(reply, &at, &event) && !(enough && event.what.data);) {
+        if (!event.what.data) {
+            event_go_on(&watch->request, &event, &watch->cursor);
+            if (watch->places)
+                print_place(watch, &event);
+            continue;
+        }
+        if (watch->tool->json)
+            print_json(&event);
+        else
+            event_print(stdout, &event, watch->raw);
+        watch->any = true;
+        enough = watch->count && --watch->count == 0;
+    }
+    fflush(stdout);
+    return enough;
+}
+
+/* --- the connection --------------------------------------------------------------------------------------------- */
+
+/* These three callbacks fire only while waiting for an answer, so no line is cut in two. */
+
+static void on_interrupt(uv_signal_t *signal, int number)
+{
+    (void)signal;
+    (void)number;
+    exit(output_finish(EXIT_OK));
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    const struct watch *watch = timer->data;
+    exit(output_finish(watch->any && !watch->count ? EXIT_OK : EXIT_NO));
+}
+
+static void on_state(void *user, bool is_connected, const char *why)
+{
+    struct watch *watch = user;
+    bool has_place = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
+    if (is_connected && watch->lost && watch->request.options & KV_OPT_CURSOR)
+        tool_complain(watch->tool, "connected again, goes on where it was");
+    else if (is_connected && watch->lost)
+        tool_complain(watch->tool, "connected again, goes on behind index %" PRIu64, watch->request.offset);
+    else if (!is_connected && has_place && !watch->lost)
+        tool_complain(watch->tool, "%s; goes on when the server is back", why);
+    watch->lost = !is_connected && has_place;
+}
+
+static int connect_to(struct watch *watch, int64_t timeout_ms)
+{
+    struct tool *tool = watch->tool;
+    struct client_options options = tool_client_options(tool, KV_OP_WATCH);
+    options.name = "kv watch";
+    options.on_state = on_state;
+    options.user = watch;
+    int rc = client_new(tool->loop, &tool->address, &options, &tool->client);
+    if (rc < 0) {
+        tool_complain(tool, "the connection cannot be made: %s", uv_strerror(rc));
+        return EXIT_FAILED;
+    }
+    uv_signal_init(tool->loop, &watch->interrupt);
+    uv_timer_init(tool->loop, &watch->timer);
+    watch->timer.data = watch;
+    if (!signal_is_ignored(SIGINT))
+        uv_signal_start(&watch->interrupt, on_interrupt, SIGINT);
+    if (timeout_ms)
+        uv_timer_start(&watch->timer, on_timer, (uint64_t)timeout_ms, 0);
+    return EXIT_OK;
+}
+
+static int follow(struct watch *watch)
+{
+    while (!output_failed()) {
+        const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
+        if (reply->error == -ETIMEDOUT && watch->lost)
+            continue; /* the server may stay away for longer than a request waits */
+        int exit_code = tool_check(watch->tool, NULL, reply);
+        if (exit_code)
+            return exit_code;
+        if (print_page(watch, reply))
+            return EXIT_OK;
+    }
+    return EXIT_OK;
+}
+
+/* --- the command ------------------------------------------------------------------------------------------------ */
+
+/* Prints the store's present place, for a later --since. */
+static int print_index(struct watch *watch)
+{
+    const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
+    int exit_code = tool_check(watch->tool, NULL, reply);
+    struct event last;
+    size_t at = 0;
+    if (exit_code != EXIT_OK || !events_next(reply, &at, &last))
+        return exit_code;
+    char *text = place_text(&last);
+    printf(watch->tool->json && last.cursor.len ? "\"%s\"\n" : "%s\n", text);
+    free(text);
+    return EXIT_OK;
+}
+
+/* An index, or a cursor. */
+static void parse_since(const struct args *args, const char *text, struct kv_request *request)
+{
+    struct watch_place place = {0};
+    request->after = bytes_of(text);
+    request->options = watch_place_decode(&place, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
+    watch_place_close(&place);
+    if (request->options == KV_OPT_SINCE)
+        request->offset = (uint64_t)args_integer(args, "--since", text, 0, INT64_MAX);
+}
+
+int run_watch(struct tool *tool, int argc, char **argv)
+{
+    enum { OPTION_TIMEOUT = 256, OPTION_INDEX, OPTION_RAW, OPTION_PLACES };
+    static const struct option options[] = {{"since", required_argument, NULL, 's'},
+                                            {"count", required_argument, NULL, 'c'},
+                                            {"timeout", required_argument, NULL, OPTION_TIMEOUT},
+                                            {"index", no_argument, NULL, OPTION_INDEX},
+                                            {"raw", no_argument, NULL, OPTION_RAW},
+                                            {"places", no_argument, NULL, OPTION_PLACES},
+                                            ARGS_COMMON};
+    struct args args;
+    struct watch watch = {.tool = tool, .request = {.op = KV_OP_WATCH}};
+    int64_t timeout_ms = 0;
+    bool only_index = false;
+    args_begin(&args, tool, argc, argv, "s:c:", options);
+    for (int option; (option = args_next(&args)) != ARGS_END;)
+        switch (option) {
+        case 's':
+            parse_since(&args, optarg, &watch.request);
+            break;
+        case 'c':
+            watch.count = args_integer(&args, "--count", optarg, 1, INT64_MAX);
+            break;
+        case OPTION_TIMEOUT:
+            timeout_ms = args_duration_ms(&args, optarg);
+            break;
+        case OPTION_RAW:
+            watch.raw = true;
+            break;
+        case OPTION_PLACES:
+            watch.places = true;
+            break;
+        case OPTION_INDEX:
+            only_index = true;
+            break;
+        }
+    args_expect(&args, 0, -1);
+    if (only_index)
+        return print_index(&watch);
+    for (int i = 0; i < args.count; i++)
+        args_directory(args.words[i]);
+    struct kv_ref *prefixes = args.count ? tool_refs_new(args.words, args.count, 1) : NULL;
+    watch.request.nodes = prefixes;
+    watch.request.node_count = (size_t)args.count;
+    int exit_code = connect_to(&watch, timeout_ms);
+    if (exit_code == EXIT_OK) {
+        exit_code = follow(&watch);
+        uv_close((uv_handle_t *)&watch.interrupt, NULL);
+        uv_close((uv_handle_t *)&watch.timer, NULL);
+        client_free(tool->client, NULL, NULL); /* also stops the client's further messages */
+        tool->client = NULL;
+        uv_run(tool->loop, UV_RUN_DEFAULT);
+    }
+    buf_close(&watch.cursor);
+    free(prefixes);
+    return exit_code;
+}

@@ -1,0 +1,492 @@
+/* Writes a copy into a store.
+ *
+ * Requests go by key and are pipelined on one connection. The server executes them in order, so a directory exists
+ * before its contents arrive, and no answer has to be awaited in between. The requests in flight are bounded by
+ * PUTS_MAX, and by PUT_BYTES_MAX of values.
+ *
+ * A short file is one `set`. A longer one, or one with holes, is written under a temporary name in its directory, and
+ * renamed when all answers say that it is complete. So nobody ever reads an incomplete file. Times are set last, so
+ * that a file with the right mtime is complete.
+ *
+ * SHARDS. A temporary name lies in the slot of the final one, so the rename stays on one shard. A further name of a
+ * file that lies on another shard becomes a copy of it, as with cp(1) between two file systems.
+ *
+ * EXISTING ITEMS. If items come in the order of their names, as from a directory of the machine, they are compared with
+ * the store's own listings in the same order. That takes one request for each page, and none below a directory that was
+ * just made. Items in any other order are looked up one by one.
+ */
+#include "kvcore/cli/copy/copy.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/slot.h"
+#include "kvcore/cli/common/listing.h"
+#include "kvcore/cli/common/output.h"
+#include "kvcore/cli/copy/id_paths.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+enum {
+    PUTS_MAX = 512,
+    /* The deadline of each answer counts from its request, including the time for earlier ones. */
+    PUT_BYTES_MAX = 4 << 20,
+    TEMPORARY_BYTES = 64,
+};
+
+/* A request in flight. */
+struct put {
+    struct kv_call call; /* first */
+    struct sink_store *store;
+    size_t bytes;
+    enum kv_op op;
+    uint64_t item;
+    int forgiven; /* an error that does not count here; 0: none */
+    char path[];
+};
+
+/* A directory that is being filled, and the store's listing of it. */
+struct there {
+    struct there *outer;
+    struct listing listing;
+    bool fresh; /* we have just made the directory, so it is empty */
+    char *key;
+    size_t path_len;
+};
+
+struct sink_store {
+    struct sink sink; /* first */
+    struct tool *tool;
+    struct copy *copy;
+    const char *top; /* the key that receives the copy */
+    bool empty, sorted;
+    unsigned temporary;   /* number of temporary names used */
+    uint64_t item;        /* number of the current item */
+    bool has_failed;      /* a request for the current item has failed */
+    bool is_temporary;    /* the current file is being written under the temporary `name` */
+    bool is_set;          /* the current file was written completely by one `set` */
+    bool is_there;        /* a node with the current item's key exists, ... */
+    struct kv_attr there; /* ... with these attributes */
+    struct there *dirs;
+    struct id_paths copies; /* keys that became copies instead of links, by their slot and the original's id */
+    size_t puts, put_bytes;
+    char key[KEY_BYTES_MAX + 1];                /* key of the current item */
+    char name[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
+};
+
+/* --- requests in flight --- */
+
+/* Is this the request that gives an item its name? Each item has exactly one, by which items are counted. */
+static bool gives_name(enum kv_op op)
+{
+    return op == KV_OP_SET || op == KV_OP_MKDIR || op == KV_OP_RENAME || op == KV_OP_LINK || op == KV_OP_MKNOD ||
+           op == KV_OP_SYMLINK;
+}
+
+static void on_put(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct put *put = (struct put *)call;
+    struct copy *copy = put->store->copy;
+    tool_wake(put->store->tool);
+    put->store->puts--;
+    put->store->put_bytes -= put->bytes;
+    if (reply->error && reply->error != put->forgiven) {
+        copy_complain(copy, put->path, reply->error, reply->text);
+        put->store->has_failed |= put->item == put->store->item;
+        copy->items -= gives_name(put->op); /* the item was counted when the request was sent */
+    }
+    free(put);
+}
+
+static void wait_for(struct sink_store *store, size_t puts, size_t bytes)
+{
+    while (store->puts > puts || store->put_bytes > bytes)
+        tool_wait(store->tool);
+}
+
+/* Sends a request for the item with this path. `forgiven`: an error that does not count, or 0. */
+static int put(struct sink_store *store, const char *path, const struct kv_request *request, int forgiven)
+{
+    struct put *put = calloc(1, sizeof *put + strlen(path) + 1);
+    if (!put)
+        return -ENOMEM;
+    put->call.on_reply = on_put;
+    put->store = store;
+    put->bytes = request->value.len;
+    put->op = request->op;
+    put->item = store->item;
+    put->forgiven = forgiven;
+    strcpy(put->path, path);
+    wait_for(store, PUTS_MAX - 1, PUT_BYTES_MAX);
+    store->puts++;
+    store->put_bytes += put->bytes;
+    const struct kv_reply *reply = backend_submit(client_backend(store->tool->client), request, &put->call);
+    if (reply)
+        on_put(&put->call, reply);
+    return 0;
+}
+
+/* --- existing items --- */
+
+static int set_key(struct sink_store *store, const char *path)
+{
+    const char *slash = *store->top && *path ? "/" : "";
+    int len = snprintf(store->key, sizeof store->key, "%s%s%s", store->top, slash, path);
+    return len < 0 || (size_t)len >= sizeof store->key ? -ENAMETOOLONG : 0;
+}
+
+static const char *last_name(const char *path)
+{
+    const char *slash = strrchr(path, '/');
+    return slash ? slash + 1 : path;
+}
+
+/* Looks for a name in the current directory's listing, and advances the listing to it. */
+static bool find_in_listing(struct there *dir, const char *name, struct kv_attr *ret_attr)
+{
+    const struct kv_entry *entry;
+    if (dir->fresh)
+        return false;
+    while (listing_peek(&dir->listing, &entry) > 0) {
+        int order = bytes_compare(entry->name, bytes_of(name));
+        if (order > 0)
+            return false;
+        if (order == 0) {
+            *ret_attr = entry->attr;
+            return true;
+        }
+        listing_next(&dir->listing, &entry);
+    }
+    return false;
+}
+
+static void find_there(struct sink_store *store, const struct item *item)
+{
+    store->is_there = false;
+    if (store->empty && *item->path)
+        return;
+    if (store->sorted && store->dirs)
+        store->is_there = find_in_listing(store->dirs, last_name(item->path), &store->there);
+    else
+        store->is_there = tool_stat(store->tool, store->key, 0, &store->there) == 0;
+}
+
+static int dir_enter(struct sink_store *store, const struct item *item, bool fresh)
+{
+    struct there *dir = calloc(1, sizeof *dir);
+    char *key = strdup(store->key);
+    if (!dir || !key) {
+        free(dir);
+        free(key);
+        return -ENOMEM;
+    }
+    dir->key = key;
+    dir->fresh = fresh;
+    dir->path_len = strlen(item->path);
+    listing_begin(&dir->listing, store->tool, tool_ref(key), true);
+    dir->outer = store->dirs;
+    store->dirs = dir;
+    return 0;
+}
+
+static void dir_leave(struct sink_store *store)
+{
+    struct there *dir = store->dirs;
+    store->dirs = dir->outer;
+    listing_end(&dir->listing);
+    free(dir->key);
+    free(dir);
+}
+
+/* --- the sink --- */
+
+static bool store_has(struct sink *sink, struct copy *copy, const struct item *item)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    const struct kv_attr *attr = &store->there;
+    store->copy = copy;
+    if (set_key(store, item->path) < 0)
+        return false; /* sink_store's `make` reports the error */
+    find_there(store, item);
+    if (!store->is_there || (attr->mode ^ item->mode) & S_IFMT || attr->mtime_ns != item->mtime_ns)
+        return false;
+    if (item->link && attr->nlink < 2)
+        return false;
+    return !S_ISREG(item->mode) || attr->size == item->size;
+}
+
+/* The remaining time to live; at least 1 ms. */
+static int64_t left_ms(int64_t expires_ns)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    int64_t left = (expires_ns - now.tv_sec * 1000000000 - now.tv_nsec) / 1000000;
+    return left > 0 ? left : 1;
+}
+
+/* Sets xattrs, owner, mode, times and expiry of the node with this key. */
+static int put_attributes(struct sink_store *store, const struct item *item, const char *key)
+{
+    struct kv_request request = {.op = KV_OP_SETATTR,
+                                 .node = tool_ref(key),
+                                 .options = KV_OWNER_OPTIONS | KV_OPT_ATIME | KV_OPT_MTIME,
+                                 .mode = item->mode & 07777,
+                                 .uid = item->uid,
+                                 .gid = item->gid,
+                                 .atime_ns = item->atime_ns,
+                                 .mtime_ns = item->mtime_ns};
+    int rc = 0;
+    if (S_ISLNK(item->mode))
+        request.options &= ~KV_OPT_MODE;
+    for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
+        struct kv_request set = {
+            .op = KV_OP_SETXATTR, .node = tool_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+        rc = put(store, item->path, &set, 0);
+    }
+    if (rc == 0)
+        rc = put(store, item->path, &request, 0);
+    if (rc == 0 && item->expires_ns) {
+        struct kv_request expire = {.op = KV_OP_EXPIRE, .node = tool_ref(key), .ttl_ms = left_ms(item->expires_ns)};
+        rc = put(store, item->path, &expire, 0);
+    }
+    return rc;
+}
+
+static int put_unlink(struct sink_store *store, const struct item *item, const char *key)
+{
+    struct kv_request unlink = {.op = KV_OP_UNLINK, .node = tool_ref(key)};
+    return put(store, item->path, &unlink, -ENOENT);
+}
+
+static int make_dir(struct sink_store *store, const struct item *item)
+{
+    struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = tool_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
+    bool fresh = !store->is_there;
+    if (store->is_there && !S_ISDIR(store->there.mode))
+        return -EEXIST;
+    int rc = 0;
+    if (fresh && *item->path) {
+        rc = put(store, item->path, &mkdir, 0);
+    } else if (fresh && *store->key) { /* the top, which everything else depends on */
+        mkdir.options |= KV_OPT_PARENTS;
+        rc = tool_call(store->tool, &mkdir)->error;
+    }
+    /* The other xattrs follow the contents, but this one must protect them while the store fills. */
+    for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
+        struct kv_request set = {
+            .op = KV_OP_SETXATTR, .node = mkdir.node, .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+        if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
+            rc = put(store, item->path, &set, -EPERM);
+    }
+    return rc < 0 ? rc : dir_enter(store, item, fresh);
+}
+
+/* Makes the current key a copy of `first`. */
+static int make_copy(struct sink_store *store, const struct item *item, const char *first)
+{
+    struct source *source = source_store_new(store->tool, first, NULL);
+    struct item original;
+    if (!source)
+        return -ENOMEM;
+    int rc = source_store_single(source, &original);
+    original.path = item->path;
+    if (rc == 0)
+        rc = copy_item(store->copy, source, &store->sink, &original);
+    source->close(source);
+    if (rc < 0)
+        return rc;
+    progress_clear(&store->copy->progress);
+    fprintf(stderr, "kv: %s ", store->tool->command->name);
+    output_name(stderr, bytes_of(store->key), true);
+    fputs(": is a copy, and no hard link, since ", stderr);
+    output_name(stderr, bytes_of(first), true);
+    fputs(" lies on another shard\n", stderr);
+    return 0;
+}
+
+/* Links two keys that may lie on different shards. */
+static int link_across(struct sink_store *store, const struct item *item, const char *first, struct kv_request *link)
+{
+    struct kv_attr attr;
+    wait_for(store, 0, 0);
+    int rc = tool_call(store->tool, link)->error;
+    if (rc != -EXDEV || (rc = tool_stat(store->tool, first, 0, &attr)) < 0)
+        return rc;
+    const char *copy = id_paths_meet(&store->copies, key_slot(link->target.name), attr.id, store->key);
+    if (!copy)
+        return make_copy(store, item, first);
+    link->node = tool_ref(copy);
+    return put(store, item->path, link, 0);
+}
+
+static int make_link(struct sink_store *store, const struct item *item)
+{
+    char first[KEY_BYTES_MAX + 1];
+    const char *slash = *store->top ? "/" : "";
+    int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->link);
+    if (len < 0 || (size_t)len >= sizeof first)
+        return -ENAMETOOLONG;
+    struct kv_request link = {.op = KV_OP_LINK, .node = tool_ref(first), .target = tool_ref(store->key)};
+    if (key_slot(link.node.name) != key_slot(link.target.name))
+        return link_across(store, item, first, &link);
+    return put(store, item->path, &link, 0);
+}
+
+static int make_other(struct sink_store *store, const struct item *item)
+{
+    struct kv_request make = {.op = KV_OP_MKNOD,
+                              .node = tool_ref(store->key),
+                              .options = KV_OPT_MODE | KV_OPT_RDEV,
+                              .mode = item->mode,
+                              .rdev = item->rdev};
+    if (S_ISLNK(item->mode)) {
+        make = (struct kv_request){.op = KV_OP_SYMLINK, .node = tool_ref(store->key), .value = bytes_of(item->target)};
+    }
+    int rc = put(store, item->path, &make, 0);
+    return rc < 0 ? rc : put_attributes(store, item, store->key);
+}
+
+static int store_make(struct sink *sink, struct copy *copy, const struct item *item)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    store->copy = copy;
+    store->is_temporary = store->is_set = store->has_failed = false;
+    store->item++;
+    int rc = set_key(store, item->path);
+    if (rc < 0)
+        return rc;
+    if (S_ISDIR(item->mode)) { /* directories were not looked up before */
+        find_there(store, item);
+        return make_dir(store, item);
+    }
+    if (store->is_there && S_ISDIR(store->there.mode))
+        return -EISDIR;
+    if (store->is_there && (item->link || !S_ISREG(item->mode) || !S_ISREG(store->there.mode)))
+        rc = put_unlink(store, item, store->key);
+    if (rc < 0)
+        return rc;
+    if (item->link)
+        return make_link(store, item);
+    return S_ISREG(item->mode) ? 0 : make_other(store, item);
+}
+
+/* Begins to write the current file under a temporary name in the same directory. */
+static int begin_temporary(struct sink_store *store, const struct item *item)
+{
+    size_t dir_len = (size_t)(last_name(store->key) - store->key);
+    unsigned slot = key_slot(bytes_of(store->key));
+    long pid = getpid();
+    do /* in the root, one of about 16384 numbers fits */
+        snprintf(store->name, sizeof store->name, "%.*s.kv-%ld-%u", (int)dir_len, store->key, pid, store->temporary++);
+    while (key_slot(bytes_of(store->name)) != slot);
+    struct kv_request create = {
+        .op = KV_OP_CREATE, .node = tool_ref(store->name), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
+    int rc = put(store, item->path, &create, 0);
+    store->is_temporary = rc == 0;
+    return rc;
+}
+
+static int store_write(struct sink *sink, struct copy *copy, const struct item *item, uint64_t offset,
+                       struct bytes piece)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    (void)copy;
+    if (offset == 0 && piece.len == item->size) {
+        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = piece};
+        store->is_set = true;
+        return put(store, item->path, &set, 0);
+    }
+    int rc = store->is_temporary ? 0 : begin_temporary(store, item);
+    struct kv_request write = {.op = KV_OP_WRITE, .node = tool_ref(store->name), .offset = offset, .value = piece};
+    return rc < 0 ? rc : put(store, item->path, &write, 0);
+}
+
+static int end_temporary(struct sink_store *store, const struct item *item)
+{
+    struct kv_request size = {
+        .op = KV_OP_SETATTR, .node = tool_ref(store->name), .options = KV_OPT_SIZE, .size = item->size};
+    struct kv_request rename = {.op = KV_OP_RENAME, .node = tool_ref(store->name), .target = tool_ref(store->key)};
+    int rc = put(store, item->path, &size, 0);
+    if (rc == 0)
+        rc = put_attributes(store, item, store->name);
+    if (rc < 0)
+        return rc;
+    wait_for(store, 0, 0);
+    if (!store->has_failed)
+        return put(store, item->path, &rename, 0);
+    store->copy->items--; /* the item will be counted again */
+    return put_unlink(store, item, store->name);
+}
+
+static int store_end(struct sink *sink, struct copy *copy, const struct item *item, int rc)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    (void)copy;
+    if (rc < 0) {
+        if (store->is_temporary)
+            put_unlink(store, item, store->name);
+        return rc;
+    }
+    if (!store->is_set && !store->is_temporary && item->size == 0) {
+        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = bytes_of("")};
+        rc = put(store, item->path, &set, 0);
+        store->is_set = true;
+    }
+    if (rc == 0 && store->is_set) {
+        if (store->is_there) /* the old file must not get the mtime of the one that could not replace it */
+            wait_for(store, 0, 0);
+        return store->has_failed ? 0 : put_attributes(store, item, store->key);
+    }
+    if (rc == 0 && !store->is_temporary) /* the file is only a hole */
+        rc = begin_temporary(store, item);
+    return rc < 0 ? rc : end_temporary(store, item);
+}
+
+static int store_leave(struct sink *sink, struct copy *copy, const struct item *item)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    (void)copy;
+    CHECK(store->dirs && store->dirs->path_len == strlen(item->path));
+    int rc = put_attributes(store, item, store->dirs->key);
+    dir_leave(store);
+    return rc;
+}
+
+static int store_finish(struct sink *sink, struct copy *copy)
+{
+    (void)copy;
+    wait_for((struct sink_store *)sink, 0, 0);
+    return 0;
+}
+
+static void store_close(struct sink *sink)
+{
+    struct sink_store *store = (struct sink_store *)sink;
+    wait_for(store, 0, 0);
+    while (store->dirs)
+        dir_leave(store);
+    id_paths_close(&store->copies);
+    free(store);
+}
+
+struct sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
+{
+    struct sink_store *store = calloc(1, sizeof *store);
+    if (!store)
+        return NULL;
+    store->sink = (struct sink){.has = store_has,
+                                .make = store_make,
+                                .write = store_write,
+                                .end = store_end,
+                                .leave = store_leave,
+                                .finish = store_finish,
+                                .close = store_close};
+    store->tool = tool;
+    store->top = key;
+    store->empty = empty;
+    store->sorted = sorted;
+    return &store->sink;
+}

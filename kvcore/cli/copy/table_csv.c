@@ -1,0 +1,249 @@
+/* RFC 4180: fields between commas; one that has a comma, a quote or a line end in it stands in quotes, and a quote in
+ * it is two.
+ *
+ * The first line may be a head, in which "key" and "value" stand among others: then it tells which columns these are,
+ * whether there is another sign between the fields, and whether a blank follows that. Without a head there are two
+ * columns. Rejected: libcsv, which does not tell in which line a field began.
+ */
+#include "kvcore/cli/copy/table_formats.h"
+#include "kvcore/text/quote.h"
+#include "kvcore/text/utf8.h"
+
+#include <stdlib.h>
+#include <strings.h>
+
+enum { COLUMN_KEY, COLUMN_VALUE, COLUMNS };
+
+struct csv {
+    struct table_reader *reader;
+    char separator;
+    bool has_head;
+    bool blanks;             /* a blank before a field is ignored */
+    size_t columns[COLUMNS]; /* positions of key and value */
+    size_t width;            /* number of columns with a name */
+};
+
+/* --- the head ----------------------------------------------------------------------------------------------------- */
+
+static struct bytes trim(struct bytes text, char quote)
+{
+    while (text.len && (text.data[0] == ' ' || text.data[0] == quote))
+        text = bytes_make(text.data + 1, text.len - 1);
+    while (text.len && (text.data[text.len - 1] == ' ' || text.data[text.len - 1] == quote))
+        text.len--;
+    return text;
+}
+
+static bool is_word(struct bytes text, const char *word)
+{
+    return text.len == strlen(word) && strncasecmp(text.data, word, text.len) == 0;
+}
+
+/* Is this line a head, if fields are separated by `separator`? */
+static bool find_head(struct csv *csv, struct bytes line, char separator)
+{
+    bool found[COLUMNS] = {false};
+    for (size_t column = 0; line.data; column++) {
+        const char *end = memchr(line.data, separator, line.len);
+        struct bytes field = {line.data, end ? (size_t)(end - line.data) : line.len};
+        struct bytes word = trim(field, '"');
+        int which = is_word(word, "key") ? COLUMN_KEY : is_word(word, "value") ? COLUMN_VALUE : COLUMNS;
+        if (which < COLUMNS && !found[which]) {
+            found[which] = true;
+            csv->columns[which] = column;
+        }
+        csv->blanks |= column > 0 && field.len && field.data[0] == ' ';
+        csv->width = word.len ? column + 1 : csv->width;
+        line = end ? bytes_make(end + 1, line.len - field.len - 1) : (struct bytes){0};
+    }
+    csv->separator = separator;
+    csv->has_head = found[COLUMN_KEY] && found[COLUMN_VALUE];
+    return csv->has_head;
+}
+
+/* Reads the head, and before it a line "sep=;" as spreadsheets write it. */
+static void read_head(struct csv *csv)
+{
+    struct table_reader *reader = csv->reader;
+    const struct csv without = *csv;
+    char separators[] = ",;\t";
+    size_t len = strcspn(reader->at, "\r\n");
+    if (len == 5 && strncasecmp(reader->at, "sep=", 4) == 0) {
+        separators[0] = reader->at[4];
+        separators[1] = '\0';
+        reader->at += len;
+        reader->at += *reader->at == '\r';
+        reader->at += *reader->at == '\n';
+        reader->line++;
+        len = strcspn(reader->at, "\r\n");
+    }
+    for (const char *separator = separators; *separator; separator++) {
+        *csv = without;
+        if (find_head(csv, bytes_make(reader->at, len), *separator)) {
+            reader->at += len;
+            return;
+        }
+    }
+    *csv = without;
+    csv->separator = separators[0];
+}
+
+/* --- rows --------------------------------------------------------------------------------------------------------- */
+
+static bool at_field_end(const struct csv *csv)
+{
+    const struct table_reader *reader = csv->reader;
+    return reader->at == reader->end || *reader->at == csv->separator || *reader->at == '\n' || *reader->at == '\r';
+}
+
+static int read_quoted(struct csv *csv, struct table_field *ret_field)
+{
+    struct table_reader *reader = csv->reader;
+    size_t line = reader->line;
+    char *from = ++reader->at, *to = from;
+    while (reader->at < reader->end && (reader->at[0] != '"' || reader->at[1] == '"')) {
+        reader->line += *reader->at == '\n';
+        reader->at += *reader->at == '"';
+        *to++ = *reader->at++;
+    }
+    if (reader->at == reader->end)
+        return table_fault(reader, line, "the quotes that begin here do not end");
+    reader->at++;
+    *ret_field = (struct table_field){from, (size_t)(to - from)};
+    return at_field_end(csv) ? 0
+                             : table_fault(reader, reader->line,
+                                           "something stands behind the quotes of a field; a "
+                                           "quote within it is written twice");
+}
+
+static int read_field(struct csv *csv, struct table_field *ret_field)
+{
+    struct table_reader *reader = csv->reader;
+    while (csv->blanks && *reader->at == ' ')
+        reader->at++;
+    char *from = reader->at;
+    if (*from == '"')
+        return read_quoted(csv, ret_field);
+    for (; !at_field_end(csv); reader->at++)
+        if (*reader->at == '"')
+            return table_fault(reader, reader->line, "a field with a quote in it stands in quotes, from its beginning");
+    *ret_field = (struct table_field){from, (size_t)(reader->at - from)};
+    return 0;
+}
+
+static bool is_blank(struct table_field field) { return trim(bytes_make(field.data, field.len), ' ').len == 0; }
+
+static int add_row(struct csv *csv, size_t line, const struct table_field *fields, size_t count)
+{
+    struct table_reader *reader = csv->reader;
+    struct table_field key = fields[COLUMN_KEY], value = fields[COLUMN_VALUE];
+    if (is_blank(key) && is_blank(value))
+        return 0;
+    if (count <= csv->columns[COLUMN_KEY] || count <= csv->columns[COLUMN_VALUE])
+        return table_fault(reader, line,
+                           "there is no value: a comma stands between key and value; where it is another sign, the "
+                           "first line tells it: key;value");
+    if (!csv->has_head && is_word(bytes_make(key.data, key.len), "key") &&
+        is_word(bytes_make(value.data, value.len), "value"))
+        return table_fault(reader, line, "the head, key%cvalue, is the first line: leave out what stands above it",
+                           csv->separator);
+    return table_add(reader, line, key, value);
+}
+
+/* Reads one row, which may take several lines of the text. Spreadsheets may add empty fields at the end. */
+static int read_record(struct csv *csv)
+{
+    struct table_reader *reader = csv->reader;
+    struct table_field fields[COLUMNS] = {{"", 0}, {"", 0}}, field = {"", 0};
+    size_t line = reader->line, count = 0;
+    for (bool goes_on = true; goes_on; count++) {
+        int rc = read_field(csv, &field);
+        if (rc < 0)
+            return rc;
+        if (count == csv->columns[COLUMN_KEY])
+            fields[COLUMN_KEY] = field;
+        else if (count == csv->columns[COLUMN_VALUE])
+            fields[COLUMN_VALUE] = field;
+        else if (count >= csv->width && !is_blank(field))
+            return table_fault(
+                reader, line,
+                "there are more fields than columns: put quotes around a value with a '%c' in it; to take two columns "
+                "of many, name these two key and value in the first line",
+                csv->separator);
+        goes_on = reader->at < reader->end && *reader->at == csv->separator;
+        reader->at += goes_on;
+    }
+    return add_row(csv, line, fields, count);
+}
+
+int table_read_csv(struct table_reader *reader)
+{
+    struct csv csv = {.reader = reader, .columns = {[COLUMN_VALUE] = 1}, .width = 2};
+    int rc = 0;
+    read_head(&csv);
+    while (rc == 0 && reader->at < reader->end) {
+        if (*reader->at == '\n' || *reader->at == '\r') {
+            reader->line += *reader->at == '\n' || reader->at[1] != '\n';
+            reader->at++;
+        } else {
+            rc = read_record(&csv);
+        }
+    }
+    return rc;
+}
+
+/* --- writing ------------------------------------------------------------------------------------------------------ */
+
+/* Is this text? Tabs and line ends are allowed. */
+static bool is_text(struct bytes text)
+{
+    for (size_t i = 0; i < text.len; i++)
+        if (((unsigned char)text.data[i] < ' ' && text.data[i] != '\n' && text.data[i] != '\t') || text.data[i] == 0x7f)
+            return false;
+    return utf8_valid(text);
+}
+
+static void write_field(FILE *out, struct bytes text)
+{
+    bool quoted = text.len && (text.data[0] == ' ' || text.data[text.len - 1] == ' ');
+    for (size_t i = 0; i < text.len && !quoted; i++)
+        quoted = strchr(",;\"\t\n", text.data[i]);
+    if (!quoted) {
+        fwrite(text.data, 1, text.len, out);
+        return;
+    }
+    fputc('"', out);
+    for (size_t i = 0; i < text.len; i++) {
+        if (text.data[i] == '"')
+            fputc('"', out);
+        fputc(text.data[i], out);
+    }
+    fputc('"', out);
+}
+
+static void write_escaped(FILE *out, struct bytes text)
+{
+    size_t len;
+    char *escaped = table_escape(text, &len);
+    write_field(out, bytes_make(escaped, len));
+    free(escaped);
+}
+
+static void write_text(FILE *out, struct bytes text)
+{
+    if (is_text(text) && !quote_is_escaped(text))
+        write_field(out, text);
+    else
+        write_escaped(out, text);
+}
+
+void table_write_csv(FILE *out, struct bytes key, struct bytes value)
+{
+    if (trim(key, ' ').len == 0) /* with an empty value, add_row would take the row for an empty one */
+        write_escaped(out, key);
+    else
+        write_text(out, key);
+    fputc(',', out);
+    write_text(out, value);
+    fputc('\n', out);
+}

@@ -1,0 +1,32 @@
+#include "kvcore/client/route/root.h"
+
+static void swap_ref(uint64_t root, struct kv_ref *ref)
+{
+    if (ref->kind != KV_REF_KEY)
+        ref->id = root_swap(root, ref->id);
+}
+
+struct kv_request root_request(uint64_t root, const struct kv_request *request)
+{
+    struct kv_request copy = *request;
+    swap_ref(root, &copy.node);
+    swap_ref(root, &copy.target);
+    return copy;
+}
+
+/* Entries of a listing need no conversion: none of them is the root, since a directory has only one place. */
+void root_reply(uint64_t root, struct kv_reply *reply)
+{
+    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
+    if (!reply->error && reply->kind == KV_REPLY_ATTR)
+        reply->attr.id = root_swap(root, reply->attr.id);
+    for (size_t i = 0; touched && i < reply->touched_count; i++)
+        touched[i].id = root_swap(root, touched[i].id);
+}
+
+void root_recall(uint64_t root, const struct kv_recall *recall)
+{
+    struct kv_change *changes = (struct kv_change *)(uintptr_t)recall->changes;
+    for (size_t i = 0; i < recall->count; i++)
+        changes[i].id = root_swap(root, changes[i].id);
+}

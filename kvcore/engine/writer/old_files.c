@@ -1,0 +1,94 @@
+#include "kvcore/engine/writer/old_files.h"
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/check.h"
+#include "kvcore/persist/snapshot/snapshot.h"
+
+#include <stdlib.h>
+
+struct found {
+    struct buf indexes; /* of uint64_t */
+    int rc;
+};
+
+static void on_name(const char *name, void *user)
+{
+    struct found *found = user;
+    uint64_t index;
+    if (found->rc == 0 && snapshot_index_of(name, &index))
+        found->rc = buf_append(&found->indexes, &index, sizeof index);
+}
+
+static int newest_first(const void *a, const void *b)
+{
+    const uint64_t *left = a, *right = b;
+    return (*left < *right) - (*left > *right);
+}
+
+/* Finds the indexes of all snapshots, the newest first. */
+static int list(struct disk *disk, struct found *found)
+{
+    int rc = disk_list(disk, on_name, found);
+    rc = rc < 0 ? rc : found->rc;
+    if (rc == 0 && found->indexes.len)
+        qsort(found->indexes.data, found->indexes.len / sizeof(uint64_t), sizeof(uint64_t), newest_first);
+    return rc;
+}
+
+static uint64_t size_of(struct disk *disk, uint64_t index)
+{
+    char name[LOG_NAME_BYTES];
+    struct disk_file *file;
+    uint64_t bytes = 0;
+    snapshot_name(index, name);
+    if (disk_open(disk, name, 0, &file) < 0)
+        return 0;
+    (void)disk_size(file, &bytes);
+    disk_close(file);
+    return bytes;
+}
+
+static int remove_beyond(struct disk *disk, struct aof *aof, size_t keep, const uint64_t *indexes, size_t count)
+{
+    uint64_t synced;
+    int rc = count ? disk_sync_names(disk) : 0;
+    if (rc == 0 && count && aof)
+        (void)aof_sync(aof, &synced); /* closes old segments; if it fails, the next write to the log reports that */
+    if (rc == 0 && count && aof)
+        rc = aof_remove_until(aof, indexes[(keep < count ? keep : count) - 1]);
+    for (size_t i = count; rc == 0 && i-- > keep;) {
+        char name[LOG_NAME_BYTES];
+        snapshot_name(indexes[i], name);
+        rc = disk_remove(disk, name);
+    }
+    return rc;
+}
+
+static int settle(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+{
+    struct found found = {0};
+    struct snapshot_files files = {0};
+    int rc = list(disk, &found);
+    const uint64_t *indexes = (const uint64_t *)found.indexes.data;
+    size_t count = found.indexes.len / sizeof *indexes;
+    if (rc == 0 && keep < SIZE_MAX)
+        rc = remove_beyond(disk, aof, keep, indexes, count);
+    files.count = count < keep ? count : keep;
+    for (size_t i = 0; rc == 0 && i < files.count; i++)
+        files.bytes += size_of(disk, indexes[i]);
+    buf_close(&found.indexes);
+    if (rc == 0)
+        *ret_files = files;
+    return rc;
+}
+
+int old_files_look(struct disk *disk, struct snapshot_files *ret_files)
+{
+    return settle(disk, NULL, SIZE_MAX, ret_files);
+}
+
+int old_files_remove(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+{
+    CHECK(keep > 0);
+    return settle(disk, aof, keep, ret_files);
+}

@@ -1,0 +1,46 @@
+#include "kvcore/engine/writer/session_walk.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/engine/writer/session_log.h"
+
+static void save(struct session_walk *walk, struct lasting *lasting)
+{
+    if (lasting->walk == walk->sessions->walks || walk->error < 0)
+        return;
+    walk->error = session_encode(&walk->out, lasting);
+    lasting->walk = walk->sessions->walks;
+}
+
+static void before_change(struct sessions_watcher *watcher, struct lasting *lasting)
+{
+    save((struct session_walk *)watcher, lasting);
+}
+
+void session_walk_start(struct session_walk *walk, struct sessions *sessions)
+{
+    CHECK(!sessions->watcher);
+    *walk = (struct session_walk){.watcher = {before_change}, .sessions = sessions};
+    sessions->watcher = &walk->watcher;
+    sessions->walks++;
+}
+
+int session_walk_slice(struct session_walk *walk, size_t bytes)
+{
+    while (walk->error == 0 && walk->out.len < bytes) {
+        struct lasting *lasting = radix_next(&walk->sessions->by_id, walk->next_id, &walk->next_id);
+        if (!lasting)
+            return 1;
+        save(walk, lasting);
+        walk->next_id++;
+    }
+    return walk->error;
+}
+
+void session_walk_stop(struct session_walk *walk)
+{
+    if (!walk->sessions)
+        return;
+    walk->sessions->watcher = NULL;
+    buf_close(&walk->out);
+    *walk = (struct session_walk){0};
+}

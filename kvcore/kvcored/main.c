@@ -1,0 +1,288 @@
+/* kvcored: a store node. Reads its options, makes the engine and the server, says that it is ready, and runs the loop
+ * until SIGTERM, SIGINT or SIGHUP, which close everything in order.
+ *
+ * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ */
+#include "kvcore/auth/door.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/log.h"
+#include "kvcore/base/version.h"
+#include "kvcore/engine/datadir.h"
+#include "kvcore/engine/engine.h"
+#include "kvcore/kvcored/command_line.h"
+#include "kvcore/net/endpoint.h"
+#include "kvcore/os/daemon.h"
+#include "kvcore/os/standard.h"
+#include "kvcore/server/server.h"
+#include "replica/migrate/courier.h"
+#include "sentinel/duty.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+struct daemon {
+    uv_loop_t loop;
+    struct engine engine;
+    struct server *server;
+    struct membership membership;
+    struct courier *courier; /* NULL: there is none yet */
+    int port;                /* the first on which the server listens */
+    struct end_signals signals;
+    struct duty *duty;
+    struct login login; /* at other nodes and sentinels */
+    struct buf ready;   /* the addresses that the server listens on, until they are logged */
+    /* A copy of the listeners' addresses, because the membership outlives the server. */
+    union socket_address bound[LISTEN_MAX];
+    bool stopping;
+    int exit_code;
+};
+
+static void on_engine_closed(void *user) { (void)user; }
+
+static void on_membership_closed(void *user)
+{
+    struct daemon *daemon = user;
+    engine_close(&daemon->engine, on_engine_closed, daemon);
+}
+
+static void on_courier_closed(void *user)
+{
+    struct daemon *daemon = user;
+    membership_close(&daemon->membership, on_membership_closed, daemon);
+}
+
+static void on_server_closed(void *user)
+{
+    struct daemon *daemon = user;
+    courier_free(daemon->courier, on_courier_closed, daemon);
+}
+
+/* Closes everything in order. The loop ends when that is done. */
+static void stop(struct daemon *daemon)
+{
+    end_signals_close(&daemon->signals);
+    duty_close(daemon->duty);
+    server_free(daemon->server, on_server_closed, daemon);
+}
+
+static void on_handed(void *user) { stop(user); }
+
+static void on_signal(void *user)
+{
+    struct daemon *daemon = user;
+    if (engine_is_loading(&daemon->engine))
+        exit(0); /* loading cannot be aborted, and changes nothing on the disk */
+    if (daemon->stopping)
+        return;
+    daemon->stopping = true;
+    membership_hand_over(&daemon->membership, on_handed, daemon);
+}
+
+/* Listens on all addresses, and writes them to `ready` as a client would name them. */
+static int listen_everywhere(struct daemon *daemon, const struct config *config, struct buf *ready, char *why,
+                             size_t why_bytes)
+{
+    char socket_path[sizeof config->dir + 16], named[sizeof config->unix_path];
+    const struct listeners *listeners = server_listeners(daemon->server);
+    int rc = server_listen_tcp(daemon->server, config->listen, config->listen_count, why, why_bytes);
+    if (rc == 0)
+        rc = listeners_print_tcp(listeners, config->listen, config->listen_count, door_settings_scheme(&config->door),
+                                 ready);
+    daemon->port = socket_address_port(&listeners->bound[0]);
+    if (rc == 0 && config->unix_path[0]) {
+        rc = server_listen_unix(daemon->server, config->unix_path, why, why_bytes);
+        if (rc == 0)
+            rc = endpoint_absolute(config->unix_path, named, sizeof named);
+        if (rc == 0)
+            rc = buf_printf(ready, " kv+unix://%s", named);
+    }
+    if (rc == 0 && config->dir[0]) { /* some file systems have no sockets */
+        snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
+        if (server_listen_unix(daemon->server, socket_path, why, why_bytes) < 0)
+            log_warning("`kv -s %s` does not work, only the addresses of the ready line do: %s", config->dir, why);
+    }
+    return rc;
+}
+
+static void say_ready(struct daemon *daemon)
+{
+    server_use_journal(daemon->server, engine_journal(&daemon->engine));
+    printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
+    fflush(stdout);
+    buf_close(&daemon->ready);
+}
+
+static void on_loaded(void *user, int rc, const char *why)
+{
+    struct daemon *daemon = user;
+    char text[ERROR_TEXT_BYTES] = "";
+    if (rc == 0)
+        say_ready(daemon);
+    if (rc == 0)
+        rc = membership_start(&daemon->membership, text, sizeof text);
+    if (rc == 0 && (rc = courier_new(&daemon->membership, &daemon->courier)) < 0)
+        snprintf(text, sizeof text, "%s", error_text(rc));
+    if (rc == 0)
+        return;
+    fprintf(stderr, "kvcored: %s\n", text[0] ? text : why);
+    daemon->exit_code = 1;
+    stop(daemon);
+}
+
+/* Lets the node run a sentinel. */
+static int open_duty(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+{
+    const struct duty_options options = {.settings = config->sentinel,
+                                         .dir = config->dir,
+                                         .door = &config->door,
+                                         .listen = config->listen,
+                                         .listen_count = config->listen_count,
+                                         .bound = server_listeners(daemon->server)->bound,
+                                         .port = config->sentinel_port,
+                                         .announced_port = config->announce_sentinel_port,
+                                         .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
+                                         .other = &daemon->membership.service};
+    int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);
+    if (rc == 0)
+        server_use_service(daemon->server, duty_service(daemon->duty));
+    return rc;
+}
+
+/* Listens while the data are still being loaded. Clients are told the progress. */
+static int serve(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+{
+    int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
+    daemon->membership.options.port = daemon->port;
+    memcpy(daemon->bound, server_listeners(daemon->server)->bound, sizeof daemon->bound);
+    daemon->membership.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
+    if (rc == 0)
+        rc = open_duty(daemon, config, why, why_bytes);
+    if (rc == 0)
+        rc = end_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
+    if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
+        on_loaded(daemon, 0, "");
+    return rc;
+}
+
+/* Says where the data are, before the store's files are made there. */
+static void tell_directory(const char *dir)
+{
+    char name[NAME_MAX + 1];
+    if (!dir)
+        log_info("in memory only: there is no data directory (--dir)");
+    else if (datadir_is_foreign(dir, name, sizeof name))
+        log_warning(
+            "'%s' was no store, and holds other files ('%s'), which the store's own files now lie among; if that "
+            "is a mistake, stop kvcored and name an empty directory or a new one",
+            dir, name);
+}
+
+static void rest(void *server, bool rests) { server_rest(server, rests); }
+static void close_clients(void *server) { server_close_clients(server); }
+static void lease_back(void *server) { server_lease_back(server); }
+static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
+
+static void on_membership_error(void *user, const char *text)
+{
+    struct daemon *daemon = user;
+    fprintf(stderr, "kvcored: %s\n", text);
+    daemon->exit_code = 1;
+    if (!daemon->stopping)
+        stop(daemon);
+    daemon->stopping = true;
+}
+
+/* Lets the node be, or become, a member of a shard. */
+static int open_membership(struct daemon *daemon, const struct config *config)
+{
+    const struct membership_server server = {daemon->server,      rest,  close_clients, use_lease, lease_back,
+                                             on_membership_error, daemon};
+    uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
+    const struct membership_options options = {
+        .replica_of = config->replica_of,
+        .is_sub = config->sub_replica,
+        .is_restored = config->restored,
+        .announce = config->announce,
+        .login = daemon->login,
+        .min_in_sync = config->min_in_sync,
+        .priority = config->priority,
+        .times = {.lease_ms = lease_ms, .silent_ms = config->replica_timeout_ms}};
+    int rc = membership_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
+    if (rc == 0)
+        server_use_service(daemon->server, &daemon->membership.service);
+    return rc;
+}
+
+/* After a failure, everything that was opened is closed when the loop has run. */
+static int start(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+{
+    struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
+                                    .mode = "server",
+                                    .keeping = config->keeping,
+                                    .lease_ms = config->lease_ms,
+                                    .guards_slots = !config->restored,
+                                    .member =
+                                        config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
+                                    .history_bytes = config->history_bytes};
+    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
+    int rc = door_settings_login(&config->door, &daemon->login, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    tell_directory(engine.dir);
+    rc = engine_open(&daemon->engine, &daemon->loop, &engine, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
+    if (rc < 0) {
+        engine_close(&daemon->engine, on_engine_closed, daemon);
+        return rc;
+    }
+    rc = server_guard(daemon->server, &config->door, why, why_bytes);
+    if (rc == 0)
+        rc = open_membership(daemon, config);
+    if (rc < 0) {
+        server_free(daemon->server, on_membership_closed, daemon);
+        return rc;
+    }
+    rc = serve(daemon, config, why, why_bytes);
+    if (rc < 0)
+        stop(daemon);
+    return rc;
+}
+
+int main(int argc, char **argv)
+{
+    static struct daemon daemon;
+    static struct config config;
+    char why[ERROR_TEXT_BYTES + 256] = "";
+    standard_open();
+    config_init(&config);
+    command_line_read(argc, argv, &config);
+    log_open("kvcored", config.log_level);
+    int rc = config_check(&config, why, sizeof why);
+    if (rc < 0) {
+        fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(rc));
+        return 1;
+    }
+    daemon_raise_file_limit();
+    door_check_file_limit(config.connections_max);
+    signal(SIGPIPE, SIG_IGN);
+    uv_loop_init(&daemon.loop);
+    int started = start(&daemon, &config, why, sizeof why);
+    if (started < 0)
+        fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(started));
+    uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    duty_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
+    tls_free(daemon.login.tls);
+    rc = uv_loop_close(&daemon.loop);
+    if (started < 0)
+        return 1;
+    buf_close(&daemon.ready);
+    if (daemon.engine.end_error < 0)
+        daemon.exit_code = 1;
+    log_info(rc == 0 ? "stopped" : "stopped with work left over; please report this");
+    return daemon.exit_code;
+}

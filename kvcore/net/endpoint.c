@@ -1,0 +1,76 @@
+#include "kvcore/net/endpoint.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/net/socket_address.h"
+#include "kvcore/os/socket_path.h"
+
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+/* Does the folder of this path exist? */
+static bool directory_exists(const char *path)
+{
+    char folder[PATH_MAX];
+    struct stat stat_buf;
+    snprintf(folder, sizeof folder, "%s", path);
+    return stat(dirname(folder), &stat_buf) == 0;
+}
+
+int endpoint_clear(const char *path, char *why, size_t why_bytes)
+{
+    struct stat found;
+    if (!directory_exists(path)) { /* libuv would say "permission denied" */
+        snprintf(why, why_bytes, "cannot listen on '%s': its directory does not exist", path);
+        return -ENOENT;
+    }
+    if (lstat(path, &found) < 0)
+        return 0;
+    if (!S_ISSOCK(found.st_mode)) {
+        snprintf(why, why_bytes, "cannot listen on '%s': something that is not a socket is there", path);
+        return -EEXIST;
+    }
+    /* -EAGAIN also means that somebody listens, but is too busy to answer */
+    if (socket_path_probe(path) != -ECONNREFUSED) {
+        snprintf(why, why_bytes, "cannot listen on '%s': another process listens there", path);
+        return -EADDRINUSE;
+    }
+    unlink(path);
+    return 0;
+}
+
+void endpoint_of_peer(int fd, char *text, size_t text_bytes)
+{
+    union socket_address peer;
+    struct ucred user;
+    socklen_t len = sizeof peer, user_len = sizeof user;
+    char host[INET6_ADDRSTRLEN] = "";
+    text[0] = '\0';
+    if (getpeername(fd, &peer.any, &len) < 0)
+        return;
+    if (socket_address_from(&peer.any, &peer) == 0) {
+        socket_address_host(&peer, host);
+        snprintf(text, text_bytes, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, socket_address_port(&peer));
+    } else if (peer.any.sa_family == AF_UNIX && getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &user, &user_len) == 0) {
+        snprintf(text, text_bytes, "pid:%d", (int)user.pid);
+    }
+}
+
+int endpoint_absolute(const char *path, char *ret_path, size_t path_bytes)
+{
+    char folder[PATH_MAX], real[PATH_MAX] = "";
+    const char *slash = strrchr(path, '/'), *name = slash ? slash + 1 : path;
+    int len;
+    snprintf(folder, sizeof folder, "%s", path);
+    if (path[0] == '/')
+        len = snprintf(ret_path, path_bytes, "%s", path);
+    else if (realpath(dirname(folder), real))
+        len = snprintf(ret_path, path_bytes, "%s/%s", strcmp(real, "/") == 0 ? "" : real, name);
+    else
+        return -errno;
+    return (size_t)len < path_bytes ? 0 : -ENAMETOOLONG;
+}

@@ -1,0 +1,231 @@
+#include "kvcore/net/listeners.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/log.h"
+#include "kvcore/base/why.h"
+#include "kvcore/net/endpoint.h"
+#include "kvcore/net/resolver.h"
+#include "kvcore/os/socket_path.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+
+enum { LISTEN_BACKLOG = 1024 };
+
+union stream {
+    uv_handle_t handle;
+    uv_stream_t stream;
+    uv_tcp_t tcp;
+    uv_pipe_t pipe;
+};
+
+struct listener {
+    union stream socket;
+    union stream spare; /* takes a connection for which there is no memory */
+    struct listeners *listeners;
+    struct listener *next;
+    struct socket_path path; /* of a Unix socket, which libuv removes when it closes */
+    bool unix_socket;
+    bool spare_open;
+    bool has_next; /* another connection came while `spare` was still closing */
+    bool closed;   /* `socket` has closed; the listener is freed when `spare` has closed too */
+};
+
+static int stream_init(uv_loop_t *loop, union stream *stream, bool unix_socket)
+{
+    return unix_socket ? uv_pipe_init(loop, &stream->pipe, 0) : uv_tcp_init(loop, &stream->tcp);
+}
+
+/* --- closing --- */
+
+static void free_if_closed(struct listener *listener)
+{
+    struct listeners *listeners = listener->listeners;
+    if (!listener->closed || listener->spare_open)
+        return;
+    free(listener);
+    listeners->open--;
+    listeners->on_closed(listeners);
+}
+
+static void on_socket_closed(uv_handle_t *handle)
+{
+    struct listener *listener = handle->data;
+    socket_path_close(&listener->path);
+    listener->closed = true;
+    free_if_closed(listener);
+}
+
+void listeners_close(struct listeners *listeners)
+{
+    for (struct listener *listener = listeners->first; listener; listener = listener->next)
+        uv_close(&listener->socket.handle, on_socket_closed);
+    listeners->first = NULL;
+}
+
+/* --- connections --- */
+
+static void turn_away(struct listener *listener);
+
+static void on_spare_closed(uv_handle_t *handle)
+{
+    struct listener *listener = handle->data;
+    bool goes_on = listener->has_next && !uv_is_closing(&listener->socket.handle);
+    listener->spare_open = listener->has_next = false;
+    if (goes_on)
+        turn_away(listener);
+    else
+        free_if_closed(listener);
+}
+
+/* Accepts the waiting connection and closes it. */
+static void turn_away(struct listener *listener)
+{
+    listener->has_next = listener->spare_open;
+    if (listener->spare_open || stream_init(listener->listeners->loop, &listener->spare, listener->unix_socket) < 0)
+        return;
+    listener->spare_open = true;
+    listener->spare.handle.data = listener;
+    uv_accept(&listener->socket.stream, &listener->spare.stream);
+    uv_close(&listener->spare.handle, on_spare_closed);
+}
+
+static void on_connection(uv_stream_t *stream, int status)
+{
+    struct listener *listener = stream->data;
+    struct listeners *listeners = listener->listeners;
+    if (status < 0) {
+        log_warning("cannot accept a connection: %s", uv_strerror(status));
+        return;
+    }
+    if (listeners->on_connection(listeners, stream, listener->unix_socket) == 0)
+        return;
+    log_error("cannot accept a connection: out of memory");
+    turn_away(listener);
+}
+
+/* --- listening --- */
+
+static struct listener *listener_new(struct listeners *listeners, bool unix_socket)
+{
+    struct listener *listener = calloc(1, sizeof *listener);
+    if (!listener)
+        return NULL;
+    int rc = stream_init(listeners->loop, &listener->socket, unix_socket);
+    if (rc < 0) {
+        free(listener);
+        return NULL;
+    }
+    listener->socket.handle.data = listener;
+    listener->listeners = listeners;
+    listener->path.directory = -1;
+    listener->unix_socket = unix_socket;
+    listeners->open++;
+    return listener;
+}
+
+/* `rc` says whether the socket is bound. */
+static int listener_start(struct listener *listener, int rc)
+{
+    struct listeners *listeners = listener->listeners;
+    if (rc == 0)
+        rc = uv_listen(&listener->socket.stream, LISTEN_BACKLOG, on_connection);
+    if (rc < 0) {
+        uv_close(&listener->socket.handle, on_socket_closed);
+        return rc;
+    }
+    listener->next = listeners->first;
+    listeners->first = listener;
+    return 0;
+}
+
+static bool share_port(const union socket_address *a, const union socket_address *b)
+{
+    return socket_address_port(a) && socket_address_port(a) == socket_address_port(b);
+}
+
+/* Does the socket of another address accept the connections to this one? bind(2) would then fail. */
+static bool is_covered(const union socket_address *all, unsigned count, unsigned index)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (share_port(&all[i], &all[index]) && all[i].any.sa_family == all[index].any.sa_family &&
+            (socket_address_equal(&all[i], &all[index]) ? i < index : socket_address_is_wildcard(&all[i])))
+            return true;
+    return false;
+}
+
+/* A dual-stack socket would conflict with an IPv4 socket on the same port. */
+static unsigned bind_flags(const union socket_address *all, unsigned count, unsigned index)
+{
+    for (unsigned i = 0; i < count; i++)
+        if (share_port(&all[i], &all[index]) && all[i].any.sa_family == AF_INET && all[index].any.sa_family == AF_INET6)
+            return UV_TCP_IPV6ONLY;
+    return 0;
+}
+
+static int listen_tcp(struct listeners *listeners, const union socket_address *address, unsigned flags,
+                      union socket_address *ret_bound)
+{
+    struct listener *listener = listener_new(listeners, false);
+    if (!listener)
+        return -ENOMEM;
+    int rc = listener_start(listener, uv_tcp_bind(&listener->socket.tcp, &address->any, flags));
+    return rc < 0 ? rc : socket_address_of_local(&listener->socket.handle, ret_bound);
+}
+
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
+                      size_t why_bytes)
+{
+    union socket_address all[LISTEN_MAX];
+    struct resolver_result found;
+    CHECK(count <= LISTEN_MAX);
+    for (unsigned i = 0; i < count; i++) {
+        resolver_resolve_blocking(addresses[i].host, addresses[i].port, &found);
+        if (found.error)
+            return why_invalid(why, why_bytes, "cannot listen on '%s': %s", addresses[i].host, found.error);
+        all[i] = listeners->bound[i] = found.addresses[0];
+    }
+    for (unsigned i = 0; i < count; i++) {
+        if (is_covered(all, count, i))
+            continue;
+        int rc = listen_tcp(listeners, &all[i], bind_flags(all, count, i), &listeners->bound[i]);
+        if (rc < 0) {
+            snprintf(why, why_bytes, "cannot listen on %s:%d: %s%s", addresses[i].host, addresses[i].port,
+                     uv_strerror(rc),
+                     rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
+            return rc;
+        }
+    }
+    return 0;
+}
+
+int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
+                        const char *scheme, struct buf *out)
+{
+    int rc = 0;
+    for (unsigned i = 0; rc == 0 && i < count; i++)
+        rc = buf_printf(out, strchr(addresses[i].host, ':') ? " %s://[%s]:%d" : " %s://%s:%d", scheme,
+                        addresses[i].host, socket_address_port(&listeners->bound[i]));
+    return rc;
+}
+
+int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes)
+{
+    int rc = endpoint_clear(path, why, why_bytes);
+    if (rc < 0)
+        return rc;
+    struct listener *listener = listener_new(listeners, true);
+    if (!listener)
+        return -ENOMEM;
+    mode_t mask = umask(0177); /* only this user may connect, since there may be no password */
+    rc = socket_path_open(&listener->path, path);
+    if (rc == 0)
+        rc = uv_pipe_bind(&listener->socket.pipe, listener->path.text);
+    umask(mask);
+    rc = listener_start(listener, rc);
+    if (rc < 0)
+        snprintf(why, why_bytes, "cannot listen on '%s': %s", path, uv_strerror(rc));
+    return rc;
+}

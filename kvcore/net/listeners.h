@@ -1,0 +1,43 @@
+/* The sockets on which a server listens.
+ *
+ * libuv accepts no further connection before the last one was accepted. So if there is no memory for a connection, it
+ * is accepted all the same, and closed.
+ */
+#ifndef KV_NET_LISTENERS_H
+#define KV_NET_LISTENERS_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/net/socket_address.h"
+#include "kvcore/topology/address.h"
+
+#include <uv.h>
+
+struct listener;
+
+struct listeners {
+    uv_loop_t *loop;
+    /* A connection waits at this socket for uv_accept. Negative: there is no memory for it. */
+    int (*on_connection)(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
+    void (*on_closed)(struct listeners *listeners); /* one of them has closed */
+    size_t open;                                    /* how many have not */
+    struct listener *first;                         /* private */
+    /* Set by listeners_add_tcp, for each of its addresses. Port 0 is replaced by the port that the system chose. */
+    union socket_address bound[LISTEN_MAX];
+};
+
+/* Listens on all TCP addresses of a server. Call it once, at start-up: it blocks while it resolves host names.
+ *
+ * [::] accepts IPv4 too, unless the list has an IPv4 address with the same port. An address that another one in the
+ * list already covers gets no socket of its own. Both functions return a negative code with a message in `why`. */
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
+                      size_t why_bytes);
+int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes);
+
+/* Appends " SCHEME://HOST:PORT" for each of the addresses that listeners_add_tcp was given. -ENOMEM. */
+int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
+                        const char *scheme, struct buf *out);
+
+/* Closes all. */
+void listeners_close(struct listeners *listeners);
+
+#endif

@@ -1,0 +1,271 @@
+/* Opens the log where recovery has found its end, and closes it. */
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
+#include "kvcore/persist/aof/aof_parts.h"
+#include "kvcore/persist/aof/segment.h"
+#include "kvcore/persist/recovery/salt.h"
+
+#include <stdlib.h>
+
+struct names {
+    uint64_t *first;
+    size_t count, capacity;
+    int rc;
+};
+
+static void collect_name(const char *name, void *user)
+{
+    struct names *names = user;
+    uint64_t first;
+    if (names->rc < 0 || !segment_index_of(name, &first))
+        return;
+    if (names->count == names->capacity) {
+        size_t capacity = names->capacity ? 2 * names->capacity : 16;
+        uint64_t *grown = realloc(names->first, capacity * sizeof *grown);
+        if (!grown) {
+            names->rc = -ENOMEM;
+            return;
+        }
+        names->first = grown;
+        names->capacity = capacity;
+    }
+    names->first[names->count++] = first;
+}
+
+static int compare_numbers(const void *left, const void *right)
+{
+    uint64_t a = *(const uint64_t *)left, b = *(const uint64_t *)right;
+    return (a > b) - (a < b);
+}
+
+static int list_segments(struct disk *disk, struct names *names)
+{
+    int rc = disk_list(disk, collect_name, names);
+    if (rc == 0)
+        rc = names->rc;
+    if (rc == 0 && names->count)
+        qsort(names->first, names->count, sizeof *names->first, compare_numbers);
+    return rc;
+}
+
+/* Writes the part of a segment that is not known to be synced again, and syncs it. A sync alone would not be enough. If
+ * a sync of the last run has failed, the kernel may take pages for clean that are not on the disk (fsync(2)), and a
+ * power loss would reveal that. */
+static int sync_again(struct disk_file *file, uint64_t first_index, uint64_t size, const struct log_place *synced)
+{
+    enum { STEP_BYTES = 1 << 20 };
+    uint64_t at = first_index < synced->segment ? size : first_index == synced->segment ? synced->offset : 0;
+    struct buf bytes = {0};
+    int rc = at < size ? buf_reserve(&bytes, STEP_BYTES) : 0;
+    while (rc == 0 && at < size) {
+        int64_t got = disk_read(file, at, bytes.data, size - at < STEP_BYTES ? size - at : STEP_BYTES);
+        if (got <= 0)
+            rc = got < 0 ? (int)got : -EIO;
+        else
+            rc = disk_write(file, at, bytes.data, (size_t)got);
+        at += got > 0 ? (uint64_t)got : 0;
+    }
+    buf_close(&bytes);
+    return rc < 0 ? rc : disk_sync(file);
+}
+
+/* Takes over a segment of an earlier run. */
+static int adopt_segment(struct aof *aof, uint64_t first_index, const struct log_place *synced)
+{
+    char name[LOG_NAME_BYTES];
+    struct disk_file *file;
+    uint64_t size = 0;
+    segment_name(first_index, name);
+    int rc = disk_open(aof->disk, name, DISK_WRITE, &file);
+    if (rc < 0)
+        return rc;
+    rc = disk_size(file, &size);
+    if (rc == 0)
+        rc = sync_again(file, first_index, size, synced);
+    if (rc == 0)
+        rc = aof_reserve_known(aof);
+    if (rc == 0) {
+        aof_know(aof, first_index, size);
+        atomic_fetch_add(&aof->closed_bytes, size);
+    }
+    disk_close(file);
+    return rc;
+}
+
+int aof_remove_segment(struct disk *disk, uint64_t first_index)
+{
+    char name[LOG_NAME_BYTES];
+    segment_name(first_index, name);
+    int rc = disk_remove(disk, name);
+    return rc == -ENOENT ? 0 : rc;
+}
+
+/* Removes the segments behind the end, and takes over those before it. `kept` is left alone: it is the segment in which
+ * the log continues, or one that a new segment is about to replace, so that there is always a log. The last segment is
+ * removed first, and each removal is synced before the next: a power loss must not leave a later segment without the
+ * earlier ones. */
+static int settle_segments(struct aof *aof, const struct names *names, const struct aof_end *end, uint64_t kept)
+{
+    int rc = 0;
+    for (size_t i = names->count; rc == 0 && i-- > 0;) {
+        if (names->first[i] <= end->index || names->first[i] == kept)
+            continue;
+        rc = aof_remove_segment(aof->disk, names->first[i]);
+        if (rc == 0)
+            rc = disk_sync_names(aof->disk);
+    }
+    for (size_t i = 0; rc == 0 && i < names->count; i++)
+        if (names->first[i] <= end->index && names->first[i] != kept)
+            rc = adopt_segment(aof, names->first[i], &end->synced);
+    return rc;
+}
+
+/* Cuts off everything behind the end, and continues there. */
+static int reopen_segment(struct aof *aof, uint64_t first_index, const struct aof_end *end)
+{
+    struct disk_file *file;
+    int rc = disk_open(aof->disk, end->segment, DISK_WRITE, &file);
+    if (rc < 0)
+        return rc;
+    rc = disk_truncate(file, end->segment_bytes);
+    if (rc == 0)
+        rc = sync_again(file, first_index, end->segment_bytes, &end->synced);
+    if (rc == 0)
+        rc = aof_reserve_known(aof);
+    aof->current = rc == 0 ? malloc(sizeof *aof->current) : NULL;
+    if (!aof->current) {
+        disk_close(file);
+        return rc < 0 ? rc : -ENOMEM;
+    }
+    *aof->current = (struct part){.file = file, .first_index = first_index};
+    aof_know(aof, first_index, 0);
+    atomic_store(&aof->end, end->segment_bytes);
+    aof->rotate_at = aof->options.segment_bytes;
+    return 0;
+}
+
+/* Continues in the last segment if recovery has named one, else in a new one. A segment of version 1 is followed by a
+ * salted one at once. If that fails, as on a full disk, the old segment stays in use until the next rotation. */
+static int open_current(struct aof *aof, uint64_t first_index, const struct aof_end *end)
+{
+    uint64_t inherited = 0;
+    int rc = salt_find(aof->disk, end->segment ? first_index : end->index, &inherited);
+    aof->salt = inherited;
+    if (rc == 0 && !inherited)
+        rc = salt_generate(&aof->salt);
+    if (rc == 0 && end->segment)
+        rc = reopen_segment(aof, first_index, end);
+    if (rc < 0)
+        return rc;
+    if (end->segment)
+        aof->current->salt = inherited;
+    if (end->segment && inherited)
+        return 0;
+    rc = aof_begin_segment(aof, end->index, false);
+    if (rc < 0)
+        return end->segment ? 0 : rc;
+    return disk_sync(aof->current->file);
+}
+
+static int open_segments(struct aof *aof, const struct aof_end *end)
+{
+    struct names names = {0};
+    uint64_t kept = end->index + 1;
+    if (end->segment && (!segment_index_of(end->segment, &kept) || end->segment_bytes < SEGMENT_HEADER_BYTES))
+        return -EINVAL;
+    (void)disk_remove(aof->disk, AOF_NEXT_NAME); /* left by a run that was killed */
+    (void)disk_remove(aof->disk, AOF_NOW_NAME);
+    int rc = list_segments(aof->disk, &names);
+    if (rc == 0)
+        rc = settle_segments(aof, &names, end, kept);
+    if (rc == 0)
+        rc = open_current(aof, kept, end);
+    if (rc == 0)
+        rc = disk_sync_names(aof->disk);
+    aof->names_changed = false;
+    free(names.first);
+    return rc;
+}
+
+int aof_open(struct disk *disk, const struct aof_options *options, const struct aof_end *end, struct aof **ret_aof)
+{
+    struct aof *aof = calloc(1, sizeof *aof);
+    if (!aof)
+        return -ENOMEM;
+    aof->disk = disk;
+    aof->options = *options;
+    aof->kept_from = UINT64_MAX;
+    if (end->hints)
+        aof->hints = *end->hints;
+    if (aof->options.segment_bytes < SEGMENT_BYTES_MIN)
+        aof->options.segment_bytes = SEGMENT_BYTES_MIN;
+    pthread_mutex_init(&aof->lock, NULL);
+    pthread_mutex_init(&aof->sync_lock, NULL);
+    atomic_store(&aof->appended, end->index);
+    atomic_store(&aof->written, end->index);
+    atomic_store(&aof->synced, end->index);
+    int rc = buf_reserve(&aof->pending, MARK_BYTES);
+    if (rc == 0)
+        rc = open_segments(aof, end);
+    if (rc < 0) {
+        atomic_store(&aof->error, rc);
+        aof_close(aof);
+        return rc;
+    }
+    aof->pending.len = MARK_BYTES;
+    *ret_aof = aof;
+    return 0;
+}
+
+/* No mark may say that the indexes in between were synced: if the record is torn, nothing was promised. On a full disk
+ * the record waits, in front of all later ones. */
+int aof_begin_epoch(struct aof *aof, uint64_t epoch, uint64_t index, struct bytes record)
+{
+    uint64_t synced;
+    CHECK(index > aof_appended(aof) && aof->pending.len == MARK_BYTES);
+    aof->options.epoch = epoch;
+    aof->marked = index - 1;
+    atomic_store(&aof->appended, index - 1);
+    atomic_store(&aof->written, index - 1);
+    atomic_store(&aof->synced, index - 1);
+    int rc = aof_append(aof, index, record);
+    if (rc == 0)
+        rc = aof_write(aof);
+    if (rc == -ENOSPC || rc == -EDQUOT)
+        return 0;
+    return rc < 0 ? rc : aof_sync(aof, &synced);
+}
+
+/* Writes and syncs everything, and adds a last mark that says so. */
+static int finish(struct aof *aof)
+{
+    uint64_t index;
+    int rc = aof_write(aof);
+    if (rc == 0)
+        rc = aof_sync(aof, &index);
+    if (rc < 0 || aof_write_pending(aof) < 0)
+        return rc;
+    (void)disk_truncate(aof->current->file, atomic_load(&aof->end));
+    (void)disk_sync(aof->current->file);
+    return 0;
+}
+
+int aof_close(struct aof *aof)
+{
+    if (!aof)
+        return 0;
+    int rc = aof->current ? finish(aof) : 0;
+    aof_free_parts(aof->retired);
+    aof_free_parts(aof->current);
+    if (aof->next) {
+        disk_close(aof->next);
+        (void)disk_remove(aof->disk, AOF_NEXT_NAME);
+    }
+    pthread_mutex_destroy(&aof->lock);
+    pthread_mutex_destroy(&aof->sync_lock);
+    buf_close(&aof->pending);
+    free(aof->known);
+    free(aof);
+    return rc;
+}

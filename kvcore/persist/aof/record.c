@@ -1,0 +1,169 @@
+/* A RECORD'S BYTES
+ *
+ *   0   4   CRC-32C of all that follows
+ *   4   4   length of the whole record
+ *   8   1   1: a record (what else can stand in a segment: segment.h)
+ *   9   4   length of the effects
+ *   13  4   how many effects
+ *   17  8   time, ns since 1970
+ *   25      varints: epoch, index, slot, session, message
+ *           effects (effect_code.h)
+ *           result, to the end
+ *
+ * The checksum covers the length too. Recovery, which knows what follows, can tell a flipped bit in the length from an
+ * incomplete record. Lengths that are known only at the end have a fixed size, so that they can be filled in then.
+ * While a record is being built, its bytes are the only state: they also hold the count of effects.
+ */
+#include "kvcore/persist/aof/record.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/code.h"
+#include "kvcore/base/crc32c.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/limits.h"
+#include "kvcore/base/liveness.h"
+#include "kvcore/persist/aof/frame.h"
+#include "kvcore/tree/effect_code.h"
+
+enum {
+    AT_EFFECT_BYTES = FRAME_HEAD_BYTES,
+    AT_EFFECT_COUNT = AT_EFFECT_BYTES + 4,
+    AT_TIME = AT_EFFECT_COUNT + 4,
+    AT_VARINTS = AT_TIME + 8,
+    HEAD_BYTES_MAX = AT_VARINTS + 5 * VARINT_BYTES_MAX,
+};
+
+int record_begin(struct buf *out, const struct record_head *head, size_t *ret_start)
+{
+    int rc = buf_reserve(out, HEAD_BYTES_MAX);
+    if (rc < 0)
+        return rc;
+    char *start = out->data + out->len;
+    memset(start, 0, AT_VARINTS);
+    put_u64(start + AT_TIME, (uint64_t)head->time_ns);
+    char *at = put_varint(start + AT_VARINTS, head->epoch);
+    at = put_varint(at, head->index);
+    at = put_varint(at, head->slot);
+    at = put_varint(at, head->session);
+    at = put_varint(at, head->message);
+    /* Offset of the effects, until record_end puts their length here. */
+    put_u32(start + AT_EFFECT_BYTES, (uint32_t)(at - start));
+    *ret_start = out->len;
+    out->len = (size_t)(at - out->data);
+    return 0;
+}
+
+/* Version and time of a record that is being built, read back from its bytes. */
+static struct effect_base base_of(const char *start)
+{
+    struct decode decode = {start + AT_VARINTS, start + HEAD_BYTES_MAX, false};
+    decode_varint(&decode);
+    return (struct effect_base){decode_varint(&decode), (int64_t)get_u64(start + AT_TIME)};
+}
+
+int record_add(struct buf *out, size_t start, const struct effect *effect)
+{
+    struct effect_base base = base_of(out->data + start);
+    int rc = effect_encode(out, &base, effect);
+    if (rc < 0)
+        return rc;
+    char *count = out->data + start + AT_EFFECT_COUNT;
+    put_u32(count, get_u32(count) + 1);
+    liveness_report(LIVENESS_ITEM_BYTES);
+    return 0;
+}
+
+int record_add_gap(struct buf *out, size_t start, const struct effect *effect, struct record_gap *ret_gap)
+{
+    struct effect without_value = *effect;
+    without_value.value.data = NULL;
+    int rc = buf_reserve(out, effect->value.len + RECORD_GAP_SLACK_BYTES);
+    if (rc == 0)
+        rc = record_add(out, start, &without_value);
+    if (rc == 0)
+        *ret_gap = (struct record_gap){out->len - start - effect->value.len, effect->value};
+    return rc;
+}
+
+int record_end(struct buf *out, size_t start, struct bytes result)
+{
+    return record_end_gap(out, start, result, &(struct record_gap){0});
+}
+
+int record_end_gap(struct buf *out, size_t start, struct bytes result, const struct record_gap *gap)
+{
+    size_t effects_end = out->len;
+    int rc = buf_append(out, result.data, result.len);
+    if (rc < 0)
+        return rc;
+    char *bytes = out->data + start;
+    size_t length = out->len - start;
+    CHECK(length <= RECORD_BYTES_MAX);
+    put_u32(bytes + AT_EFFECT_BYTES, (uint32_t)(effects_end - start) - get_u32(bytes + AT_EFFECT_BYTES));
+    if (gap->value.len)
+        frame_seal_gap(bytes, length, FRAME_RECORD, gap->offset, gap->value);
+    else
+        frame_seal(bytes, length, FRAME_RECORD, 0);
+    return 0;
+}
+
+int record_read(struct bytes bytes, struct record *ret_record)
+{
+    size_t length;
+    int rc = frame_check(bytes, 0, &length);
+    if (rc != FRAME_RECORD)
+        return rc < 0 ? rc : -EBADMSG;
+    return record_read_checked(bytes, ret_record);
+}
+
+int record_read_checked(struct bytes bytes, struct record *ret_record)
+{
+    size_t length = get_u32(bytes.data + 4);
+    if (length < AT_VARINTS)
+        return -EBADMSG;
+    struct record record = {.length = length, .effect_count = get_u32(bytes.data + AT_EFFECT_COUNT)};
+    struct decode decode = {bytes.data + AT_VARINTS, bytes.data + length, false};
+    record.head.time_ns = (int64_t)get_u64(bytes.data + AT_TIME);
+    record.head.epoch = decode_varint(&decode);
+    record.head.index = decode_varint(&decode);
+    record.head.slot = (uint16_t)decode_varint_to(&decode, UINT16_MAX);
+    record.head.session = decode_varint(&decode);
+    record.head.message = decode_varint(&decode);
+    uint32_t effect_bytes = get_u32(bytes.data + AT_EFFECT_BYTES);
+    size_t left = (size_t)(decode.end - decode.at);
+    if (decode.bad || effect_bytes > left)
+        return -EBADMSG;
+    record.effects = bytes_make(decode.at, effect_bytes);
+    record.result = bytes_make(decode.at + effect_bytes, left - effect_bytes);
+    *ret_record = record;
+    return 0;
+}
+
+int record_peek(struct bytes bytes, struct log_end *ret_place, size_t *ret_length)
+{
+    if (bytes.len < FRAME_HEAD_BYTES)
+        return -ENODATA;
+    size_t length = get_u32(bytes.data + 4), have = bytes.len < length ? bytes.len : length;
+    if (bytes.data[8] != FRAME_RECORD || length < AT_VARINTS || length > RECORD_BYTES_MAX)
+        return -EBADMSG;
+    if (have < AT_VARINTS)
+        return -ENODATA;
+    struct decode decode = {bytes.data + AT_VARINTS, bytes.data + have, false};
+    struct log_end place = {.epoch = decode_varint(&decode)};
+    place.index = decode_varint(&decode);
+    if (decode.bad)
+        return have < length ? -ENODATA : -EBADMSG;
+    *ret_place = place;
+    *ret_length = length;
+    return 0;
+}
+
+int record_next(const struct record *record, size_t *at, struct effect *ret_effect)
+{
+    if (*at >= record->effects.len)
+        return 0;
+    const struct effect_base base = {record->head.index, record->head.time_ns};
+    int rc = effect_decode(record->effects, at, &base, ret_effect);
+    liveness_report(LIVENESS_ITEM_BYTES);
+    return rc < 0 ? rc : 1;
+}

@@ -1,0 +1,46 @@
+#include "kvcore/persist/recovery/leftovers.h"
+
+#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/nodeconf.h"
+
+#include <string.h>
+
+enum { AT_ONCE = 16 };
+
+struct found {
+    const char *prefix;
+    char names[AT_ONCE][LOG_NAME_BYTES];
+    size_t count;
+};
+
+/* Does a .tmp of this name belong to us? The directory may contain other files. */
+static bool is_ours(const char *name)
+{
+    static const char *const prefixes[] = {"snapshot-", "log-", "copy-", "cutting-", NODECONF_NAME};
+    for (size_t i = 0; i < sizeof prefixes / sizeof prefixes[0]; i++)
+        if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0)
+            return true;
+    return false;
+}
+
+static void on_name(const char *name, void *user)
+{
+    struct found *found = user;
+    size_t len = strlen(name);
+    if (found->count == AT_ONCE || len >= LOG_NAME_BYTES || len < 4 || strcmp(name + len - 4, ".tmp") != 0 ||
+        strncmp(name, found->prefix, strlen(found->prefix)) != 0 || !is_ours(name))
+        return;
+    memcpy(found->names[found->count++], name, len + 1);
+}
+
+void leftovers_remove(struct disk *disk, const char *prefix)
+{
+    struct found found;
+    bool more;
+    do {
+        found = (struct found){.prefix = prefix};
+        more = disk_list(disk, on_name, &found) == 0 && found.count == AT_ONCE;
+        for (size_t i = 0; i < found.count; i++)
+            more = disk_remove(disk, found.names[i]) == 0 && more;
+    } while (more);
+}

@@ -1,0 +1,35 @@
+/* What a store that follows says to clients: the primary of its shard serves them. Only who has said by `hello` that it
+ * reads from a replica is served here, and changes nothing. */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/exec.h"
+
+static int tell_moved(const struct store *store, const char *name, struct kv_reply *reply)
+{
+    reply->primary = bytes_of(store->hindrance ? "" : store->primary);
+    if (store->hindrance)
+        return kv_reply_fail(reply, KV_MOVED, "%s: %s", name, store->hindrance);
+    if (store->primary[0])
+        return kv_reply_fail(reply, KV_MOVED, "%s: this node is a replica; the primary is %s", name, store->primary);
+    return kv_reply_fail(reply, KV_MOVED, "%s: " ERROR_NO_PRIMARY_TEXT, name);
+}
+
+/* The table of locks is the primary's, too. */
+static bool is_primarys(enum kv_op op)
+{
+    return kv_op_info(op)->flags & KV_OP_W || op == KV_OP_LOCK || op == KV_OP_GETLOCK || op == KV_OP_LOCKS;
+}
+
+int store_check_role(const struct store *store, bool reads_replica, enum kv_op op, struct kv_reply *reply)
+{
+    const char *name = kv_op_info(op)->name;
+    bool writes = kv_op_info(op)->flags & KV_OP_W;
+    if (!store->follows || (store->loading && !store->primary[0])) /* this node may lead when it has loaded its data */
+        return 0;
+    if (!reads_replica)
+        return tell_moved(store, name, reply);
+    if (!is_primarys(op))
+        return 0;
+    return kv_reply_fail(reply, KV_READONLY, "%s: this node is a replica, which %s; the primary is %s", name,
+                         writes ? "changes nothing by itself" : "does not have the locks",
+                         store->primary[0] ? store->primary : "not known now");
+}

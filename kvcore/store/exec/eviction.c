@@ -1,0 +1,429 @@
+#include "kvcore/store/exec/eviction.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/open_inodes.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/tree/dir_policy.h"
+
+#include <stdlib.h>
+
+enum {
+    DISPLACED_PERCENT = 45,    /* of the other evictable memory, for one growing file or unit */
+    RECENT_MS = 5000,          /* see evict_owner.recent_ns */
+    DRAINING_PERIOD_MS = 1000, /* a victim that is held for two periods is open somewhere, and counts again */
+    REMOVED_AT_ONCE = 100,     /* inodes that expire, are reaped or are swept in one record */
+    /* After this many steps of the hand a request is admitted up to 1/SMALL_SHARE over the limit, and later requests
+     * continue the search. So crossing a million hot or protected files stalls no request. */
+    REQUEST_STEPS = 4096,
+    FRUITLESS_PASSES = 4,
+    SMALL_SHARE = 64,
+    GRACE_SHARE = 4,   /* while locks are unknown, the store grows by this part before it evicts */
+    BATCH_SHARE = 512, /* this part of the limit is freed beyond the need, so that not every small write runs twice */
+    BATCH_BYTES_MAX = 64 << 10,
+    SURVEY_STEPS_MAX = 256,      /* after one write */
+    RECOUNT_STEPS_MAX = 1 << 17, /* before a large request is rejected */
+    UNIT_NAMES_MAX = 4096,       /* a larger unit is detached, which makes every mount look up all names again */
+    VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's marks */
+};
+
+/* The store as kvcore/tree/evict.h sees it. */
+struct chooser {
+    struct evict_owner owner; /* first */
+    struct store *store;
+    const struct room_need *need; /* NULL: the hand only surveys */
+    uint64_t reserved_bytes;      /* for another request; they count as used */
+    uint64_t subject_bytes;       /* of the request's own inodes, unless they count as protected */
+    uint64_t growing_id;          /* the file or unit that the request extends; 0: none */
+    uint64_t displaced_bytes;     /* evicted for it so far */
+};
+
+/* --- victims that are about to be freed --- */
+
+void eviction_close(struct eviction *eviction)
+{
+    buf_close(&eviction->subjects);
+    radix_close(&eviction->displaced, &eviction->mem);
+    radix_close(&eviction->draining[0].sizes, &eviction->mem);
+    radix_close(&eviction->draining[1].sizes, &eviction->mem);
+}
+
+static void end_draining_periods(struct store *store)
+{
+    struct eviction *eviction = &store->eviction;
+    int64_t now_ms = clock_mono_ms(store->options.clock);
+    int64_t periods = (now_ms - eviction->period_ms) / DRAINING_PERIOD_MS;
+    for (int64_t i = 0; i < periods && i < 2; i++) {
+        radix_close(&eviction->draining[1].sizes, &eviction->mem);
+        eviction->draining[1] = eviction->draining[0];
+        eviction->draining[0] = (struct draining){0};
+        eviction->period_ms = now_ms;
+    }
+}
+
+static void begin_draining(struct store *store, uint64_t id)
+{
+    struct draining *draining = &store->eviction.draining[0];
+    uintptr_t bytes = node_memory_bytes(tree_find(store->state.tree, id));
+    end_draining_periods(store);
+    if (!radix_find(&draining->sizes, id) && radix_set(&draining->sizes, &store->eviction.mem, id, (void *)bytes) == 0)
+        draining->bytes += bytes;
+}
+
+void eviction_note_effect(struct store *store, const struct effect *effect, bool by_store)
+{
+    struct eviction *eviction = &store->eviction;
+    uint64_t removed = effect->kind == EFFECT_RELEASE ? effect->id : effect->ret_other;
+    if (removed && eviction->displaced.count && !tree_find(store->state.tree, removed))
+        radix_remove(&eviction->displaced, &eviction->mem, removed);
+    if (effect->kind != EFFECT_WRITE && effect->kind != EFFECT_SET && effect->kind != EFFECT_ATTR)
+        store->evict.exhausted = false;
+    if (effect->kind == EFFECT_CREATE)
+        evict_born(&store->evict, store->state.tree, effect->ret_node);
+    else if (effect->ret_held && by_store && store->keeper && store->evict.policy != EVICT_NONE)
+        begin_draining(store, effect->ret_held);
+    for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
+        eviction->draining[i].bytes -=
+            (uintptr_t)radix_remove(&eviction->draining[i].sizes, &eviction->mem, effect->id);
+}
+
+/* --- what the store knows about a candidate --- */
+
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t one = *(const uint64_t *)a, other = *(const uint64_t *)b;
+    return (one > other) - (one < other);
+}
+
+static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
+{
+    const struct chooser *chooser = (struct chooser *)owner;
+    const struct store *store = chooser->store;
+    const struct buf *subjects = &store->eviction.subjects;
+    if (locks_has(&store->locks, node->id))
+        return EVICT_LOCKED;
+    if (chooser->need && subjects->len &&
+        bsearch(&node->id, subjects->data, subjects->len / sizeof node->id, sizeof node->id, compare_ids))
+        return EVICT_NOT_NOW;
+    if (!gate_is_open(store, node))
+        return EVICT_NOT_NOW;
+    if (!open_inodes_has(store, node->id))
+        return EVICT_NORMAL;
+    return node_is_dir(node) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+}
+
+/* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
+static bool is_cached_by_keeper(const struct store *store, const struct node *node, bool recall)
+{
+    return store->keeper && !(node->flags & NODE_PROBED) && store->keeper->is_cached(store->keeper, node->id, recall);
+}
+
+static bool is_cached(const struct store *store, const struct node *node)
+{
+    return (store->coherence && leases_has(&store->coherence->leases, node->id)) ||
+           is_cached_by_keeper(store, node, false);
+}
+
+static bool probe(struct evict_owner *owner, struct node *node)
+{
+    struct store *store = ((struct chooser *)owner)->store;
+    bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, node->id);
+    if (!is_cached_by_keeper(store, node, true))
+        return was_leased;
+    node->flags |= NODE_PROBED;
+    return true;
+}
+
+static struct chooser chooser_of(struct store *store, const struct room_need *need)
+{
+    int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
+    return (struct chooser){.owner = {priority_of, probe, store_limit(store), recent_ns}, .store = store, .need = need};
+}
+
+/* --- removing a victim --- */
+
+/* Counts the names of a victim, or those in it. Stops above UNIT_NAMES_MAX. */
+static uint64_t count_names(const struct node *victim)
+{
+    uint64_t count = 0;
+    if (!node_is_dir(victim))
+        return node_nlink(victim);
+    for (const struct dentry *name = node_dir_dentry(victim); name && count <= UNIT_NAMES_MAX; count++)
+        name = tree_next_below(victim, name);
+    return count;
+}
+
+/* Removes a directory and its contents, deepest names first. */
+static int remove_subtree(struct exec *exec, const struct node *top)
+{
+    const struct node *dir = top, *end = node_dir_dentry(top)->dir;
+    int rc = 0;
+    while (rc == 0 && dir != end) {
+        struct dentry *name;
+        bool has_entry = dir_list(node_dir(dir), (struct bytes){0}, &name, 1);
+        if (has_entry && node_is_dir(dentry_node(name))) {
+            dir = dentry_node(name);
+            continue;
+        }
+        name = has_entry ? name : node_dir_dentry(dir);
+        dir = name->dir;
+        rc = exec_remove_name(exec, name, has_entry ? EFFECT_UNLINK : EFFECT_RMDIR, EFFECT_EVICTED);
+        *(has_entry ? &exec->store->evicted : &exec->store->evicted_dirs) += rc == 0;
+    }
+    return rc;
+}
+
+/* One record for each victim, so that a crash or a failover never leaves a part of a unit. */
+static int remove_victim(struct store *store, struct node *victim)
+{
+    struct node *parent = node_first_dentry(victim)->dir;
+    uint64_t names = count_names(victim);
+    bool is_dir = node_is_dir(victim), was_cached = is_cached(store, parent);
+    if (!store_may_shrink(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
+        return -EDQUOT;
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    int rc;
+    if (is_dir && names <= UNIT_NAMES_MAX) {
+        rc = remove_subtree(&exec, victim);
+        exec_mark_if_emptied(&exec, parent);
+    } else {
+        rc = exec_drop(&exec, victim, EFFECT_EVICTED);
+        *(is_dir ? &store->evicted_dirs : &store->evicted) += rc == 0;
+    }
+    exec_end(&exec);
+    if (dir_count(node_dir(parent)) == 0)
+        evict_emptied(&store->evict, parent, was_cached);
+    return rc < 0 ? -ENOSPC : 0;
+}
+
+/* --- requests that cannot fit --- */
+
+/* Sorts the subjects, sums their memory, and finds the file or unit that the request extends. */
+static void study_request(struct chooser *chooser)
+{
+    struct store *store = chooser->store;
+    const struct tree *tree = store->state.tree;
+    uint64_t *ids = (uint64_t *)store->eviction.subjects.data, small = store_limit(store) / SMALL_SHARE;
+    size_t count = store->eviction.subjects.len / sizeof *ids;
+    const struct node *node = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
+    if (node && (dir_policy_scope(tree, node, &unit) == SCOPE_NEVER || !node_is_dir(unit) ||
+                 dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
+        unit = NULL;
+    const struct node *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
+    if (unit || (file && node_stored_bytes(file) > small)) {
+        chooser->growing_id = unit ? unit->id : file->id;
+        chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
+        chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
+    }
+    if (count)
+        qsort(ids, count, sizeof *ids, compare_ids);
+    for (size_t i = 0; i < count; i++)
+        if ((i == 0 || ids[i] != ids[i - 1]) && (node = tree_find(tree, ids[i])) &&
+            !evict_is_protected(&store->evict, tree, &chooser->owner, node))
+            chooser->subject_bytes += node_is_file(node) ? node_stored_bytes(node) : 0;
+}
+
+/* The memory of the growing file or unit. Walks a unit. */
+static uint64_t growing_bytes(const struct chooser *chooser)
+{
+    const struct node *top = tree_find(chooser->store->state.tree, chooser->growing_id);
+    uint64_t bytes = 0;
+    if (!top || !node_is_dir(top))
+        return top ? node_memory_bytes(top) : 0;
+    for (const struct dentry *name = node_dir_dentry(top); name; name = tree_next_below(top, name))
+        bytes += node_memory_bytes(dentry_node(name));
+    return bytes;
+}
+
+/* Records that `freed` bytes were evicted for the growing file or unit. A unit is measured once, when it begins to
+ * matter: memory that it took while there was room is not evictable for it, and lowers its allowance. */
+static void record_displaced(const struct chooser *chooser, uint64_t freed)
+{
+    struct eviction *eviction = &chooser->store->eviction;
+    const struct node *growing = tree_find(chooser->store->state.tree, chooser->growing_id);
+    uint64_t small = store_limit(chooser->store) / SMALL_SHARE;
+    uintptr_t displaced = chooser->displaced_bytes + freed;
+    if (!growing || !displaced)
+        return;
+    if (node_is_dir(growing) && chooser->displaced_bytes <= small && displaced > small) {
+        uint64_t bytes = growing_bytes(chooser);
+        displaced += bytes > displaced ? (bytes - displaced) / 100 * DISPLACED_PERCENT : 0;
+    }
+    (void)radix_set(&eviction->displaced, &eviction->mem, growing->id, (void *)displaced);
+}
+
+/* Judges by the hand's last counts, in which unlinked inodes are protected even if they are about to be freed. */
+static bool looks_too_large(const struct chooser *chooser)
+{
+    const struct store *store = chooser->store;
+    const struct mem *mem = &store->state.tree->mem;
+    const struct node *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
+    uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
+    uint64_t protected = evict_protected_bytes(&store->evict),
+             freed_soon = mem->used - mem->retained - store_used(store);
+    uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->subject_bytes;
+    uint64_t evictable = limit > fixed ? limit - fixed : 0;
+    if (displaced + need <= limit / SMALL_SHARE)
+        return false;
+    if (need > evictable)
+        return true;
+    /* A unit's files are not among the subjects, so `evictable` still includes the memory that they have displaced. */
+    uint64_t others = growing && node_is_dir(growing) ? evictable : evictable + displaced;
+    return displaced && displaced + need > others / 100 * DISPLACED_PERCENT;
+}
+
+static bool is_too_large(struct chooser *chooser)
+{
+    struct store *store = chooser->store;
+    uint64_t two_passes = 2 * (store->state.tree->node_count + 1);
+    if (store->evict.policy == EVICT_NONE || !looks_too_large(chooser))
+        return false;
+    uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
+    if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
+        chooser->displaced_bytes = bytes;
+    if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
+        evict_survey(&store->evict, store->state.tree, &chooser->owner,
+                     two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
+    return looks_too_large(chooser);
+}
+
+/* --- making room --- */
+
+static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+/* Frees inodes that no request can reach any more. False: there are none. */
+static bool free_unreachable(struct store *store)
+{
+    if (store_expire(store, REMOVED_AT_ONCE) || store_reap(store, REMOVED_AT_ONCE))
+        return true;
+    return store->state.placement.map && !store->cluster.is_swept && store_sweep(store, REMOVED_AT_ONCE);
+}
+
+static uint64_t used_with_need(const struct chooser *chooser)
+{
+    return store_used(chooser->store) + chooser->reserved_bytes + chooser->need->bytes;
+}
+
+/* Removes victims until the need fits below `goal`, or the steps are used up. */
+static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
+{
+    struct store *store = chooser->store;
+    int rc = 0;
+    while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
+        if (store_reap(store, REMOVED_AT_ONCE)) {
+            steps -= chooser->need->slice_steps ? lower(steps, REMOVED_AT_ONCE) : 0;
+            continue;
+        }
+        if (is_too_large(chooser))
+            return -EFBIG;
+        struct node *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
+        if (victim)
+            rc = remove_victim(store, victim);
+        else if (store->evict.exhausted)
+            rc = -ENOSPC;
+    }
+    return rc;
+}
+
+/* Evicts until the need fits below `goal`, or for one slice. Only a search that is not interrupted can find that there
+ * is no victim at all, so after several passes without one the slice lasts until the next victim. */
+static int evict_or_yield(struct chooser *chooser, uint64_t goal)
+{
+    struct store *store = chooser->store;
+    struct eviction *eviction = &store->eviction;
+    uint64_t steps = chooser->need->slice_steps, index = store->state.index;
+    if (!steps || used_with_need(chooser) <= goal)
+        return evict_until(chooser, goal, UINT64_MAX);
+    bool is_fruitless = eviction->fruitless_steps > FRUITLESS_PASSES * store->state.tree->node_count;
+    int rc = is_fruitless ? evict_until(chooser, used_with_need(chooser) - 1, UINT64_MAX)
+                          : evict_until(chooser, goal, steps);
+    bool yields = rc == 0 && used_with_need(chooser) > goal;
+    eviction->fruitless_steps = yields && store->state.index == index ? eviction->fruitless_steps + steps : 0;
+    return yields ? -EINPROGRESS : rc;
+}
+
+/* Evicts a small batch beyond the need, or less than the need if the search is long and the excess small. */
+static int evict_for(struct chooser *chooser, uint64_t used_before)
+{
+    const struct store *store = chooser->store;
+    uint64_t limit = store_limit(store), batch = limit / BATCH_SHARE;
+    int rc = evict_until(chooser, limit - (batch < BATCH_BYTES_MAX ? batch : BATCH_BYTES_MAX), REQUEST_STEPS);
+    if (used_with_need(chooser) <= limit)
+        return 0;
+    /* A store above its limit, after a restart with a lower one for instance, shrinks a little with each write. */
+    uint64_t ceiling = limit + (store->evict.last.candidates ? limit / SMALL_SHARE : 0);
+    return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
+}
+
+static int make_room(struct store *store, const struct room_need *need)
+{
+    struct eviction *eviction = &store->eviction;
+    struct chooser chooser = chooser_of(store, need);
+    uint64_t limit = store_limit(store);
+    bool evicts = store->evict.policy != EVICT_NONE;
+    if (need->bytes > limit)
+        return evicts ? -EFBIG : -ENOSPC;
+    end_draining_periods(store);
+    chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
+    uint64_t before = store_used(store) + chooser.reserved_bytes;
+    for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVED_AT_ONCE)
+        if (need->slice_steps && freed > need->slice_steps)
+            return -EINPROGRESS;
+    uint64_t used = store_used(store);
+    if (used_with_need(&chooser) <= limit)
+        return 0;
+    if (evicts || store->state.tree->emptied.count)
+        open_inodes_query(store);
+    /* After a restart or a failover, locks and open files are unknown until their holders are back. */
+    if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_claim_any(&store->state.sessions))
+        return 0;
+    store->evict.exhausted &= store->locks.held >= eviction->locks_held;
+    eviction->locks_held = store->locks.held;
+    study_request(&chooser);
+    if (!evicts) {
+        store->evict.exhausted = false; /* this search is short */
+        return evict_until(&chooser, limit, UINT64_MAX) < 0 ? -ENOSPC : 0;
+    }
+    int rc = evict_for(&chooser, before);
+    if (chooser.growing_id)
+        record_displaced(&chooser, used > store_used(store) ? used - store_used(store) : 0);
+    return rc;
+}
+
+int eviction_make_room(struct store *store, const struct room_need *need)
+{
+    struct eviction *eviction = &store->eviction;
+    int rc = make_room(store, need);
+    uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
+    if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
+        eviction->reserved_for = need->session;
+        eviction->reserved_bytes = free_bytes;
+    }
+    /* A reservation makes a write evict or yield, but never fail. */
+    return rc < 0 && rc != -EINPROGRESS && eviction->reserved_bytes && need->bytes <= free_bytes ? 0 : rc;
+}
+
+void eviction_prepare(struct store *store)
+{
+    struct eviction *eviction = &store->eviction;
+    const struct tree *tree = store->state.tree;
+    uint64_t limit = store->options.memory_bytes_max;
+    if (tree->mem.used <= limit / 2 && !eviction->peak_bytes)
+        return;
+    uint64_t used = store_used(store), pass_bytes = limit / EVICT_STEPS_PER_VICTIM + 1;
+    uint64_t peak = eviction->peak_bytes < used + pass_bytes ? eviction->peak_bytes : used + pass_bytes;
+    peak = peak > limit / 2 ? peak : limit / 2;
+    eviction->peak_bytes = used <= limit / 2 ? 0 : used > peak ? used : peak;
+    if (used > peak && (store->evict.policy != EVICT_NONE || tree->emptied.count))
+        open_inodes_query(store);
+    if (store->evict.policy == EVICT_NONE)
+        return;
+    if (used > peak && eviction->survey_steps < tree->node_count) /* the pace of eviction in a full store */
+        eviction->survey_steps += (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->node_count) + 1;
+    uint64_t steps = eviction->survey_steps < SURVEY_STEPS_MAX ? eviction->survey_steps : SURVEY_STEPS_MAX;
+    struct chooser chooser = chooser_of(store, NULL);
+    eviction->survey_steps -= steps;
+    evict_survey(&store->evict, tree, &chooser.owner, steps);
+}

@@ -1,0 +1,207 @@
+/* Tells the replicas where each lasting session may have leases and locks. So a new primary holds back only the changes
+ * and locks that concern a session which is not back yet, and a mount that died with the primary stops nobody else.
+ *
+ * STATE. A session has two covers (kvcore/coherence/cover.h): `cached` and `locked`. They are in the log and in
+ * snapshots, so a replica that has restarted knows them too.
+ *
+ * INVARIANT. When an answer that grants a lease or a lock leaves, the node is in the session's cover, and the record
+ * that put it there is committed. So every member that may become the primary without a loss has that record.
+ *
+ *   first look below a name ──> the cover grows ──> record ──> committed ──> the answer leaves
+ *   later looks                 the cover has it; the answer waits only if that record is not committed yet
+ *   once a term                 the cover is replaced by the leases that the session still has, if those differ
+ *
+ * A cover may shrink without a wait: a lease counts until its recall is acknowledged, and a member that lacks the
+ * record only waits for more. If the cover cannot grow, the answer is not leased, and a lock is refused. So a review
+ * leaves `locked` as it is, unless it covers everything: a session can always lock again where it has locked before.
+ *
+ * FEWER MEMBERS IN SYNC THAN min-in-sync. A cover record is minor (exec.c): it needs only those that are, so readers go
+ * on locking. But the log is committed in order: behind a record that waits for more members no cover can grow, nor
+ * when the log is broken, or has used up its reserve for deletes.
+ *
+ * THE PRIMARY FAILS, STANDS STILL OR HANDS OVER. All three are the same to the next one (role.c): it expects each
+ * session for a term, by the covers in its log. The old primary cannot add to them, since it commits nothing more. A
+ * session's covers stay as they are until it is back and has claimed, so they hold through a second failover too.
+ *
+ * EVERYTHING is covered, and nothing is recorded, where covers cannot be trusted or would be too large: without
+ * replicas; after an epoch that began with a loss, or under an older kvfs (kvcore/engine/apply.c); beyond
+ * COVER_AREAS_MAX. In a shard the next review makes such a cover small again.
+ *
+ * BOUNDS. A cover takes 8 bytes for each area. Between two reviews an area costs at most one record.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/exec.h"
+
+/* The area by which a lease of this node is covered. */
+static uint64_t lease_area(const struct tree *tree, uint64_t id)
+{
+    const struct node *node = tree_find(tree, id);
+    const struct dentry *dentry = node ? node_first_dentry(node) : NULL;
+    return id == ROOT_ID || (dentry && dentry->dir->id == ROOT_ID) ? id : cover_slot_area(id);
+}
+
+static void add_lease(struct cover *cover, const struct tree *tree, uint64_t id)
+{
+    if (!cover_has(cover, id))
+        cover_add(cover, lease_area(tree, id));
+}
+
+uint64_t store_minor_end(const struct store *store)
+{
+    bool adjoins = store->minor_run.after <= store->committed && store->committed < store->minor_run.last;
+    return adjoins ? store->minor_run.last : store->committed;
+}
+
+/* Would an answer that waits for this record wait until more members are in sync? */
+static bool is_stalled(const struct store *store, uint64_t index)
+{
+    return store->refusal && index > store_minor_end(store);
+}
+
+static bool may_record(struct store *store)
+{
+    return !is_stalled(store, store->state.index) && store_may_shrink(store, SESSION_COVERS_BYTES_MAX);
+}
+
+/* Records that the session's covers have grown by these, or were replaced by them. */
+static uint64_t record(struct store *store, const struct lasting *lasting, const struct cover *cached,
+                       const struct cover *locked, bool replaces)
+{
+    char event[SESSION_COVERS_BYTES_MAX];
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    store->note = (struct store_note){.session = lasting->session.id,
+                                      .result = session_covers_encode(event, cached, locked, replaces)};
+    exec.changed = true;
+    exec_end(&exec);
+    return exec.index;
+}
+
+/* Adds to one of the session's covers. False: that cannot be recorded now, and nothing has changed.
+ * It does not ask for store->shared: without replicas hello has reset the covers to everything, so they lack nothing.
+ * A session from a time with replicas still records, which does no harm. */
+static bool grow(struct store *store, struct lasting *lasting, struct cover *cover, const struct cover *more)
+{
+    const struct cover nothing = COVER_NOTHING;
+    if (!may_record(store))
+        return false;
+    sessions_before_change(&store->state.sessions, lasting);
+    cover_add_all(cover, more);
+    const struct cover *told = cover->bounded ? more : cover;
+    bool is_cached = cover == &lasting->cached;
+    lasting->covered_index = record(store, lasting, is_cached ? told : &nothing, is_cached ? &nothing : told, false);
+    return true;
+}
+
+static void await_covers(const struct store *store, const struct lasting *lasting, struct store_wait *wait)
+{
+    if (wait->index < lasting->covered_index)
+        wait->index = lasting->covered_index;
+    *wait = store_wait_least(store, *wait);
+}
+
+void store_cover_leases(struct store *store, struct lasting *lasting, const struct kv_request *request,
+                        struct kv_reply *reply, struct store_wait *wait)
+{
+    const struct grants *grants = &store->coherence->grants;
+    if (!lasting->cached.bounded && !lasting->covered_index)
+        return;
+    struct cover more = grants->incomplete ? (struct cover){0} : COVER_NOTHING;
+    for (size_t at = 0; at < grants->uncovered.len; at += sizeof(uint64_t)) {
+        uint64_t id;
+        memcpy(&id, grants->uncovered.data + at, sizeof id);
+        add_lease(&more, store->state.tree, id);
+    }
+    bool is_covered = (more.bounded && more.count == 0) || grow(store, lasting, &lasting->cached, &more);
+    cover_close(&more);
+    if (is_covered && !is_stalled(store, lasting->covered_index)) {
+        await_covers(store, lasting, wait);
+        return;
+    }
+    coherence_hide_leases(reply);
+    if (request->op == KV_OP_RENAME && !reply->error)
+        coherence_take_back_moved(store->coherence, &lasting->session.member, request);
+}
+
+int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
+{
+    struct store *store = exec->store;
+    struct lasting *lasting = exec->session->lasting;
+    uint64_t area = cover_slot_area(id);
+    const struct cover more = {.areas = &area, .count = 1, .bounded = true};
+    if (!lasting)
+        return 0;
+    if (!cover_has(&lasting->locked, id) && !grow(store, lasting, &lasting->locked, &more))
+        return kv_reply_fail(exec->reply, -ENOLCK, "lock: the replicas cannot be told of it: %s",
+                             store->refusal ? store->refusal : "the log takes no record; see `kv info persistence`");
+    if (lasting->covered_index)
+        await_covers(store, lasting, wait);
+    return 0;
+}
+
+/* --- reviews --- */
+
+struct review {
+    const struct tree *tree;
+    struct cover cached, locked;
+};
+
+static void on_leased(void *user, uint64_t id)
+{
+    struct review *review = user;
+    add_lease(&review->cached, review->tree, id);
+}
+
+static void on_locked(void *user, uint64_t id) { cover_add(&((struct review *)user)->locked, cover_slot_area(id)); }
+
+static void swap(struct cover *a, struct cover *b)
+{
+    struct cover kept = *a;
+    *a = *b;
+    *b = kept;
+}
+
+/* Replaces the session's covers by what it has now. Returns how many leases and locks it has looked at. */
+static size_t review_covers(struct store *store, struct lasting *lasting)
+{
+    const struct session *session = &lasting->session;
+    struct review review = {store->state.tree, COVER_NOTHING, COVER_NOTHING};
+    size_t leases = session->member.joined ? session->member.lessee.count : 0, locks = session->locker.count;
+    if (leases > COVER_REVIEW_MAX)
+        cover_add_all(&review.cached, &lasting->cached);
+    else if (session->member.joined)
+        leases_each_node(&store->coherence->leases, &session->member.lessee, on_leased, &review);
+    /* Early locks are not in the table of locks yet. */
+    if (lasting->locked.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
+        cover_add_all(&review.locked, &lasting->locked);
+    else
+        locker_each_node(&session->locker, on_locked, &review);
+    bool differs = !cover_equal(&review.cached, &lasting->cached) || !cover_equal(&review.locked, &lasting->locked);
+    if (differs && may_record(store)) {
+        sessions_before_change(&store->state.sessions, lasting);
+        swap(&review.cached, &lasting->cached);
+        swap(&review.locked, &lasting->locked);
+        /* A lease that was hidden may bring a new area, which later answers rely on. */
+        lasting->covered_index = record(store, lasting, &lasting->cached, &lasting->locked, true);
+    }
+    cover_close(&review.cached);
+    cover_close(&review.locked);
+    return (leases > COVER_REVIEW_MAX ? 0 : leases) + (locks > COVER_REVIEW_MAX ? 0 : locks);
+}
+
+void store_review_covers(struct store *store)
+{
+    struct lasting *lasting;
+    size_t seen = 0;
+    if (!store->shared || store->follows || !store_may_log(store))
+        return;
+    int64_t now_ms = clock_mono_ms(store->options.clock);
+    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
+        if (lasting->expected || lasting->lapsed || now_ms < lasting->review_ms)
+            continue;
+        lasting->review_ms = now_ms + store_term_ms(store);
+        seen += review_covers(store, lasting);
+        if (seen >= COVER_REVIEW_MAX)
+            return;
+    }
+}

@@ -1,0 +1,318 @@
+/* Keeps nodes that have lost their last name while somebody uses them.
+ *
+ * In the tree and in the log such a node has holds (EFFECT_HOLD, EFFECT_RELEASE), which say only that somebody uses it.
+ * Who that is, only the store's memory knows. `keepers` counts for each id its keepers: the sessions that hold the
+ * node, and the store itself while it asks the mounts whether they use the node (farewells.h). When the last keeper
+ * lets go, all holds in the tree are released. So an additional keeper is no change of the tree.
+ *
+ * After a restart a client cannot claim a node that it holds by an answer which it has not received. The store cannot
+ * tell such an answer from one whose node the client has released since. So the store keeps the nodes of all stored
+ * answers, RESERVED for the session, which holds one only when it repeats the request. A client repeats its requests
+ * as soon as it is connected, so the other reservations end a term later.
+ *
+ * If the log has no room for a release, the node stays until the next start, which finds that nobody holds it.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/containers/xattr.h"
+#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/state/reach.h"
+
+/* For admission: the approximate memory of a node without its value, and the size of a release's record. */
+enum { NODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
+
+static int count_up(struct exec *exec, struct radix *counts, uint64_t id)
+{
+    uintptr_t times = (uintptr_t)radix_find(counts, id);
+    return radix_set(counts, &exec->tree->mem, id, (void *)(times + 1));
+}
+
+/* Counts one less. True: the count is now zero. */
+static bool count_down(struct exec *exec, struct radix *counts, uint64_t id)
+{
+    uintptr_t times = (uintptr_t)radix_find(counts, id);
+    if (times > 1)
+        radix_set(counts, &exec->tree->mem, id, (void *)(times - 1));
+    else
+        radix_remove(counts, &exec->tree->mem, id);
+    return times <= 1;
+}
+
+static uint32_t holds_of(const struct node *node) { return node && node_ext(node) ? node_ext(node)->holds : 0; }
+
+void exec_release(struct exec *exec, uint64_t id)
+{
+    struct effect effect = exec_effect(exec, EFFECT_RELEASE);
+    effect.id = id;
+    for (uint32_t holds = holds_of(tree_find(exec->tree, id)); holds > 0; holds--)
+        exec_apply(exec, &effect);
+}
+
+void exec_let_go(struct exec *exec, uint64_t id)
+{
+    if (count_down(exec, &exec->store->keepers, id))
+        exec_release(exec, id);
+}
+
+static void release_if_unkept(struct exec *exec, uint64_t id)
+{
+    if (!radix_find(&exec->store->keepers, id))
+        exec_release(exec, id);
+}
+
+int exec_hold(struct exec *exec, struct session *session, uint64_t id)
+{
+    struct radix *keepers = &exec->store->keepers;
+    int rc = count_up(exec, keepers, id);
+    if (rc == 0 && session && (rc = count_up(exec, &session->held, id)) < 0)
+        count_down(exec, keepers, id);
+    if (rc < 0)
+        release_if_unkept(exec, id);
+    return rc;
+}
+
+bool exec_is_orphan(const struct exec *exec, const struct node *node)
+{
+    return holds_of(node) && !radix_find(&exec->store->keepers, node->id) &&
+           !placement_is_incoming(&exec->store->state.placement, node->id);
+}
+
+/* --- reservations --- */
+
+void exec_reserve_answered(struct exec *exec, struct lasting *lasting)
+{
+    struct radix *reserved = &lasting->session.reserved;
+    for (uint32_t i = 0; i < lasting->slot_count; i++) {
+        const struct answered *answered = lasting->slots[i];
+        const struct node *node = answered && answered->message ? tree_find(exec->tree, answered->held) : NULL;
+        if (!node || node_nlink(node) || radix_find(reserved, node->id) || exec_hold(exec, NULL, answered->held) < 0)
+            continue;
+        if (radix_set(reserved, &exec->tree->mem, answered->held, lasting) < 0)
+            exec_let_go(exec, answered->held);
+    }
+}
+
+static void end_reservation(struct exec *exec, struct session *session, uint64_t id)
+{
+    if (radix_remove(&session->reserved, &exec->tree->mem, id))
+        exec_let_go(exec, id);
+}
+
+void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id)
+{
+    if (!radix_find(&session->reserved, id) || !(request->op == KV_OP_TMPFILE || request->options & KV_OPT_HOLD))
+        return;
+    struct exec exec = exec_begin(store, session, NULL, NULL);
+    if (radix_find(&session->held, id) || exec_hold(&exec, session, id) == 0)
+        end_reservation(&exec, session, id); /* the session keeps the node, so the tree does not change */
+}
+
+static void release_reserved(struct exec *exec, struct session *session)
+{
+    struct store *store = exec->store;
+    uint64_t id;
+    bool may = session->reserved.count && store_may_shrink(store, session->reserved.count * RELEASE_RECORD_BYTES);
+    for (uint64_t from = 0; radix_next(&session->reserved, from, &id); from = id + 1)
+        if (count_down(exec, &store->keepers, id) && may)
+            exec_release(exec, id);
+    radix_close(&session->reserved, &exec->tree->mem);
+}
+
+void store_end_reservations(struct store *store, int64_t now_ms)
+{
+    struct lasting *lasting;
+    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
+        if (!lasting->session.reserved.count || now_ms - lasting->since_ms < store_term_ms(store))
+            continue;
+        struct exec exec = exec_begin(store, NULL, NULL, NULL);
+        exec_stamp(&exec);
+        release_reserved(&exec, &lasting->session);
+        exec_end(&exec);
+    }
+}
+
+/* --- the last key (reach.h) --- */
+
+bool exec_may_see(const struct exec *exec, const struct node *node)
+{
+    return !exec->user || warden_right(exec->store, exec->session, node, RIGHT_PASS) != RIGHT_NONE;
+}
+
+/* If this fails, no restricted user reaches the node any more. */
+static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes value)
+{
+    struct effect effect = exec_effect(exec, kind);
+    effect.flags = EFFECT_QUIET;
+    effect.id = id;
+    effect.name = bytes_of(REACH_LAST_KEY);
+    effect.value = value;
+    (void)exec_apply(exec, &effect);
+}
+
+void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir)
+{
+    struct way way;
+    char value[sizeof way.key + 1 + USER_NAME_BYTES];
+    const struct user *user = exec->session->user;
+    if (!user || !way_begin_at(&way, dir))
+        return;
+    memcpy(value, way.key, way.len);
+    value[way.len] = '\0';
+    const char *end = stpcpy(value + way.len + 1, user->name);
+    apply_last_key(exec, EFFECT_SET_XATTR, file->id, bytes_make(value, (size_t)(end - value)));
+}
+
+void exec_forget_maker(struct exec *exec, const struct node *file)
+{
+    struct bytes value;
+    if (node_ext(file) && xattrs_get(node_ext(file)->xattrs, bytes_of(REACH_LAST_KEY), &value))
+        apply_last_key(exec, EFFECT_REMOVE_XATTR, file->id, (struct bytes){0});
+}
+
+/* Applies an effect that may leave a node without a name, which then keeps the key that it has lost. */
+static int apply_noting_key(struct exec *exec, struct effect *effect)
+{
+    struct way way;
+    bool renames = effect->kind == EFFECT_RENAME;
+    const struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
+    bool has_key = dir && node_is_dir(dir) && way_begin_at(&way, dir);
+    if (has_key)
+        way_down(&way, renames ? effect->to_name : effect->name);
+    int rc = exec_apply(exec, effect);
+    if (rc == 0 && has_key && effect->ret_held)
+        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, way_deciding_part(&way));
+    return rc;
+}
+
+/* --- removing names --- */
+
+/* Does the keeper use the node whose last name this effect would remove? */
+static bool keeper_wants(const struct exec *exec, const struct effect *effect)
+{
+    struct store_keeper *keeper = exec->store->keeper;
+    bool renames = effect->kind == EFFECT_RENAME;
+    if (!keeper || keeper->session == exec->session || effect->flags & EFFECT_EXCHANGE)
+        return false;
+    struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
+    struct node *node = dir && node_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
+    return node && (node_is_dir(node) || node_nlink(node) == 1) && keeper->wants(keeper, node->id);
+}
+
+/* Might another mount have this file open? False for an effect that removes no name. */
+static bool concerns_mounts(const struct exec *exec, const struct effect *effect)
+{
+    const struct coherence *coherence = exec->store->coherence;
+    if (!coherence || effect->flags & EFFECT_EXCHANGE)
+        return false;
+    if (!exec->session && coherence->farewells.bytes >= FAREWELL_BYTES_MAX)
+        return false;
+    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->member.farewell.joined;
+    return coherence->farewells.parties > knows_itself;
+}
+
+/* Makes the store itself keep the node until every mount has said whether it uses it. */
+static void ask_mounts(struct exec *exec, uint64_t id)
+{
+    const struct node *node = tree_find(exec->tree, id);
+    struct store *store = exec->store;
+    uintptr_t question = store->coherence->farewells.asked + 1;
+    if (exec_hold(exec, NULL, id) < 0)
+        return;
+    if (coherence_part(store->coherence, id, node_stored_bytes(node) + NODE_BYTES) < 0)
+        exec_let_go(exec, id);
+    else if (store->users) /* without memory for this, restricted users lose the node */
+        (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
+}
+
+int exec_remove(struct exec *exec, struct effect *effect)
+{
+    bool kept = keeper_wants(exec, effect) && !(effect->flags & EFFECT_HOLD), asks = concerns_mounts(exec, effect);
+    effect->flags |= kept || asks ? EFFECT_HOLD : 0;
+    bool notes_key = exec->store->users && !(effect->flags & EFFECT_MOVED) &&
+                     (effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH);
+    int rc = notes_key ? apply_noting_key(exec, effect) : exec_apply(exec, effect);
+    if (rc == 0 && kept && effect->ret_held)
+        (void)exec_hold(exec, exec->store->keeper->session, effect->ret_held);
+    if (rc == 0 && asks && effect->ret_held)
+        ask_mounts(exec, effect->ret_held);
+    return rc;
+}
+
+void store_part(struct store *store)
+{
+    struct farewell *farewell;
+    if (!store->coherence || !coherence_parts(store->coherence) || !store_may_log(store))
+        return;
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    while ((farewell = coherence_next_parted(store->coherence))) {
+        size_t count = farewell_count(farewell);
+        bool may = store_may_shrink(store, count * RELEASE_RECORD_BYTES);
+        for (size_t i = 0; i < count; i++) {
+            uint64_t id;
+            memcpy(&id, farewell->ids.data + i * sizeof id, sizeof id);
+            radix_remove(&store->parting, &exec.tree->mem, id);
+            if (count_down(&exec, &store->keepers, id) && may)
+                exec_release(&exec, id);
+        }
+        farewell_free(farewell);
+    }
+    exec_end(&exec);
+}
+
+/* A mount's answer to the question which of these nodes it still uses. Only an existing node without a name can be
+ * kept. */
+int exec_KEEP(struct exec *exec)
+{
+    struct coherence *coherence = exec->store->coherence;
+    const struct kv_request *request = exec->request;
+    struct session *session = exec->session;
+    if (!coherence || !session->member.farewell.joined)
+        return kv_reply_fail(exec->reply, -EINVAL, "keep: only a lasting session with leases is asked; see hello");
+    for (size_t i = 0; i < request->node_count; i++) {
+        const struct kv_ref *ref = &request->nodes[i];
+        const struct node *node = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
+        int rc =
+            holds_of(node) && node_nlink(node) == 0 && exec_may_see(exec, node) ? exec_hold(exec, session, ref->id) : 0;
+        if (rc < 0)
+            return rc;
+    }
+    if (farewells_answered(&coherence->farewells, &session->member.farewell, request->ticket) < 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "keep: nothing was asked under number %llu",
+                             (unsigned long long)request->ticket);
+    return 0;
+}
+
+int exec_RELEASE(struct exec *exec)
+{
+    struct radix *held = &exec->session->held;
+    for (size_t i = 0; i < exec->request->node_count; i++) {
+        const struct kv_ref *ref = &exec->request->nodes[i];
+        if (ref->kind == KV_REF_ID)
+            end_reservation(exec, exec->session, ref->id);
+        if (ref->kind != KV_REF_ID || !radix_find(held, ref->id))
+            continue; /* a repeated request has nothing left to release */
+        count_down(exec, held, ref->id);
+        exec_let_go(exec, ref->id);
+    }
+    return 0;
+}
+
+/* --- ends --- */
+
+size_t exec_release_held(struct exec *exec, struct radix *held, size_t max)
+{
+    struct store *store = exec->store;
+    size_t count = held->count < max ? held->count : max;
+    bool may = count && store_may_shrink(store, count * RELEASE_RECORD_BYTES);
+    for (uint64_t i = 0, id = 0; i < count && radix_next(held, id, &id); i++)
+        for (uintptr_t left = (uintptr_t)radix_remove(held, &exec->tree->mem, id); left > 0; left--)
+            if (count_down(exec, &store->keepers, id) && may)
+                exec_release(exec, id);
+    return count;
+}
+
+void exec_release_session(struct exec *exec, struct session *session)
+{
+    exec_release_held(exec, &session->held, SIZE_MAX);
+    release_reserved(exec, session);
+}

@@ -1,0 +1,416 @@
+/* Handlers of the operations on locks. */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/exec/logins.h"
+#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/state/reach.h"
+
+#include <stdlib.h>
+
+static const char *const kinds[] = {[LOCK_FLOCK] = "flock", [LOCK_POSIX] = "posix", [LOCK_OFD] = "ofd"};
+
+enum { KINDS = sizeof kinds / sizeof kinds[0] };
+
+/* A request that waits for its lock, or until locks are granted again after a restart (`early`). */
+struct lock_request {
+    struct deferred deferred; /* first */
+    struct lock_wait wait;
+    struct store *store;
+    int error;
+    bool early, waits;
+    uint64_t node;
+    struct lock_claim claim;
+    TAILQ_ENTRY(lock_request) list; /* link in store->early_locks */
+};
+
+static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
+{
+    struct bytes name = exec->request->options & KV_OPT_KIND ? exec->request->name : bytes_of(kinds[LOCK_FLOCK]);
+    int kind = 0;
+    while (kind < KINDS && !bytes_equal(bytes_of(kinds[kind]), name))
+        kind++;
+    if (kind == KINDS)
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: kind is flock, posix or ofd, not '%.*s'",
+                             kv_op_info(exec->request->op)->name, name.len < 32 ? (int)name.len : 32, name.data);
+    *ret_kind = (enum lock_kind)kind;
+    return 0;
+}
+
+static int read_claim(struct exec *exec, struct lock_claim *ret_claim)
+{
+    const struct kv_request *request = exec->request;
+    uint64_t options = request->options;
+    struct lock_claim claim = {
+        .locker = &exec->session->locker,
+        .owner = options & KV_OPT_OWNER ? request->owner : 0,
+        .start = options & KV_OPT_OFFSET ? request->offset : 0,
+        .last = UINT64_MAX,
+        .shared = options & KV_OPT_SHARED,
+        .pid = options & KV_OPT_PID ? request->pid : 0,
+    };
+    int rc = read_kind(exec, &claim.kind);
+    if (rc < 0)
+        return rc;
+    if (claim.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of the kind flock has no offset and no length",
+                             kv_op_info(request->op)->name);
+    if (options & KV_OPT_LENGTH && request->length) {
+        if (request->length - 1 > UINT64_MAX - claim.start)
+            return kv_reply_fail(exec->reply, -EOVERFLOW, "%s: offset and length are more than 64 bits hold",
+                                 kv_op_info(request->op)->name);
+        claim.last = claim.start + request->length - 1;
+    }
+    *ret_claim = claim;
+    return 0;
+}
+
+/* The id of the node whose locks the request is about. The node may be gone already if it still has locks. */
+static int lock_node(struct exec *exec, uint64_t *ret_id)
+{
+    struct node *node;
+    const struct kv_ref *ref = &exec->request->node;
+    if (ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
+        *ret_id = ref->id;
+        return 0;
+    }
+    int rc = exec_node(exec, ref, &node);
+    if (rc == 0)
+        *ret_id = node->id;
+    return rc;
+}
+
+/* --- lock --- */
+
+static void on_granted(struct lock_wait *wait, int error)
+{
+    struct lock_request *request = (struct lock_request *)((char *)wait - offsetof(struct lock_request, wait));
+    request->error = error;
+    if (!error)
+        fencing_note_grant(request->store, request->node, &request->claim);
+    deferred_ready(&request->deferred);
+}
+
+static void answer(struct deferred *deferred, struct kv_reply *reply)
+{
+    const struct lock_request *request = (struct lock_request *)deferred;
+    const struct placement *placement = &request->store->state.placement;
+    if (!request->error)
+        fencing_delay_grant(request->store, &deferred->safe);
+    if (request->error < 0)
+        kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
+    if (request->error != KV_MOVED || !placement->map)
+        return;
+    const struct map_shard *own = slot_map_shard(placement->map, placement->number);
+    kv_reply_fail(reply, KV_MOVED, "lock: the file is on its way to another shard; ask again");
+    reply->primary = own ? map_shard_primary(own) : (struct bytes){0};
+    reply->stamp = placement->map->version;
+}
+
+static void leave(struct deferred *deferred)
+{
+    struct lock_request *request = (struct lock_request *)deferred;
+    if (request->early)
+        TAILQ_REMOVE(&request->store->early_locks, request, list);
+    else
+        locks_leave(&request->store->locks, &request->wait);
+}
+
+static void end(struct deferred *deferred) { free(deferred); }
+
+static const struct deferred_kind lock_kind = {answer, leave, end};
+
+static int refuse(struct exec *exec, int rc)
+{
+    if (rc == -EAGAIN)
+        return kv_reply_fail(exec->reply, rc, "lock: somebody else has it");
+    if (rc == -EDEADLK)
+        return kv_reply_fail(exec->reply, rc, "lock: who has it waits for a lock of this owner's");
+    if (rc == -ENOLCK)
+        return kv_reply_fail(exec->reply, rc, "lock: %u are held already, more than which a node does not keep",
+                             LOCKS_MAX);
+    return rc;
+}
+
+static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct locks *locks = &exec->store->locks;
+    struct lock_request *request = calloc(1, sizeof *request);
+    if (!request)
+        return -ENOMEM;
+    request->wait.on_granted = on_granted;
+    request->store = exec->store;
+    request->node = id;
+    request->claim = *claim;
+    int rc = fencing_take(exec->store, id, claim, &request->wait);
+    if (rc == 1) {
+        rc = exec_defer(exec, &request->deferred, &lock_kind);
+        if (rc == 0)
+            return 0;
+        locks_leave(locks, &request->wait);
+    }
+    free(request);
+    return refuse(exec, rc);
+}
+
+/* After a restart no lock is granted before the sessions that may have had one there have claimed theirs. */
+static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct lock_request *request = calloc(1, sizeof *request);
+    int rc = request ? exec_defer(exec, &request->deferred, &lock_kind) : -ENOMEM;
+    if (rc < 0) {
+        free(request);
+        return rc;
+    }
+    request->wait.on_granted = on_granted;
+    request->store = exec->store;
+    request->early = true;
+    request->waits = exec->request->options & KV_OPT_WAIT;
+    request->node = id;
+    request->claim = *claim;
+    TAILQ_INSERT_TAIL(&exec->store->early_locks, request, list);
+    return 0;
+}
+
+static void serve_early(struct store *store)
+{
+    for (struct lock_request *request = TAILQ_FIRST(&store->early_locks), *next; request; request = next) {
+        next = TAILQ_NEXT(request, list);
+        if (sessions_may_claim_lock(&store->state.sessions, request->node))
+            continue;
+        TAILQ_REMOVE(&store->early_locks, request, list);
+        request->early = false;
+        int rc = locks_take(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
+        if (rc != 1)
+            on_granted(&request->wait, rc);
+    }
+}
+
+bool store_end_claims_if_due(struct store *store)
+{
+    struct sessions *sessions = &store->state.sessions;
+    struct lasting *lasting;
+    if (sessions->expected && clock_mono_ms(store->options.clock) - sessions->expected_since_ms >= store_term_ms(store))
+        TAILQ_FOREACH(lasting, &sessions->connected, list) {
+            if (lasting->expected && lasting->lease_ms)
+                fencing_note_revoked(store, &lasting->session);
+            sessions_give_up(sessions, lasting);
+        }
+    serve_early(store); /* sessions that are away lapse by themselves */
+    return !sessions->expected;
+}
+
+static int lock(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct store *store = exec->store;
+    const struct lasting *lasting = exec->session->lasting;
+    bool claims = lasting && lasting->expected;
+    if (exec->request->options & KV_OPT_RECLAIM)
+        return refuse(exec, fencing_reclaim(exec, id, claim));
+    if (!claims && !store_end_claims_if_due(store) && sessions_may_claim_lock(&store->state.sessions, id))
+        return ask_later(exec, id, claim);
+    if (exec->request->options & KV_OPT_WAIT)
+        return lock_or_wait(exec, id, claim);
+    return refuse(exec, fencing_take(store, id, claim, NULL));
+}
+
+int exec_LOCK(struct exec *exec)
+{
+    struct store_wait covered = {.reads = true};
+    struct node *node;
+    struct lock_claim claim;
+    int rc = read_claim(exec, &claim);
+    if (rc == 0)
+        rc = exec_node(exec, &exec->request->node, &node);
+    if (rc == 0)
+        rc = exec_cover_lock(exec, node->id, &covered);
+    if (rc < 0)
+        return rc;
+    fencing_delay_grant(exec->store, &covered);
+    if (exec->seen) /* otherwise the answer waits for all records */
+        exec_saw(exec, state_version(&exec->store->state, covered.index));
+    rc = lock(exec, node->id, &claim);
+    if (exec->outcome->deferred && covered.index)
+        exec->outcome->deferred->safe = covered;
+    return rc;
+}
+
+void companions_dismiss_waiting(struct store *store, const struct leaving *leaving)
+{
+    struct session *session;
+    struct deferred *deferred;
+    if (!store->locks.waiting && TAILQ_EMPTY(&store->early_locks))
+        return;
+    TAILQ_FOREACH(session, &store->all_sessions, all)
+        LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+            struct lock_request *request = (struct lock_request *)deferred;
+            if (deferred->kind != &lock_kind || deferred->ready || !store_is_leaving(store, leaving, request->node))
+                continue;
+            leave(deferred);
+            on_granted(&request->wait, KV_MOVED);
+        }
+}
+
+/* --- when a right is gone --- */
+
+static struct session *holder_of(const struct lock_claim *claim)
+{
+    return (struct session *)((char *)claim->locker - offsetof(struct session, locker));
+}
+
+static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)
+{
+    enum right right = shared ? RIGHT_READ : RIGHT_WRITE;
+    const struct node *node = tree_find(store->state.tree, id);
+    return !node || reach_node(session->restricted, node, right) >= right;
+}
+
+void locks_dismiss_unentitled(struct store *store, struct session *session)
+{
+    struct deferred *deferred;
+    if (!session->restricted)
+        return;
+    LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+        struct lock_request *request = (struct lock_request *)deferred;
+        if (deferred->kind != &lock_kind || deferred->ready ||
+            is_entitled(store, session, request->node, request->claim.shared))
+            continue;
+        leave(deferred);
+        on_granted(&request->wait, -EACCES);
+    }
+}
+
+struct held_lock {
+    uint64_t node;
+    struct lock_claim claim;
+};
+
+struct unentitled {
+    const struct store *store;
+    struct buf locks; /* struct held_lock each */
+    int rc;
+};
+
+static bool on_held(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct unentitled *found = user;
+    const struct held_lock lock = {id, *claim};
+    if (!waits && holder_of(claim)->restricted && !is_entitled(found->store, holder_of(claim), id, claim->shared))
+        found->rc = buf_append(&found->locks, &lock, sizeof lock);
+    return found->rc == 0;
+}
+
+/* Without memory for the list, the locks that are not in it stay until they are given back. */
+void locks_end_unentitled(struct store *store, uint64_t only)
+{
+    struct unentitled found = {.store = store};
+    struct held_lock lock;
+    if (store->locks.held)
+        locks_each(&store->locks, only, on_held, &found);
+    for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
+        memcpy(&lock, found.locks.data + at, sizeof lock);
+        struct session *holder = holder_of(&lock.claim);
+        if (holder->lasting && holder->lasting->lease_ms) /* a mount loses all its locks on a file, or none */
+            locks_end_on(&store->locks, lock.node, &holder->locker);
+        else
+            (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
+        fencing_note_revoked(store, holder);
+    }
+    buf_close(&found.locks);
+}
+
+/* --- unlock --- */
+
+int exec_UNLOCK(struct exec *exec)
+{
+    struct lock_claim claim;
+    uint64_t id = 0;
+    int rc = read_claim(exec, &claim);
+    if (rc == 0)
+        rc = lock_node(exec, &id);
+    if (rc == 0)
+        rc = locks_give_part(&exec->store->locks, id, &claim, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+    return rc > 0 ? -EINPROGRESS : refuse(exec, rc);
+}
+
+/* --- listing locks --- */
+
+/* `session` NULL: who holds the lock is not told. */
+static void add_lock(struct kv_fields *fields, const struct lock_claim *claim, const struct session *session)
+{
+    fields_text(fields, "kind", "%s", kinds[claim->kind]);
+    fields_text(fields, "mode", "%s", claim->shared ? "shared" : "exclusive");
+    fields_number(fields, "offset", claim->start);
+    fields_number(fields, "length", claim->last == UINT64_MAX ? 0 : claim->last - claim->start + 1);
+    fields_number(fields, "session", session ? session->id : 0);
+    fields_text(fields, "client", "%s", session ? session->client : "");
+    fields_number(fields, "pid", session ? claim->pid : 0);
+}
+
+static bool is_admin_of(const struct exec *exec, const struct node *node)
+{
+    return !exec->user || (node && reach_node(exec->user, node, RIGHT_ADMIN) == RIGHT_ADMIN);
+}
+
+int exec_GETLOCK(struct exec *exec)
+{
+    struct lock_claim claim;
+    uint64_t id = 0;
+    int rc = read_claim(exec, &claim);
+    if (rc == 0)
+        rc = lock_node(exec, &id);
+    if (rc < 0)
+        return rc;
+    struct kv_fields fields = exec_fields(exec, (struct bytes){0});
+    const struct lock_claim *lock = locks_test(&exec->store->locks, id, &claim);
+    if (lock) {
+        bool tells_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
+                                             is_admin_of(exec, tree_find(exec->tree, id)));
+        add_lock(&fields, lock, tells_holder ? holder_of(lock) : NULL);
+    }
+    return fields_finish(&fields, exec->reply);
+}
+
+struct lock_list {
+    struct exec *exec;
+    struct kv_fields fields;
+    uint32_t left;
+};
+
+static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct lock_list *list = user;
+    const struct user *restricted = list->exec->user;
+    struct way way;
+    const struct node *node = tree_find(list->exec->tree, id);
+    if (!list->left)
+        return false;
+    if (!is_admin_of(list->exec, node))
+        return true;
+    int len = node ? tree_key_of(node, way.key) : -ENOENT;
+    if (restricted && len >= 0) /* the first name may be a hidden one */
+        len = reach_find_key(restricted, node, RIGHT_ADMIN, &way) ? (int)way.len : 0;
+    list->left--;
+    fields_row(&list->fields);
+    fields_bytes(&list->fields, "key", bytes_make(way.key, len < 0 ? 0 : (size_t)len));
+    fields_text(&list->fields, "state", waits ? "waits" : "held");
+    add_lock(&list->fields, claim, holder_of(claim));
+    fields_number(&list->fields, "node", id);
+    return true;
+}
+
+int exec_LOCKS(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    uint32_t limit = request->options & KV_OPT_LIMIT && request->limit < LISTING_MAX ? request->limit : LISTING_MAX;
+    struct lock_list list = {.exec = exec, .left = limit};
+    bool one = request->node.kind != KV_REF_KEY || request->node.name.len;
+    uint64_t only = 0;
+    int rc = one ? lock_node(exec, &only) : 0;
+    if (rc < 0)
+        return rc;
+    list.fields = exec_fields(exec, (struct bytes){0});
+    locks_each(&exec->store->locks, only, on_lock, &list);
+    return fields_finish_rows(&list.fields, exec->reply);
+}

@@ -1,0 +1,190 @@
+#include "kvcore/store/exec/fencing.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/exec/logins.h"
+
+/* --- requests under a lock --- */
+
+static int fail_as_lost(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, KV_LOCKLOST, "%s: %s", kv_op_info(exec->request->op)->name,
+                         error_text(KV_LOCKLOST));
+}
+
+static const struct kv_ref *locked_ref(const struct kv_request *request)
+{
+    return request->op == KV_OP_COPY ? &request->target : &request->node;
+}
+
+static int check_id(struct exec *exec, uint64_t id)
+{
+    return locks_held_by(&exec->store->locks, id, &exec->session->locker) ? 0 : fail_as_lost(exec);
+}
+
+int fencing_check(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, locked_ref(exec->request), &node);
+    return rc < 0 ? rc : check_id(exec, node->id);
+}
+
+/* A key is not looked up, because the result would reveal whether it exists. */
+void fencing_explain_denial(struct exec *exec)
+{
+    const struct kv_ref *ref = locked_ref(exec->request);
+    if (ref->kind == KV_REF_ID)
+        (void)check_id(exec, ref->id);
+}
+
+/* --- grants --- */
+
+void fencing_note_grant(struct store *store, uint64_t id, const struct lock_claim *claim)
+{
+    const struct lock_claim *expired;
+    while ((expired = locks_test(&store->expired_locks, id, claim)))
+        locks_end_on(&store->expired_locks, id, expired->locker);
+}
+
+int fencing_take(struct store *store, uint64_t id, const struct lock_claim *claim, struct lock_wait *wait)
+{
+    int rc = locks_take(&store->locks, id, claim, wait);
+    if (rc == 0)
+        fencing_note_grant(store, id, claim);
+    return rc;
+}
+
+void fencing_delay_grant(const struct store *store, struct store_wait *wait)
+{
+    enum durability level = store->options.durability;
+    if (store_reads_wait(store, level) && wait->index < store->revoked_index)
+        *wait = store_wait_least(store, (struct store_wait){store->revoked_index, level, true});
+}
+
+/* --- reclaims --- */
+
+/* A session loses all its locks on a file or none, so one failure also rejects its later reclaims on that file. */
+static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct store *store = exec->store;
+    struct lasting *lasting = exec->session->lasting;
+    bool is_rejected = lasting->rejects_reclaims || radix_find(&lasting->failed_reclaims, id);
+    int rc = is_rejected ? -EAGAIN : fencing_take(store, id, claim, NULL);
+    if (rc == 0)
+        return 0;
+    locks_end_on(&store->locks, id, &exec->session->locker);
+    if (radix_set(&lasting->failed_reclaims, &store->state.sessions.mem, id, lasting) < 0)
+        lasting->rejects_reclaims = true;
+    return rc == -EAGAIN ? fail_as_lost(exec) : rc;
+}
+
+int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+{
+    struct store *store = exec->store;
+    struct session *session = exec->session;
+    if (session->lasting && session->lasting->expected && !session->lasting->locks_unchecked)
+        return reclaim_in_grace_period(exec, id, claim);
+    if (locks_held_by(&store->expired_locks, id, &session->expired_locker)) {
+        locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
+        if (session->restricted)
+            locks_end_unentitled(store, id);
+    }
+    return locks_has_own(&store->locks, id, claim) ? 0 : fail_as_lost(exec);
+}
+
+int fencing_note_checked(struct exec *exec)
+{
+    struct lasting *lasting = exec->session->lasting;
+    if (exec->request->node_count)
+        return kv_reply_fail(exec->reply, -EINVAL, "claim: the option checked takes no ids");
+    /* In the grace period a reclaim that follows would be trusted. */
+    if (!lasting || !lasting->locks_unchecked || lasting->must_reconnect || lasting->expected)
+        return 0;
+    sessions_before_change(&exec->store->state.sessions, lasting);
+    lasting->locks_unchecked = false;
+    store_log_session(exec->store, lasting);
+    return 0;
+}
+
+/* --- losses --- */
+
+static void set_expiring(struct store *store, struct session *session, bool is_expiring)
+{
+    if (is_expiring && !session->is_expiring)
+        LIST_INSERT_HEAD(&store->expiring_sessions, session, expiring);
+    else if (!is_expiring && session->is_expiring)
+        LIST_REMOVE(session, expiring);
+    session->is_expiring = is_expiring;
+    if (!is_expiring)
+        session->expiring_node = 0;
+}
+
+/* A session can reclaim all its locks on a file or none. So if a slice ends within a file, and either part of those
+ * locks is lost before the next slice, the other part is dropped too. */
+void fencing_expire_locks(struct store *store, struct session *session, size_t max)
+{
+    struct locker *held = &session->locker, *expired = &session->expired_locker;
+    if (session->expiring_node && !locks_held_by(&store->locks, session->expiring_node, held))
+        locks_end_on(&store->expired_locks, session->expiring_node, expired);
+    while (held->count && max > 0) {
+        uint64_t id = locker_any_node(held);
+        if (id == session->expiring_node && !locks_held_by(&store->expired_locks, id, expired))
+            max -= locks_end_part(&store->locks, id, held, max);
+        else
+            max -= locks_move(&store->locks, id, held, &store->expired_locks, expired, max);
+        session->expiring_node = locks_held_by(&store->locks, id, held) ? id : 0;
+    }
+    set_expiring(store, session, held->count);
+}
+
+void fencing_end_locks(struct store *store, struct session *session)
+{
+    set_expiring(store, session, false);
+    locks_abandon(&store->locks, &session->locker, cleanup_limit(store));
+    fencing_end_expired_locks(store, session);
+}
+
+void fencing_end_expired_locks(struct store *store, struct session *session)
+{
+    locks_abandon(&store->expired_locks, &session->expired_locker, cleanup_limit(store));
+    cleanup_schedule(store);
+}
+
+void fencing_note_revoked(struct store *store, struct session *session)
+{
+    struct lasting *lasting = session->lasting;
+    if (!lasting)
+        return;
+    lasting->must_reconnect = lasting->lease_ms != 0;
+    if (lasting->locks_unchecked)
+        return;
+    sessions_before_change(&store->state.sessions, lasting);
+    lasting->locks_unchecked = lasting->revocation_unlogged = store->has_unlogged_revocations = true;
+}
+
+void fencing_log_revocations(struct store *store)
+{
+    struct session *session;
+    if (!store->has_unlogged_revocations)
+        return;
+    store->has_unlogged_revocations = false;
+    TAILQ_FOREACH(session, &store->all_sessions, all) {
+        if (!session->lasting || !session->lasting->revocation_unlogged)
+            continue;
+        session->lasting->revocation_unlogged = false;
+        store_log_session(store, session->lasting);
+        store->revoked_index = store->state.index;
+    }
+}
+
+struct session *fencing_next_to_disconnect(struct store *store)
+{
+    struct lasting *lasting;
+    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
+        if (!lasting->must_reconnect)
+            continue;
+        lasting->must_reconnect = false;
+        return &lasting->session;
+    }
+    return NULL;
+}

@@ -1,0 +1,155 @@
+#include "kvcore/store/exec/open_inodes.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/store/ops/warden.h"
+
+enum { QUERY_INTERVAL_MS = 100, REFRESH_INTERVAL_MS = 2000 };
+
+static void query_session(struct store *store, struct session *session)
+{
+    if (store->keeper && store->keeper->session == session)
+        store->keeper->query_open_inodes(store->keeper);
+    else if (session->member.joined)
+        coherence_query_open_inodes(store->coherence, &session->member);
+}
+
+static void query_if_due(struct store *store, int64_t interval_ms)
+{
+    struct open_inodes *open = &store->open_inodes;
+    struct open_report *report;
+    if (LIST_EMPTY(&open->reports))
+        return;
+    int64_t now_ms = clock_mono_ms(store->options.clock);
+    if (open->has_queried && now_ms - open->queried_ms < interval_ms)
+        return;
+    open->has_queried = true;
+    open->queried_ms = now_ms;
+    LIST_FOREACH(report, &open->reports, list)
+        query_session(store, (struct session *)((char *)report - offsetof(struct session, open_report)));
+}
+
+void open_inodes_query(struct store *store) { query_if_due(store, QUERY_INTERVAL_MS); }
+
+void open_inodes_refresh(struct store *store)
+{
+    uint64_t max = store->options.memory_bytes_max;
+    if (store_used(store) > max - max / 8)
+        query_if_due(store, REFRESH_INTERVAL_MS);
+}
+
+bool open_inodes_has(const struct store *store, uint64_t id)
+{
+    if (radix_find(&store->open_inodes.counts, id))
+        return true;
+    if (!store->open_inodes.awaited || !store->state.sessions.expected)
+        return false;
+    const struct node *inode = tree_find(store->state.tree, id);
+    return inode && node_is_dir(inode);
+}
+
+static void set_awaited(struct open_inodes *open, struct open_report *report, bool awaited)
+{
+    open->awaited = open->awaited - report->awaited + awaited;
+    report->awaited = awaited;
+}
+
+void open_inodes_await(struct store *store, struct session *session)
+{
+    set_awaited(&store->open_inodes, &session->open_report, true);
+}
+
+static int add_id(struct store *store, struct open_report *report, uint64_t id)
+{
+    struct open_inodes *open = &store->open_inodes;
+    bool is_local = tree_find(store->state.tree, id);
+    uintptr_t count = (uintptr_t)radix_find(&open->counts, id);
+    int rc = buf_reserve(&report->ids, sizeof id);
+    if (rc == 0)
+        rc = radix_set(&open->counts, &open->mem, id, (void *)(count + 1));
+    if (rc < 0)
+        return rc;
+    open->total++;
+    open->local += is_local;
+    report->local += is_local;
+    return buf_append(&report->ids, &id, sizeof id);
+}
+
+static void clear_ids(struct open_inodes *open, struct open_report *report)
+{
+    uint64_t id;
+    for (size_t at = 0; at < report->ids.len; at += sizeof id) {
+        memcpy(&id, report->ids.data + at, sizeof id);
+        uintptr_t count = (uintptr_t)radix_find(&open->counts, id);
+        if (count > 1)
+            (void)radix_set(&open->counts, &open->mem, id, (void *)(count - 1));
+        else
+            radix_remove(&open->counts, &open->mem, id);
+        open->total--;
+    }
+    buf_close(&report->ids);
+    open->local -= report->local;
+    report->local = 0;
+}
+
+void open_inodes_end_session(struct store *store, struct session *session)
+{
+    struct open_report *report = &session->open_report;
+    set_awaited(&store->open_inodes, report, false);
+    if (!report->received)
+        return;
+    clear_ids(&store->open_inodes, report);
+    LIST_REMOVE(report, list);
+    report->received = false;
+}
+
+/* A restricted user must not protect what it could not have opened. The other sessions may name inodes of other shards,
+ * which are then already protected if their slot migrates here. */
+static bool may_report(const struct exec *exec, uint64_t id)
+{
+    if (!exec->user)
+        return true;
+    const struct node *inode = tree_find(exec->tree, id);
+    enum right needed = inode && node_is_dir(inode) ? RIGHT_PASS : RIGHT_WRITE;
+    return warden_right(exec->store, exec->session, inode, needed) >= needed;
+}
+
+/* The id that a report means; 0: none. A key must name a directory, without symlinks. */
+static uint64_t id_of(const struct exec *exec, const struct kv_ref *ref)
+{
+    if (ref->kind != KV_REF_KEY)
+        return ref->kind == KV_REF_ID ? ref->id : 0;
+    const struct node *dir = exec->tree->root;
+    struct bytes rest = ref->name, name;
+    if (key_check(rest, NULL) < 0)
+        return 0;
+    while (key_next(&rest, &name))
+        if (!(dir = tree_lookup(dir, name)) || !node_is_dir(dir))
+            return 0;
+    return dir->id;
+}
+
+int exec_INUSE(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct store *store = exec->store;
+    struct session *session = exec->session;
+    struct open_inodes *open = &store->open_inodes;
+    struct open_report *report = &session->open_report;
+    if (!session->member.joined && !(store->keeper && store->keeper->session == session))
+        return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
+    if (request->node_count > OPEN_INODES_MAX)
+        return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);
+    if (!report->received)
+        LIST_INSERT_HEAD(&open->reports, report, list);
+    report->received = true;
+    set_awaited(open, report, false);
+    clear_ids(open, report);
+    for (size_t i = 0; i < request->node_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
+        uint64_t id = id_of(exec, &request->nodes[i]);
+        int rc = id && may_report(exec, id) ? add_id(store, report, id) : 0;
+        if (rc < 0)
+            return rc;
+    }
+    return 0;
+}

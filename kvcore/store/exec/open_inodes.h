@@ -1,0 +1,64 @@
+/* The inodes that programs on the mounts use, which eviction must spare. Pure.
+ *
+ * The server is not told of an open or a chdir, so while memory is short it queries the mounts:
+ *
+ *   open_inodes_query ──> inuse? [] ──> each mount scans /proc ──> inuse [id, ...] ──> open_inodes_has
+ *
+ * A report replaces the session's previous one, and ends with the session's leases and locks. Reports are not logged:
+ * a mount repeats its last report on each new connection. Only sessions that have sent a report are queried, because
+ * an older mount closes the connection on an unknown notification.
+ *
+ * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
+ * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
+ */
+#ifndef KV_STORE_EXEC_OPEN_INODES_H
+#define KV_STORE_EXEC_OPEN_INODES_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/containers/radix.h"
+
+#include <sys/queue.h>
+
+struct session;
+struct store;
+
+/* A session's last report. Zeroed: the session has sent none. */
+struct open_report {
+    bool received;
+    bool awaited;   /* the session is from before a restart or failover, and has not reported since */
+    struct buf ids; /* one uint64_t for each inode */
+    size_t local;   /* how many of them this store had when the report arrived */
+    LIST_ENTRY(open_report) list;
+};
+
+/* The reports of all sessions. Zeroed: there are none. */
+struct open_inodes {
+    struct mem mem;      /* separate from the tree's, so that a report never causes an eviction */
+    struct radix counts; /* id -> how often the reports name it (as a pointer) */
+    size_t total;        /* sum of the counts */
+    size_t local;        /* sum of the reports' `local`, for info, which clients add up over all shards */
+    LIST_HEAD(, open_report) reports;
+    size_t awaited; /* number of reports whose flag `awaited` is set */
+    bool has_queried;
+    int64_t queried_ms;
+};
+
+/* Memory is short: asks the mounts which inodes their programs use. Cheap enough for every write: it limits its own
+ * rate, and no reply waits for it. */
+void open_inodes_query(struct store *store);
+
+/* Queries at a low rate while the store is nearly full, so that the first write after an idle period does not evict by
+ * old reports. The owner calls it about once a second. */
+void open_inodes_refresh(struct store *store);
+
+/* By the mounts' last reports: is this directory open or a process's working directory, or this file open for writing?
+ * Cheap enough for each eviction candidate. */
+bool open_inodes_has(const struct store *store, uint64_t id);
+
+/* The session had leases before a restart or failover, so it may use inodes that this store does not know of. */
+void open_inodes_await(struct store *store, struct session *session);
+
+/* Discards the session's report, if it has one. */
+void open_inodes_end_session(struct store *store, struct session *session);
+
+#endif

@@ -1,0 +1,130 @@
+/* What a restart and a change of the store's role do to its sessions.
+ *
+ *   store_adopt    a table of sessions from log and snapshots ─┐    FOLLOWS: nobody is connected, no session ends
+ *   store_follow   keeps only what those describe ─────────────┴─>       │
+ *                                                                        └─ store_lead ─> clients are expected back
+ *
+ * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
+ */
+#include "kvcore/base/check.h"
+#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/exec/fencing.h"
+
+#include <stdio.h>
+
+/* --- clients are expected back ----------------------------------------------------------------------------------- */
+
+/* Gives new ids to the sessions that began while the store was loading, or followed. Sessions of the last run may have
+ * the same ids, and the log knows them by these. */
+static void renumber(struct store *store, struct session_list *early)
+{
+    struct session *session;
+    TAILQ_FOREACH(session, early, all)
+        session->id = ++store->next_session;
+}
+
+static void expect(struct store *store, struct lasting *lasting)
+{
+    struct session *session = &lasting->session;
+    int64_t lease_ms = lasting->lease_ms > store_term_ms(store) ? lasting->lease_ms : store_term_ms(store);
+    session->lasting = lasting;
+    session->authenticated = true;
+    session->begun_ms = session->heard_ms = clock_mono_ms(store->options.clock);
+    TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
+    store->session_count++;
+    /* What this node has inherited is committed with the first record of its epoch. */
+    lasting->covered_index = lasting->cached.bounded || lasting->locked.bounded ? store->state.index : 0;
+    store->next_session = session->id > store->next_session ? session->id : store->next_session;
+    if (lasting->expected && lasting->lease_ms)
+        open_inodes_await(store, session);
+    /* Without memory for this, changes do not wait for the client's kernel. */
+    if (store->coherence && lasting->expected && lasting->lease_ms)
+        (void)coherence_expect(store->coherence, &session->member, &lasting->cached,
+                               lasting->same_host ? SESSION_NEARBY_MS : lease_ms);
+}
+
+static void expect_all(struct store *store)
+{
+    struct session_list early = TAILQ_HEAD_INITIALIZER(early);
+    struct lasting *lasting;
+    uint64_t id;
+    TAILQ_CONCAT(&early, &store->all_sessions, all);
+    sessions_expect(&store->state.sessions, clock_mono_ms(store->options.clock));
+    for (uint64_t from = 0; (lasting = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
+        expect(store, lasting);
+    if (sessions_any(&store->state.sessions))
+        renumber(store, &early);
+    TAILQ_CONCAT(&store->all_sessions, &early, all);
+}
+
+void store_expect_sessions(struct store *store, struct sessions *sessions)
+{
+    sessions_move(&store->state.sessions, sessions);
+    sessions_forget_covers(&store->state.sessions); /* a node without replicas does not keep them up */
+    expect_all(store);
+}
+
+void store_lead(struct store *store)
+{
+    CHECK(store->follows);
+    store->follows = store->is_ahead = false;
+    store->primary[0] = '\0';
+    locks_sweep(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
+    cluster_lead(&store->cluster);
+    expect_all(store);
+}
+
+/* --- only what the log describes is left ------------------------------------------------------------------------- */
+
+static void take_everything(struct store *store, struct session *session)
+{
+    fencing_end_locks(store, session);
+    if (store->coherence)
+        coherence_end_session(store->coherence, &session->member);
+    radix_close(&session->held, &store->state.tree->mem);
+    radix_close(&session->reserved, &store->state.tree->mem);
+    hash_set_free(&session->lost);
+    open_inodes_end_session(store, session);
+}
+
+void store_retire(struct store *store, struct lasting *lasting)
+{
+    struct session *session = &lasting->session, bare = {.id = session->id};
+    take_everything(store, session);
+    TAILQ_REMOVE(&store->all_sessions, session, all);
+    store->session_count--;
+    memcpy(bare.client, session->client, sizeof bare.client);
+    *session = bare;
+    sessions_give_up(&store->state.sessions, lasting);
+    lasting->leaves = lasting->must_reconnect = lasting->revocation_unlogged = false;
+    if (!lasting->away)
+        sessions_leave(&store->state.sessions, lasting, 0);
+}
+
+void store_follow(struct store *store, const char *primary)
+{
+    struct session *session, *next;
+    if (primary != store->primary) /* snprintf onto its own argument would empty it */
+        snprintf(store->primary, sizeof store->primary, "%s", primary);
+    if (store->follows)
+        return;
+    store->follows = true;
+    store->revoked_index = 0;
+    TAILQ_FOREACH(session, &store->all_sessions, all)
+        deferred_list_drop(&session->deferred); /* before any lock ends, which would be granted to those who wait */
+    for (session = TAILQ_FIRST(&store->all_sessions); session; session = next) {
+        next = TAILQ_NEXT(session, all);
+        if (session->lasting && !session->connection)
+            store_retire(store, session->lasting);
+        else
+            take_everything(store, session);
+    }
+    if (store->coherence)
+        farewells_close(&store->coherence->farewells);
+    store_drop_ended_holds(store);
+    cleanup_schedule(store);
+    radix_close(&store->keepers, &store->state.tree->mem);
+    radix_close(&store->parting, &store->state.tree->mem);
+    radix_close(&store->detached, &store->state.tree->mem);
+    store->reaped_dir = store->searched_sequence = store->searched_slot = 0;
+}

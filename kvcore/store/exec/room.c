@@ -1,0 +1,174 @@
+/* Makes room for a request: in memory, on the disk, and for its answer. A request without room is refused before
+ * anything changes. */
+#include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/store/exec/exec.h"
+
+enum {
+    /* About the most that a record takes: a fixed part, and a part for each byte of a key, which may name directories
+     * that have to be made. */
+    RECORD_BASE_BYTES = 4096,
+    RECORD_KEY_FACTOR = 32,
+    EVICTION_SLICE_STEPS = 4096,
+};
+
+/* --- in memory --- */
+
+int exec_admit(struct exec *exec, uint64_t bytes)
+{
+    /* Missing parents and inherited ACLs can make a record much longer than its request. */
+    if (exec->effect_bytes > RECORD_BYTES_MAX / 2)
+        return kv_reply_fail(exec->reply, -E2BIG,
+                             "%s: the changes are too many for one request, and only the first keys were set; send "
+                             "fewer keys at a time",
+                             kv_op_info(exec->request->op)->name);
+    if (!exec->is_admitted && bytes > exec->granted_bytes) {
+        uint64_t limit = store_limit(exec->store);
+        uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);
+        if (bytes > limit || store_used(exec->store) + reserved > limit - bytes) {
+            exec->need.bytes = bytes;
+            return -ENOSPC;
+        }
+    }
+    exec->is_admitted = true;
+    return 0;
+}
+
+int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes)
+{
+    exec->need.growing_id = file->id;
+    return exec_admit(exec, bytes);
+}
+
+static const char *advice(const struct store *store, int cause)
+{
+    if (cause == -EDQUOT)
+        return "the log has no room to record evictions; free space on the disk";
+    if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store->options.memory_bytes_max / 4 * 3)
+        return "the file or request would displace too much of the cache; raise maxmemory, or store less";
+    if (store->evict.policy == EVICT_NONE)
+        return "delete keys, give it more memory (maxmemory, or the limit of its container), or choose a "
+               "maxmemory-policy";
+    if (store->evict.policy == EVICT_TTL)
+        return "volatile-ttl evicts only files that expire and are not locked or below user.kv.evict=never; delete "
+               "keys, "
+               "or raise maxmemory";
+    return "the rest is locked, in use, migrating or below user.kv.evict=never; delete keys, or raise maxmemory";
+}
+
+int exec_reject_full(struct exec *exec, int cause)
+{
+    struct store *store = exec->store;
+    store->refused++;
+    store->refused_advice = advice(store, cause);
+    return kv_reply_fail(
+        exec->reply, -ENOSPC,
+        "%s: the store is full: it takes %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+        kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
+        (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
+        store->refused_advice);
+}
+
+int exec_evict(struct exec *exec)
+{
+    struct store *store = exec->store;
+    struct store_note note = store->note; /* belongs to the request's record, not to those of the evictions */
+    store->note = (struct store_note){0};
+    if (exec->session) {
+        /* Each slice checks all keys of the request again, so a request with many has longer slices. */
+        exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->node_count / 2 : 0;
+        exec->need.session = exec->session->id;
+    }
+    int rc = eviction_make_room(store, &exec->need);
+    store->note = note;
+    exec_renew(exec);
+    if (rc < 0)
+        return rc;
+    exec->granted_bytes = exec->need.bytes;
+    exec->need = (struct room_need){0};
+    return 0;
+}
+
+/* --- on the disk, and for the reply --- */
+
+/* Bytes of values that a request's record may hold. */
+static uint64_t growth_of(const struct kv_request *request)
+{
+    uint64_t bytes = request->value.len;
+    if (request->op == KV_OP_MSET)
+        for (size_t i = 0; i < request->node_count; i++)
+            bytes += request->values[i].len;
+    if (request->op == KV_OP_COPY)
+        bytes += request->length < COPY_MOVED_MAX ? request->length : COPY_MOVED_MAX;
+    return bytes;
+}
+
+/* A short message from another shard may use the reserve, too: that shard has frozen something until it has an
+ * answer. */
+static bool shrinks(const struct kv_request *request)
+{
+    enum kv_op op = request->op;
+    if (op == KV_OP_CARRY || op == KV_OP_JOIN)
+        return request->value.len < RECORD_BASE_BYTES;
+    return op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RELEASE || op == KV_OP_EXPIRE ||
+           op == KV_OP_PERSIST || op == KV_OP_REMOVEXATTR;
+}
+
+static uint64_t ref_bytes(const struct kv_ref *ref) { return RECORD_NAME_BYTES + ref->name.len * RECORD_KEY_FACTOR; }
+
+/* The most that the request's record may take. */
+static uint64_t record_bytes(const struct kv_request *request)
+{
+    uint64_t bytes = RECORD_BASE_BYTES + growth_of(request) + request->name.len + ref_bytes(&request->node) +
+                     ref_bytes(&request->target);
+    struct bytes previous = {0};
+    for (size_t i = 0; i < request->node_count; i++) {
+        struct bytes name, parent = key_parent(request->nodes[i].name, &name);
+        bytes += ref_bytes(&request->nodes[i]);
+        /* Shared parents are created once. An unlinked inode may keep the beginning of its key (reach.h). */
+        if (bytes_equal(parent, previous))
+            bytes -= parent.len * RECORD_KEY_FACTOR - (parent.len < PREFIX_BYTES_MAX ? parent.len : PREFIX_BYTES_MAX);
+        previous = parent;
+    }
+    return bytes;
+}
+
+/* How much longer a copy makes the next snapshot, beside its record: the copy shares memory with the source, but a
+ * snapshot contains it whole. Mounts name the source by its id. A copy that names it by key is not counted here. */
+static uint64_t shared_bytes(const struct store *store, const struct kv_request *request)
+{
+    if (request->op != KV_OP_COPY || request->node.kind != KV_REF_ID)
+        return 0;
+    const struct node *source = tree_find(store->state.tree, request->node.id);
+    uint64_t bytes = source && node_is_file(source) ? node_stored_bytes(source) : 0;
+    return bytes < request->length ? bytes : request->length;
+}
+
+/* Makes room for one more answer by forgetting the sessions that have been away for longest. */
+static int make_room_for_answer(struct store *store, struct session *session)
+{
+    int rc;
+    while ((rc = lasting_prepare(&store->state.sessions, session->lasting, session->message)) == KV_BUSY)
+        if (!store_forget_one(store))
+            break;
+    return rc;
+}
+
+int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply)
+{
+    struct store_backing *backing = store->backing;
+    int rc = exec_can_repeat(session) ? make_room_for_answer(store, session) : 0;
+    if (rc < 0)
+        return kv_reply_fail(reply, rc, "%s: no room to keep the answer: %s", kv_op_info(request->op)->name,
+                             error_text(rc));
+    if (store->refusal && request->op != KV_OP_RELEASE)
+        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->refusal);
+    if (!backing)
+        return 0;
+    uint64_t record = record_bytes(request);
+    struct store_need need = {record, record + shared_bytes(store, request), shrinks(request)};
+    rc = backing->admit(backing, &need, reply);
+    if (rc < 0 && reply->error == 0)
+        kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));
+    return rc;
+}

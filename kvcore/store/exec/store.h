@@ -1,0 +1,324 @@
+/* The store: executes requests on a tree. No network, no files, no clock of its own.
+ *
+ *   request ──> resolve the names ──> decide: effects ──> tree_apply ──> sinks (log, watchers)
+ *                                                     └──> reply
+ *
+ * store_execute runs one request to its end, in the store's only thread. Every write request gets the next index, which
+ * becomes the version of the nodes that it changes. It also gets a time later than that of the request before, so that
+ * no two changes have the same mtime (timeline.h). Nothing else runs between the effects of one request.
+ *
+ * READING CHANGES NOTHING. An expired node is hidden from every request. The engine's timer removes it (store_expire),
+ * and so does a writing request that needs its name or its memory. A program that has the file open still reaches it by
+ * id, like a removed file.
+ *
+ * A FULL STORE rejects writes that need more memory (-ENOSPC). With an eviction policy it first removes as many files
+ * as the request needs room for (eviction.h), each by an unlink like that of an expired file.
+ *
+ * DURABILITY. A sink writes the changes to disk (journal.h). The store only says how far on the way to the disk its
+ * changes must be before the answer may leave (store_outcome), and asks beforehand whether the disk has room
+ * (`backing`).
+ *
+ * Replies point into the tree, and into scratch memory that the next request reuses.
+ */
+#ifndef KV_STORE_EXEC_STORE_H
+#define KV_STORE_EXEC_STORE_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/coherence/coherence.h"
+#include "kvcore/locks/locks.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/rpc/durability.h"
+#include "kvcore/rpc/request.h"
+#include "kvcore/store/exec/eviction.h"
+#include "kvcore/store/exec/touched.h"
+#include "kvcore/store/state/cluster.h"
+#include "kvcore/store/state/deferred.h"
+#include "kvcore/store/state/state.h"
+#include "kvcore/store/state/timeline.h"
+#include "kvcore/tree/evict.h"
+#include "kvcore/tree/walk_cache.h"
+
+struct kv_fields;
+struct watches;
+
+enum { STORE_PRIMARY_BYTES = 272 }; /* [HOST]:PORT and its end */
+
+/* Receives every effect, in order, after the tree has changed. Either function may be NULL. */
+struct store_sink {
+    void (*on_effect)(struct store_sink *sink, const struct session *from, const struct effect *effect);
+    /* The effects since the last call belong together: they are those of one request, or of one action of the store
+     * itself. */
+    void (*on_end)(struct store_sink *sink, uint64_t index);
+    struct store_sink *next;
+};
+
+/* The most that a change needs on the disk. */
+struct store_need {
+    uint64_t record_bytes; /* in the log */
+    uint64_t data_bytes;   /* by which it makes the next snapshot longer */
+    bool shrinks;          /* it makes the store smaller, and may use a reserve */
+};
+
+/* The store's disk. */
+struct store_backing {
+    /* Is there room for a change? 0, or a negative error, with a text if `reply` is not NULL. */
+    int (*admit)(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply);
+    /* Begins a snapshot, after the present one if one is being written. *ret_index is the least index that it will
+     * contain. Negative with a text in the reply. */
+    int (*snapshot)(struct store_backing *backing, struct kv_reply *reply, uint64_t *ret_index);
+    /* By about how many bytes the data may grow; UINT64_MAX: no limit is known. Cheap. */
+    uint64_t (*room)(struct store_backing *backing);
+};
+
+/* Keeps nodes that are in use here when another session removes their last name. `wants` is asked before each such
+ * effect. */
+struct store_keeper {
+    bool (*wants)(struct store_keeper *keeper, uint64_t id);
+    /* For eviction: may the inode be in a cache? With `recall`, the cache then drops its attributes. */
+    bool (*is_cached)(struct store_keeper *keeper, uint64_t id, bool recall);
+    /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
+    void (*query_open_inodes)(struct store_keeper *keeper);
+    struct session *session; /* the session that then holds these nodes */
+};
+
+/* Adds fields to the answer of `info`. */
+struct store_info_source {
+    void (*add)(struct store_info_source *source, struct kv_fields *fields);
+    struct store_info_source *next;
+};
+
+/* The part of a record about a lasting session: the session that made the request, or that begins or ends with it. */
+struct store_note {
+    uint64_t session;    /* 0: none */
+    uint64_t message;    /* the request's number; 0: the note is about `event` */
+    struct bytes result; /* the answer to the request, or an encoded event */
+    enum session_event event;
+    const struct lasting *lasting; /* the session that the event is about */
+};
+
+TAILQ_HEAD(lock_requests, lock_request);
+
+struct store_options {
+    uint64_t memory_bytes_max;  /* beyond this, changes that need memory fail with ENOSPC, ... */
+    enum evict_policy eviction; /* ... unless this policy finds files to evict */
+    bool needs_login;           /* a session may do nothing until store_session_login */
+    uint64_t hash_seed;
+    uint32_t root_uid, root_gid, root_mode;
+    struct clock *clock;
+    const char *mode;           /* "server" or "embedded", for info */
+    enum durability durability; /* level that answers wait for; without a backing it has no effect */
+    const char *stays_alone;    /* why the store cannot join a cluster; NULL: it can; static */
+};
+
+struct store {
+    struct store_options options;
+    struct store_state state;
+    struct store_sink *sinks;
+    struct store_info_source *info_sources;
+    struct store_keeper *keeper; /* NULL: none; borrowed */
+    struct radix keepers;        /* ids of held nodes -> number of their keepers (exec_hold.c) */
+    const struct users *users;   /* NULL: there are none; borrowed */
+    struct radix parting;        /* with users: ids of nodes that mounts are asked about -> the question's number */
+    struct radix detached;       /* ids of directories to be taken apart (exec_detach.c) */
+    uint64_t reaped_dir;         /* the directory where that continues */
+    unsigned searched_slot;      /* where store_release_orphans continues */
+    uint64_t searched_sequence;
+    struct store_backing *backing; /* NULL: the store is only in memory; borrowed */
+    bool shared; /* replicas repeat the log, so answers wait until they have what the answers tell of (journal.h) */
+    uint64_t committed; /* while `shared`: the index up to which the replicas have the log */
+    struct {
+        uint64_t after, last;
+    } minor_run;  /* the newest run of minor records: behind `after`, up to `last` */
+    bool loading; /* only operations with the flag KV_OP_L are answered; loaded_percent is the progress */
+    unsigned loaded_percent;
+    /* Another node leads the shard, and this store only repeats its changes: clients may read, and nothing that
+     * happens here changes the data (kvcore/engine/follow.h). */
+    bool follows;
+    bool is_ahead; /* it follows, and has changes that may never be committed: nobody may read them yet */
+    /* Why no key may be read or written: a shard takes this node for a member whose disk was lost. NULL: they may. */
+    const char *suspended;
+    uint64_t last_write;   /* index of the last request with effects that this process has executed; 0: none */
+    const char *refusal;   /* why clients' changes are refused now; NULL: they are not; borrowed */
+    const char *hindrance; /* why the shard serves nobody, and what to do; NULL: nothing is known; borrowed */
+    char primary[STORE_PRIMARY_BYTES]; /* while it follows: HOST:PORT of the primary; "": none is known */
+    const char *members;  /* HOST:PORT of each member of the node's shard, separated by spaces; NULL: none; borrowed */
+    uint64_t shard_id;    /* counts while there are `members` */
+    uint64_t shard_epoch; /* likewise: by the newest roster that the node knows */
+    uint64_t node_id;     /* of the data directory; 0: there is none, or it is not known yet */
+    bool (*may_log)(void *user); /* see store_may_log; NULL: the node needs no lease */
+    void *may_log_user;
+    bool has_postponed_ends;     /* lasting sessions have said bye and disconnected while store_may_log was false */
+    struct buf ended_holds;      /* `held` of ended sessions, as struct radix: likewise, or if large (cleanup.h) */
+    struct coherence *coherence; /* NULL: no leases are granted; borrowed */
+    struct deferred_queue deferred;
+    struct locks locks;
+    struct locks expired_locks;             /* of expired sessions, until a conflicting lock is granted (fencing.h) */
+    LIST_HEAD(, session) expiring_sessions; /* those whose locks are still being moved there */
+    void (*on_cleanup)(void *user);         /* see cleanup.h */
+    void *cleanup_user;
+    uint64_t revoked_index; /* the last record by which a session has lost locks; grants wait for it */
+    bool has_unlogged_revocations;
+    struct lock_requests early_locks; /* requested while sessions of the last run may still claim their locks */
+    struct touched touched;           /* nodes that the running request has changed */
+    struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
+    struct cluster cluster;
+    struct evict evict;
+    struct eviction eviction;
+    struct open_inodes open_inodes;
+    int64_t started_ms;
+    struct timeline timeline;
+    uint64_t next_session;
+    uint64_t session_count; /* number of sessions of all kinds */
+    struct session_list all_sessions;
+    struct bytes request_value; /* of the running request: it stays valid until the sinks' on_end has returned */
+    size_t nlink_steps;         /* what the running request may still spend on expiry_due_subdirs */
+    struct store_note note;     /* for the record of the running request; cleared when that ends */
+    uint64_t requests;          /* counts all requests so far */
+    uint64_t expired;           /* counts nodes removed because they expired */
+    uint64_t evicted;           /* counts files removed because the store was full, ... */
+    uint64_t evicted_dirs;      /* ... and directories */
+    uint64_t refused;           /* counts changes refused because the store was full */
+    const char *refused_advice; /* the cause of the last of those, and what to do; static */
+    uint64_t op_counts[KV_OP_COUNT];
+    struct walk_cache walk_cache;
+    struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
+};
+
+/* What the caller has to do about a request, beside sending its reply. */
+struct store_outcome {
+    /* How far the changes that the answer tells of must be on their way to the disk before it leaves. */
+    struct store_wait safe;
+    /* The recalls that the answer waits for. The caller parks the encoded answer with them. NULL: none. */
+    struct wait *recalls;
+    /* Gives the answer later (deferred.h); now belongs to the caller. NULL: the answer is in the reply. */
+    struct deferred *deferred;
+    /* The request was carried out before, and this is the whole message that answered it; the reply is empty. Borrowed
+     * until the next request. Empty: the request is new. */
+    struct bytes repeated;
+    /* The request must wait for a slot or a file that is on its way, and has done nothing that a second run would
+     * repeat. The caller executes it again when state.placement.changes has moved, before any newer request, and then
+     * calls store_unparked. A caller that cannot do that sends the reply, which is KV_BUSY. */
+    bool parks;
+    /* Only with session->may_yield: the request has done a slice of long preparatory work, and has no reply yet. The
+     * caller serves other clients, and executes it again before any later request of this session. */
+    bool yields;
+    struct lasting *session; /* the connection's session from now on; NULL: unchanged */
+    void *killed;            /* a connection to close; NULL: none */
+};
+
+/* Raises the level to the least that an answer about the store's contents has. */
+static inline struct store_wait store_wait_least(const struct store *store, struct store_wait wait)
+{
+    if (store->shared && wait.level < DURABILITY_REPLICATED)
+        wait.level = DURABILITY_REPLICATED;
+    return wait;
+}
+/* Must an answer that only reads wait for the changes that it tells of? At lower levels no answer leaves before all
+ * changes are safe enough. */
+static inline bool store_reads_wait(const struct store *store, enum durability level)
+{
+    return store->backing && !store->follows && (store->shared || level == DURABILITY_SYNCED);
+}
+
+/* False: this primary's lease has ended, so it may have been replaced, and must add nothing to its log. Work that the
+ * store starts by itself is postponed; the owner postpones each request for which store_needs_lease is true. */
+static inline bool store_may_log(const struct store *store)
+{
+    return !store->may_log || store->may_log(store->may_log_user);
+}
+/* Must the request wait while store_may_log is false? Not if it logs nothing and reads no data, or is rejected. */
+bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
+/* Completes the ends of sessions that were postponed. Releases a slice of their inodes (cleanup.h). */
+void store_end_postponed(struct store *store);
+
+/* The index up to which the log has, beyond what is committed, only minor records. These tell of nothing but
+ * sessions and their covers, and need only the members that are in sync (exec_cover.c). */
+uint64_t store_minor_end(const struct store *store);
+
+/* Makes a store with an empty tree. -ENOMEM. */
+int store_init(struct store *store, const struct store_options *options);
+void store_close(struct store *store);
+
+/* Replaces the empty state by the one that recovery has made. The store must be unchanged until then. Unless it
+ * follows, the lasting sessions of the earlier run are expected back. */
+void store_adopt(struct store *store, struct store_state *state);
+
+/* Moves the state of a store that follows to *ret_old, and begins with an empty one, as store_init does. No lasting
+ * session may have a connection. -ENOMEM: nothing has changed. */
+int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_state *ret_old);
+
+/* The store follows another node from now on, or follows `primary` now. Its tree stays. All sessions lose what the log
+ * does not describe: connections, leases, locks, nodes without a name. Nothing of this is recorded. Sessions that still
+ * have a connection keep it until store_session_leave. */
+void store_follow(struct store *store, const char *primary);
+/* Ends that: the clients of the lasting sessions are expected back, as after a restart. */
+void store_lead(struct store *store);
+
+/* Ends the wait for claims when each expected session has claimed what it had, or has had a term to do so. Serves those
+ * who have asked for locks that nobody can claim any more. True: the wait is over. */
+bool store_end_claims_if_due(struct store *store);
+/* Once no session is expected any more: releases the nameless nodes that sessions of an earlier run held and nobody has
+ * claimed. Looks at up to `max` nodes, and counts the released ones in *released. False: it has looked at all. */
+bool store_release_orphans(struct store *store, size_t max, size_t *released);
+
+/* Releases the nameless nodes that no mount uses, as far as all mounts have answered by now. */
+void store_part(struct store *store);
+
+/* Bytes of memory that count against memory_bytes_max. Memory that is about to be freed does not count (eviction.h). */
+uint64_t store_used(const struct store *store);
+/* The most that store_used may be: memory_bytes_max, and a quarter more at most while a migration fills a cache. */
+uint64_t store_limit(const struct store *store);
+
+/* Begins a session. Its id is unique within a run of the store. */
+void store_session_begin(struct store *store, struct session *session);
+/* The session's client has proved to be `user`, who is borrowed until store_use_users; NULL: it has given the node's
+ * password, and may do everything. Call it before the store gets that client's `hello`. */
+void store_session_login(struct store *store, struct session *session, const struct user *user);
+/* Every user's session goes by the line of that name in `users` (may be NULL) from now on, and may do nothing if there
+ * is none. The table before must still be valid; this one is borrowed until the next call. */
+void store_use_users(struct store *store, const struct users *users);
+/* May the session do all that the node's password allows? Operations with the flag KV_OP_M need that. */
+bool store_may_administer(const struct session *session);
+/* Ends a session and releases everything that it held. */
+void store_session_end(struct store *store, struct session *session);
+/* The session's connection is gone. The session ends, unless it is a lasting one whose client has not said bye: that
+ * one waits for the client's next connection. */
+void store_session_leave(struct store *store, struct session *session);
+/* The next lost session: silent for too long, or away for a term. It has lost its leases and everything that it held.
+ * Or a session whose client must reconnect because a lock was revoked (fencing.h). The caller closes its connection if
+ * it has one. NULL: none. Also forgets sessions that have been away for very long. */
+struct session *store_next_lost(struct store *store);
+
+/* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_cover.c). The owner calls it
+ * several times a term. */
+void store_review_covers(struct store *store);
+
+/* Runs one request and fills the reply, which need not be cleared before. The reply is borrowed until the next call. */
+struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
+                                   struct kv_reply *reply);
+
+/* All parked requests have been executed again. */
+static inline void store_unparked(struct store *store) { store->cluster.verdicts.len = 0; }
+
+/* Announces a request that will be executed after `steps_left` others; called for each of 3, 2 and 1. Begins to load
+ * the nodes that it names into the processor's cache, since a small request spends most of its time waiting for memory.
+ * Changes nothing. */
+void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left);
+
+/* Removes up to `max` expired nodes. Returns how many. */
+size_t store_expire(struct store *store, size_t max);
+/* Is there an expired node that store_expire would remove if the log had room? */
+bool store_has_expired(const struct store *store);
+/* The time until the next node expires; 0: a node has expired; UINT64_MAX: no node has an expiry. */
+uint64_t store_expires_in_ms(const struct store *store);
+
+/* Frees up to `max` nodes of expired directories. Returns how many. The owner calls this now and then. */
+size_t store_reap(struct store *store, size_t max);
+static inline bool store_reaps(const struct store *store) { return store->detached.count; }
+
+void store_add_sink(struct store *store, struct store_sink *sink);
+void store_remove_sink(struct store *store, struct store_sink *sink);
+void store_add_info_source(struct store *store, struct store_info_source *source);
+void store_remove_info_source(struct store *store, struct store_info_source *source);
+
+#endif

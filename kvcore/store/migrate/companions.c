@@ -1,0 +1,165 @@
+/* THE LIST, all varints: how many sessions; of each its key, the term of its leases, bytes: its client's name. Then to
+ * the end the locks: the session's key, the node, owner, first and last byte, kind, 1 if shared, pid.
+ */
+#include "kvcore/store/migrate/companions.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/fencing.h"
+#include "kvcore/topology/packed.h"
+
+bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)
+{
+    if (!leaving->slots)
+        return id == leaving->id;
+    const struct node *node = tree_find(store->state.tree, id);
+    int slot = id == ROOT_ID ? 0 : node ? tree_home(store->state.tree, node) : -1;
+    return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
+}
+
+/* --- leases --- */
+
+struct recalling {
+    const struct store *store;
+    const struct leaving *leaving;
+};
+
+/* The leases of the root are about the names of all slots. */
+static bool is_recalled(void *user, uint64_t id)
+{
+    const struct recalling *recalling = user;
+    return id == ROOT_ID || store_is_leaving(recalling->store, recalling->leaving, id);
+}
+
+int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait)
+{
+    struct recalling recalling = {store, leaving};
+    struct footprint changed = {.bounded = !leaving->slots};
+    struct coherence *coherence = store->coherence;
+    if (!coherence)
+        return 0;
+    int rc = coherence_begin(coherence, NULL);
+    if (rc < 0)
+        return rc;
+    const struct node *node = leaving->slots ? NULL : tree_find(store->state.tree, leaving->id);
+    const struct dentry *name = node ? node_first_dentry(node) : NULL;
+    struct effect unlink = {.kind = EFFECT_UNLINK, .dir = name ? name->dir->id : leaving->id, .ret_other = leaving->id};
+    if (leaving->slots) {
+        leases_recall_where(&coherence->leases, is_recalled, &recalling);
+    } else { /* to a cache it is as if the file were removed */
+        unlink.name = name ? dentry_name(name) : bytes_of("-");
+        footprint_add_effect(&changed, &unlink);
+        coherence_effect(coherence, store->state.tree, NULL, &unlink);
+    }
+    coherence_await_all(coherence);
+    struct wait *wait = coherence_fence(coherence, &changed);
+    if (wait)
+        wait_own(wait, NULL, ret_wait);
+    if (coherence->on_news)
+        coherence->on_news(coherence);
+    return 0;
+}
+
+/* --- at the source --- */
+
+struct listing {
+    const struct store *store;
+    const struct leaving *leaving;
+    const struct session *hindrance;
+    struct buf *out; /* NULL: nothing is written */
+    int rc;
+};
+
+static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+{
+    struct listing *listing = user;
+    const struct session *session = (struct session *)((char *)claim->locker - offsetof(struct session, locker));
+    if (waits || !store_is_leaving(listing->store, listing->leaving, id))
+        return true;
+    if (!session->lasting)
+        listing->hindrance = session;
+    else if (listing->out)
+        listing->rc = PACKED_PUT(listing->out, session->lasting->key, id, claim->owner, claim->start, claim->last,
+                                 claim->kind, claim->shared, claim->pid);
+    return listing->rc == 0;
+}
+
+const struct session *companions_hindrance(const struct store *store, const struct leaving *leaving)
+{
+    struct listing listing = {.store = store, .leaving = leaving};
+    locks_each(&store->locks, leaving->slots ? 0 : leaving->id, on_lock, &listing);
+    return listing.hindrance;
+}
+
+/* A session that is away goes along only for its locks, or moves would keep a dead one alive. */
+static bool goes_along(const struct session *session)
+{
+    const struct lasting *lasting = session->lasting;
+    return lasting && !lasting->lapsed && (session->locker.count || (lasting->lease_ms && !lasting->away));
+}
+
+int companions_encode(struct buf *out, const struct store *store, const struct leaving *leaving)
+{
+    struct listing listing = {.store = store, .leaving = leaving, .out = out};
+    const struct session *session;
+    uint64_t count = 0;
+    TAILQ_FOREACH(session, &store->all_sessions, all)
+        count += goes_along(session);
+    listing.rc = PACKED_PUT(out, count);
+    TAILQ_FOREACH(session, &store->all_sessions, all) {
+        if (listing.rc == 0 && goes_along(session))
+            listing.rc = PACKED_PUT(out, session->lasting->key, session->lasting->lease_ms);
+        if (listing.rc == 0 && goes_along(session))
+            listing.rc = packed_put_bytes(out, bytes_of(session->client));
+    }
+    if (listing.rc == 0)
+        locks_each(&store->locks, leaving->slots ? 0 : leaving->id, on_lock, &listing);
+    return listing.rc;
+}
+
+void companions_forget(struct store *store, uint64_t id)
+{
+    locks_end_node(&store->expired_locks, id);
+    if (!locks_has(&store->locks, id))
+        return;
+    companions_dismiss_waiting(store, &(struct leaving){.id = id});
+    locks_end_node(&store->locks, id);
+}
+
+/* --- at the target --- */
+
+static int receive_lock(struct store *store, struct decode *decode)
+{
+    struct lasting *lasting = sessions_find(&store->state.sessions, decode_varint(decode));
+    uint64_t id = decode_varint(decode);
+    struct lock_claim claim = {.owner = decode_varint(decode)};
+    struct store_wait covered = {0};
+    struct kv_reply reply = {0};
+    claim.start = decode_varint(decode);
+    claim.last = decode_varint(decode);
+    claim.kind = (enum lock_kind)decode_varint_to(decode, LOCK_OFD);
+    claim.shared = decode_varint(decode);
+    claim.pid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+    if (decode->bad || claim.last < claim.start)
+        return -EPROTO;
+    if (!lasting) /* its client has said bye */
+        return 0;
+    claim.locker = &lasting->session.locker;
+    struct exec exec = exec_begin(store, &lasting->session, NULL, &reply);
+    int rc = exec_cover_lock(&exec, id, &covered);
+    return rc < 0 ? rc : fencing_take(store, id, &claim, NULL);
+}
+
+int companions_receive(struct store *store, struct bytes list)
+{
+    struct decode decode = {list.data, list.data + list.len, false};
+    int rc = 0;
+    for (uint64_t left = decode_varint_to(&decode, SESSIONS_MAX); rc == 0 && left; left--) {
+        uint64_t key = decode_varint(&decode);
+        uint32_t lease_ms = (uint32_t)decode_varint_to(&decode, LEASE_TERM_MS_MAX);
+        struct bytes client = decode_bytes(&decode);
+        rc = decode.bad || !key ? -EPROTO : store_session_await(store, key, lease_ms, client);
+    }
+    while (rc == 0 && decode.at < decode.end)
+        rc = receive_lock(store, &decode);
+    return rc < 0 ? rc : packed_end(&decode);
+}

@@ -1,0 +1,307 @@
+#include "kvcore/store/migrate/transfer.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/rpc/message.h"
+#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/state/export.h"
+#include "kvcore/store/state/parcel.h"
+
+#include <stdio.h>
+
+/* The first piece is short, since the target may refuse the name. */
+enum { FIRST_PIECE_BYTES = 64 << 10, PIECE_BYTES = 512 << 10 };
+
+/* How a transfer has ended. */
+struct verdict {
+    uint64_t session, message;
+    int error;
+    char text[ERROR_TEXT_BYTES];
+    struct kv_attr attr; /* of the file, for `link` */
+};
+
+/* --- the beginning --- */
+
+static int refuse(struct exec *exec, const char *what)
+{
+    return kv_reply_fail(exec->reply, -EXDEV,
+                         "%s: the two names lie on different shards, and %s; copy it, or give both names one {tag}",
+                         kv_op_info(exec->request->op)->name, what);
+}
+
+static int check_file(struct exec *exec, const struct tree_place *from)
+{
+    const struct kv_request *request = exec->request;
+    const struct node *node = from->node;
+    bool links = request->op == KV_OP_LINK;
+    if (!node || (links && node_nlink(node) == 0 && !(node->flags & NODE_UNNAMED)))
+        return -ENOENT;
+    if (!links && !from->dir)
+        return node->id == ROOT_ID ? -EBUSY : -EINVAL;
+    if (request->target.kind == KV_REF_ID ||
+        (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
+        return links ? -EEXIST : -EINVAL;
+    if (node_is_dir(node))
+        return links ? -EPERM : refuse(exec, "a directory cannot change its shard");
+    if (request->options & KV_OPT_EXCHANGE)
+        return refuse(exec, "they cannot change places");
+    if (node_nlink(node) != (links ? 0 : 1))
+        return refuse(exec, "all names of a file must be on one");
+    if (companions_hindrance(exec->store, &(struct leaving){.id = node->id}))
+        return refuse(exec, "a client whose session does not last has a lock on the file");
+    return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
+                                              : name_check(request->target.name, NULL);
+}
+
+static bool is_early(const struct store *store, const struct node *node)
+{
+    const struct placement *placement = &store->state.placement;
+    bool is_closing = store->cluster.is_closing && placement->move &&
+                      store_is_leaving(store, &(struct leaving){.slots = &placement->move->slots}, node->id);
+    return is_closing || store->cluster.rests || placement->intent_count == TRANSFERS_MAX;
+}
+
+/* Both parts only rise. The map's lifts it above the numbers that this shard gave before it lost its disks, whose
+ * receipts others still have. */
+static uint64_t next_number(const struct store *store, uint64_t index)
+{
+    return (store->state.placement.map->version << 36) + state_version(&store->state, index);
+}
+
+static uint64_t floor_of(const struct placement *placement, const struct intent *intent)
+{
+    uint64_t floor = intent->number;
+    for (uint32_t i = 0; i < placement->intent_count; i++)
+        if (placement->intents[i].to == intent->to && placement->intents[i].number < floor)
+            floor = placement->intents[i].number;
+    return floor;
+}
+
+int transfer_begin(struct exec *exec, uint32_t to)
+{
+    const struct kv_request *request = exec->request;
+    struct store *store = exec->store;
+    struct tree_place from;
+    struct buf note = {0};
+    from.node = NULL;
+    int rc = store->cluster.is_crowded ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
+    exec_renew(exec);
+    if (rc == 0)
+        rc = exec_place(exec, &request->node, false, &from);
+    if (rc == 0)
+        rc = check_file(exec, &from);
+    if (rc < 0 || is_early(store, from.node))
+        return rc;
+    struct intent intent = {.number = next_number(store, exec->index),
+                            .id = from.node->id,
+                            .to = to,
+                            .target = request->target,
+                            .links = request->op == KV_OP_LINK,
+                            .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
+                            .tells_touched = kv_tells_touched(request->op, request->options),
+                            .session = exec->session->lasting ? exec->session->id : 0,
+                            .message = exec->session->message};
+    bool is_readable =
+        node_stored_bytes(from.node) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.node) == INT64_MAX;
+    if (exec->user)
+        strcpy(intent.user, exec->user->name);
+    intent.floor = floor_of(&store->state.placement, &intent);
+    rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
+    exec_end(exec);
+    if (rc < 0)
+        return rc;
+    if (store->cluster.exporter)
+        export_withdraw(store->cluster.exporter, intent.id);
+    struct intent *logged = &store->state.placement.intents[store->state.placement.intent_count - 1];
+    logged->asker = exec->session->id;
+    logged->readable_term = is_readable ? store->cluster.terms + 1 : 0;
+    return 0;
+}
+
+bool transfer_is_readable(const struct store *store, const struct intent *intent)
+{
+    return !store->follows && intent->readable_term == store->cluster.terms + 1;
+}
+
+void transfer_hide(struct store *store, uint64_t number)
+{
+    struct placement *placement = &store->state.placement;
+    placement->intents[placement_intent(placement, number) - placement->intents].readable_term = 0;
+}
+
+/* Writes the piece at a position. *ret_next: as carry.next. */
+static int pack_piece(const struct node *node, uint64_t position, struct buf *bytes, uint64_t *ret_next)
+{
+    uint64_t at = position ? position - 1 : 0;
+    int rc = position ? 1 : parcel_put_node(bytes, node, NULL);
+    *ret_next = 0;
+    if (rc <= 0)
+        return rc;
+    while ((rc = parcel_put_bytes(bytes, node, &at, node_size(node))) == 0 &&
+           bytes->len < (position ? PIECE_BYTES : FIRST_PIECE_BYTES))
+        continue;
+    *ret_next = rc == 0 && at < node_size(node) ? at + 1 : 0;
+    return rc < 0 ? rc : 0;
+}
+
+int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
+                  struct carry *carry)
+{
+    const struct node *node = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
+    int rc = node ? pack_piece(node, position, bytes, &carry->next) : 0;
+    size_t effects_len = bytes->len;
+    if (rc == 0 && node && !carry->next)
+        rc = companions_encode(bytes, store, &(struct leaving){.id = intent->id});
+    if (rc < 0)
+        return rc;
+    carry->kind = CARRY_FILE;
+    carry->number = intent->number;
+    carry->run = intent->floor;
+    carry->id = node ? node->id : 0;
+    carry->position = position;
+    carry->target = intent->target;
+    carry->user = bytes_of(intent->user);
+    carry->noreplace = intent->noreplace;
+    carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;
+    carry->effects = bytes_make(bytes->data, effects_len);
+    carry->companions = bytes->len ? bytes_make(bytes->data + effects_len, bytes->len - effects_len) : carry->effects;
+    return 0;
+}
+
+/* --- the end --- */
+
+/* Nothing is leased by it, and `touched` is nil: the client drops what it knows. */
+static void fill_reply(const struct verdict *verdict, bool links, bool tells_touched, struct kv_reply *reply)
+{
+    reply->kind = links ? KV_REPLY_ATTR : KV_REPLY_UINT;
+    if (links)
+        reply->attr = verdict->attr;
+    else
+        reply->uint = 0;
+    reply->tells_touched = tells_touched;
+    reply->touched = NULL;
+    reply->touched_count = 0;
+}
+
+/* Stores the answer for a session that lasts, as if its request had made this record. */
+static void remember(struct exec *exec, const struct intent *intent, const struct verdict *verdict)
+{
+    struct sessions *sessions = &exec->store->state.sessions;
+    struct lasting *lasting = sessions_by_id(sessions, intent->session);
+    struct kv_reply reply = {0};
+    struct answered *answered = lasting_slot(lasting, intent->message);
+    fill_reply(verdict, intent->links, intent->tells_touched, &reply);
+    if (encode_reply(&answered->answer, (uint32_t)intent->message, &reply) < 0)
+        return;
+    answered->message = intent->message;
+    answered->index = exec->index;
+    answered->held = 0;
+    answered->footprint = FOOTPRINT_NOTHING;
+    exec->store->note.result = buf_bytes(&answered->answer);
+}
+
+/* Makes room for the answer. False: it cannot be stored. */
+static bool prepare_answer(struct store *store, const struct intent *intent)
+{
+    struct sessions *sessions = &store->state.sessions;
+    struct lasting *lasting = sessions_by_id(sessions, intent->session);
+    if (!lasting || !intent->message)
+        return false;
+    if (lasting_has_later(lasting, intent->message)) /* the client has given up, and gone on */
+        return false;
+    lasting_clear(sessions, lasting, intent->message);
+    return lasting_prepare(sessions, lasting, intent->message) == 0;
+}
+
+static int remove_own(struct exec *exec, const struct intent *intent, struct verdict *verdict)
+{
+    const struct node *node = tree_find(exec->tree, intent->id);
+    if (!node)
+        return 0;
+    exec_fill_attr(exec, node, &verdict->attr);
+    verdict->attr.nlink = 1;
+    return exec_give_up(exec, intent->id, node_first_dentry(node), 0);
+}
+
+int transfer_end(struct store *store, uint64_t number, int error, struct bytes text)
+{
+    const struct intent intent = *placement_intent(&store->state.placement, number);
+    struct verdict verdict = {
+        .session = intent.session ? intent.session : intent.asker, .message = intent.message, .error = error};
+    struct buf note = {0};
+    int rc = store_may_shrink(store, RECORD_NAME_BYTES) ? placement_note_intent_end(&note, number) : -ENOSPC;
+    if (rc == 0)
+        rc = buf_reserve(&store->cluster.verdicts, sizeof verdict);
+    bool remembers = rc == 0 && !error && prepare_answer(store, &intent);
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    exec_stamp(&exec);
+    if (remembers)
+        store->note = (struct store_note){.session = intent.session, .message = intent.message};
+    if (rc == 0 && !error)
+        rc = remove_own(&exec, &intent, &verdict);
+    rc = exec_note(&exec, rc, &note);
+    if (rc == 0 && remembers)
+        remember(&exec, &intent, &verdict);
+    exec_end(&exec);
+    if (rc < 0)
+        return rc;
+    if (error && store->cluster.exporter)
+        export_restore(store->cluster.exporter, intent.id);
+    snprintf(verdict.text, sizeof verdict.text, "%.*s", (int)text.len, text.len ? text.data : "");
+    if (error != KV_MOVED && error != KV_BUSY && !remembers)
+        (void)buf_append(&store->cluster.verdicts, &verdict, sizeof verdict);
+    return 0;
+}
+
+static bool is_same_ref(const struct kv_ref *a, const struct kv_ref *b)
+{
+    return a->kind == b->kind && a->id == b->id && bytes_equal(a->name, b->name);
+}
+
+/* The old name may lead elsewhere by now, so the request is known by its number; a notification, which has none, by its
+ * new name. */
+bool transfer_is_open(const struct exec *exec)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct session *session = exec->session;
+    for (uint32_t i = 0; i < placement->intent_count; i++) {
+        const struct intent *intent = &placement->intents[i];
+        if ((intent->session ? intent->session : intent->asker) == session->id && intent->message == session->message &&
+            is_same_ref(&intent->target, &exec->request->target))
+            return true;
+    }
+    return false;
+}
+
+static struct verdict *find_verdict(const struct exec *exec)
+{
+    struct buf *all = &exec->store->cluster.verdicts;
+    if (all->len == 0) /* its data may be NULL */
+        return NULL;
+    struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;
+    while (verdict < end && (verdict->session != exec->session->id || verdict->message != exec->session->message))
+        verdict++;
+    return verdict < end ? verdict : NULL;
+}
+
+bool transfer_has_verdict(const struct exec *exec) { return find_verdict(exec); }
+
+int transfer_verdict(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct verdict *verdict = find_verdict(exec);
+    if (!verdict)
+        return TRANSFER_UNKNOWN;
+    verdict->session = 0;
+    if (!verdict->error) {
+        if (exec->store->coherence) /* the removal was no part of a request */
+            coherence_await_all(exec->store->coherence);
+        fill_reply(verdict, request->op == KV_OP_LINK, kv_tells_touched(request->op, request->options), exec->reply);
+        return TRANSFER_ANSWERED;
+    }
+    kv_reply_fail(exec->reply, verdict->error, "%s: %s", kv_op_info(request->op)->name,
+                  verdict->text[0] ? verdict->text : error_text(verdict->error));
+    exec->reply->stamp = verdict->error == -ESTALE ? gate_stale_stamp(exec->store) : 0;
+    return verdict->error;
+}

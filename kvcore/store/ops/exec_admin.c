@@ -1,0 +1,138 @@
+/* Handlers of the operations on the store itself. */
+#include "kvcore/base/error.h"
+#include "kvcore/base/version.h"
+#include "kvcore/store/migrate/gate.h"
+
+#include <unistd.h>
+
+int exec_PING(struct exec *exec)
+{
+    int rc = exec_reply_bytes(exec, bytes_of("pong"));
+    exec->reply->kind = KV_REPLY_TEXT;
+    return rc;
+}
+
+int exec_RECALLED(struct exec *exec)
+{
+    struct coherence *coherence = exec->store->coherence;
+    uint64_t ticket = exec->request->ticket;
+    if (!coherence || !exec->session->member.joined)
+        return kv_reply_fail(exec->reply, -EINVAL, "recalled: this session has no leases; hello asks for them");
+    if (coherence_acknowledged(coherence, &exec->session->member, ticket) < 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "recalled: there was no recall with ticket %llu",
+                             (unsigned long long)ticket);
+    return 0;
+}
+
+int exec_CANCEL(struct exec *exec)
+{
+    if (exec->request->ticket <= UINT32_MAX)
+        deferred_list_cancel(&exec->session->deferred, (uint32_t)exec->request->ticket);
+    return 0;
+}
+
+static bool is_for_everybody(const char *name)
+{
+    static const char *const names[] = {"server.version", "server.mode", "replication.role", "replication.primary",
+                                        "replication.behind_ms"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (strcmp(name, names[i]) == 0)
+            return true;
+    return false;
+}
+
+/* The other figures would tell a restricted user what others do. */
+static int finish_info(struct exec *exec, struct kv_fields *fields)
+{
+    int rc = fields_finish(fields, exec->reply);
+    if (rc < 0 || !exec->user)
+        return rc;
+    struct kv_field *all = (struct kv_field *)(void *)fields->rows->data;
+    size_t count = 0;
+    for (size_t i = 0; i < exec->reply->count; i++)
+        if (is_for_everybody(all[i].name))
+            all[count++] = all[i];
+    exec->reply->count = count;
+    return count ? 0 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the right admin=/");
+}
+
+int exec_INFO(struct exec *exec)
+{
+    struct store *store = exec->store;
+    struct kv_fields fields = exec_fields(exec, exec->request->name);
+    fields_text(&fields, "server.version", "%s", KVFS_VERSION);
+    fields_text(&fields, "server.mode", "%s", store->options.mode);
+    fields_number(&fields, "server.pid", (uint64_t)getpid());
+    fields_number(&fields, "server.uptime_s",
+                  (uint64_t)(clock_mono_ms(store->options.clock) - store->started_ms) / 1000);
+    fields_number(&fields, "server.index", state_version(&store->state, store->state.index));
+    fields_number(&fields, "memory.used_bytes", store->state.tree->mem.used);
+    fields_number(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store));
+    fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
+    fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
+    fields_number(&fields, "keyspace.nodes", store->state.tree->node_count);
+    fields_number(&fields, "keyspace.held", store->keepers.count);
+    fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
+    fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
+    fields_number(&fields, "keyspace.expired", store->expired);
+    fields_number(&fields, "keyspace.evicted", store->evicted);
+    fields_number(&fields, "keyspace.evicted_dirs", store->evicted_dirs);
+    fields_number(&fields, "keyspace.refused", store->refused);
+    fields_number(&fields, "stats.sessions", store->session_count);
+    fields_number(&fields, "stats.requests", store->requests);
+    sessions_info(store, &fields);
+    cluster_info(store, &fields);
+    fields_number(&fields, "locks.held", store->locks.held);
+    fields_number(&fields, "locks.waiting", store->locks.waiting);
+    if (store->coherence)
+        coherence_info(store->coherence, &fields);
+    for (struct store_info_source *source = store->info_sources; source; source = source->next)
+        source->add(source, &fields);
+    static const char *const calls[KV_OP_COUNT] = {
+#define X(symbol, name, args, options, flags, reply) [KV_OP_##symbol] = "calls." name,
+        KV_OP_LIST(X)
+#undef X
+    };
+    for (int op = 0; op < KV_OP_COUNT; op++)
+        if (store->op_counts[op])
+            fields_number(&fields, calls[op], store->op_counts[op]);
+    if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
+                             exec->request->name.data);
+    return finish_info(exec, &fields);
+}
+
+int exec_SNAPSHOT(struct exec *exec)
+{
+    struct store_backing *backing = exec->store->backing;
+    uint64_t index;
+    if (!backing || !backing->snapshot)
+        return kv_reply_fail(exec->reply, -ENOTSUP,
+                             "snapshot: this node keeps its data in memory alone; start it with a data directory and a "
+                             "persistence that is not none");
+    int rc = backing->snapshot(backing, exec->reply, &index);
+    if (rc == 0)
+        exec_reply_uint(exec, index);
+    return rc;
+}
+
+/* Free space is what can still be stored: the disk may have less room for the log than there is free memory. The total
+ * is computed from that, so that total minus free is what the store contains. */
+int exec_STATFS(struct exec *exec)
+{
+    /* About what a node costs with its names and a short value, to estimate how many more would fit. */
+    enum { NODE_TYPICAL_BYTES = 256 };
+    uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
+    uint64_t left = used < max ? max - used : 0;
+    struct store_backing *backing = exec->store->backing;
+    uint64_t room = backing && backing->room ? backing->room(backing) : UINT64_MAX;
+    if (left > room)
+        left = room;
+    struct kv_fields fields = exec_fields(exec, (struct bytes){0});
+    fields_number(&fields, "bytes_total", used + left);
+    fields_number(&fields, "bytes_free", left);
+    fields_number(&fields, "nodes_total", exec->tree->node_count + left / NODE_TYPICAL_BYTES);
+    fields_number(&fields, "nodes_free", left / NODE_TYPICAL_BYTES);
+    fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
+    return fields_finish(&fields, exec->reply);
+}

@@ -1,0 +1,244 @@
+/* The operation `carry`, and the target's side of a move (replica/migrate/mover.h).
+ *
+ * The target applies the source's stream to its own tree, where nobody sees it (cluster.h), and answers as it does any
+ * change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and remembers
+ * its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/state/parcel.h"
+
+int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
+{
+    int64_t ahead_ns, own_ns;
+    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->timeline_ns, carry->timeline_ns, &ahead_ns) ||
+        (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
+        __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
+        own_ns = expires_ns;
+    return expires_ns <= carry->timeline_ns && own_ns > exec->timeline_ns ? exec->timeline_ns : own_ns;
+}
+
+uint64_t carry_lead(const struct exec *exec, const struct carry *carry)
+{
+    uint64_t index = exec->store->state.index;
+    return carry->version > index ? carry->version - index : 0;
+}
+
+int carry_later(struct carried *carried, const char *why)
+{
+    carried->status = CARRIED_LATER;
+    carried->text = bytes_of(why);
+    return CARRY_LATER;
+}
+
+struct bytes carry_reason(const struct exec *exec, int error)
+{
+    static const char prefix[] = "carry: ";
+    const char *text = exec->reply->error ? exec->reply->text : error_text(error);
+    return bytes_of(strncmp(text, prefix, sizeof prefix - 1) == 0 ? text + sizeof prefix - 1 : text);
+}
+
+/* Removals in the batch are not subtracted, and overwrites count in full. */
+static uint64_t effects_cost(const struct carry *carry)
+{
+    struct effect effect;
+    uint64_t bytes = 0;
+    for (size_t at = 0; at < carry->effects.len && parcel_next(carry->effects, &at, &effect) == 0;) {
+        if (effect.kind == EFFECT_CREATE)
+            bytes += node_cost(effect.mode, effect.name.len, effect.value.len, false);
+        else if (effect.kind == EFFECT_LINK)
+            bytes += node_link_cost(effect.name.len);
+        else if (effect.kind == EFFECT_EXPIRE || effect.kind == EFFECT_SET_XATTR)
+            bytes += node_ext_cost(NULL) + effect.name.len + effect.value.len;
+        else
+            bytes += rope_cost(effect.value.len);
+    }
+    return bytes;
+}
+
+int carry_admit(struct exec *exec, const struct carry *carry)
+{
+    uint64_t cost = effects_cost(carry), arriving = carry->kind == CARRY_FILE ? 0 : cost;
+    exec->need.growing_id = carry->kind == CARRY_FILE ? carry->id : 0;
+    exec->store->cluster.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
+    int rc = exec_admit(exec, cost);
+    if (rc == -ENOSPC) {
+        rc = exec_evict(exec);
+        rc = rc < 0 ? exec_reject_full(exec, rc) : CARRY_EVICTED;
+        exec->need.bytes = 0; /* `carry` must not run twice */
+    }
+    exec->store->cluster.import.bytes -= arriving;
+    return rc;
+}
+
+/* --- the stream --- */
+
+static bool is_arriving(const struct exec *exec, int slot)
+{
+    return slot >= 0 && slot_set_has(&exec->store->state.placement.move->slots, (unsigned)slot);
+}
+
+static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
+{
+    const struct node *dir = tree_find(exec->tree, dir_id);
+    return dir && node_is_dir(dir) && is_arriving(exec, tree_home_at(exec->tree, dir, name));
+}
+
+static bool is_arriving_node(const struct exec *exec, uint64_t id)
+{
+    const struct node *node = tree_find(exec->tree, id);
+    return node && is_arriving(exec, tree_home(exec->tree, node));
+}
+
+/* Does the effect change nothing but the arriving slots? */
+static bool stays_inside(const struct exec *exec, const struct effect *effect)
+{
+    switch (effect->kind) {
+    case EFFECT_RENAME:
+        return is_arriving_name(exec, effect->dir, effect->name) &&
+               is_arriving_name(exec, effect->to_dir, effect->to_name);
+    case EFFECT_LINK:
+        return is_arriving_name(exec, effect->dir, effect->name) && is_arriving_node(exec, effect->id);
+    case EFFECT_CREATE:
+    case EFFECT_UNLINK:
+    case EFFECT_RMDIR:
+    case EFFECT_DETACH:
+        return is_arriving_name(exec, effect->dir, effect->name);
+    case EFFECT_ALIGN:
+        return true;
+    case EFFECT_COPY:
+    case EFFECT_RELEASE:
+    case EFFECT_PLACE:
+        return false;
+    default:
+        return is_arriving_node(exec, effect->id);
+    }
+}
+
+static int import(struct exec *exec, const struct carry *carry, struct effect *effect, struct carried *carried)
+{
+    bool is_roots = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
+    if (is_roots && slot_set_count(&exec->store->state.placement.owned))
+        return 0;
+    if (effect->flags & EFFECT_HOLD || !(is_roots || stays_inside(exec, effect)))
+        return -EPROTO;
+    if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
+        return carry_later(carried, "it still has a file that it has given to the source by a rename");
+    effect->flags |= EFFECT_MOVED;
+    effect->expires_ns = carry_expiry(exec, carry, effect->expires_ns);
+    if (effect->kind != EFFECT_DETACH)
+        return exec_apply(exec, effect);
+    struct node *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
+    return dir && node_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MOVED | EFFECT_QUIET) : -EPROTO;
+}
+
+static int import_batch(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    uint64_t *position = &exec->store->cluster.import.position;
+    if (carry->position > *position)
+        return -EPROTO;
+    uint64_t *arrived = &exec->store->cluster.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
+    int rc = 0;
+    for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
+        struct effect effect;
+        rc = parcel_next(carry->effects, &at, &effect);
+        if (rc == 0)
+            rc = import(exec, carry, &effect, carried);
+        if (rc == 0)
+            *position = carry->position + at;
+    }
+    uint64_t after = *arrived + exec->tree->mem.used - exec->tree->mem.retained;
+    *arrived = after > before ? after - before : 0;
+    return rc;
+}
+
+/* A repetition logs the stage again, so that its answer, too, waits for the disk. */
+static int import_last(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    struct store *store = exec->store;
+    struct buf note = {0};
+    int rc = import_batch(exec, carry, carried);
+    if (rc != 0)
+        return rc;
+    if (store_reaps(store))
+        return carry_later(carried, "it is still removing an expired directory");
+    exec_end(exec);
+    exec->changed = false;
+    if (store->state.placement.stage != STAGE_ARRIVED)
+        rc = companions_receive(store, carry->companions);
+    exec_renew(exec);
+    return rc < 0 ? rc : exec_note(exec, placement_note_stage(&note, STAGE_ARRIVED, carry_lead(exec, carry)), &note);
+}
+
+static int begin_import(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    struct cluster *cluster = &exec->store->cluster;
+    struct buf note = {0};
+    if (exec->store->state.placement.stage != STAGE_NONE || carry->position)
+        return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
+    if (!cluster->is_swept)
+        return carry_later(carried, "it is still removing slots that it no longer owns");
+    int rc = exec_note(exec, placement_note_stage(&note, STAGE_ARRIVING, 0), &note);
+    if (rc < 0)
+        return rc;
+    cluster->import.move = carry->number;
+    cluster->import.run = carry->run;
+    cluster->import.position = cluster->import.bytes = 0;
+    return 0;
+}
+
+static void receive_stream(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    const struct map_move *move = exec->store->state.placement.move;
+    const struct cluster *cluster = &exec->store->cluster;
+    int rc = 0;
+    if (!move || move->number != carry->number || move->from != carry->from)
+        rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
+    else if ((rc = carry_admit(exec, carry)) == CARRY_EVICTED)
+        rc = 0;
+    if (rc == 0 && (cluster->import.move != carry->number || cluster->import.run != carry->run))
+        rc = begin_import(exec, carry, carried);
+    if (rc == 0)
+        rc = carry->kind == CARRY_LAST ? import_last(exec, carry, carried) : import_batch(exec, carry, carried);
+    bool is_bound = cluster->import.move == carry->number && cluster->import.run == carry->run;
+    carried->position = is_bound ? cluster->import.position : 0;
+    if (rc < 0)
+        *carried = (struct carried){.status = CARRIED_NO, .error = rc, .text = carry_reason(exec, rc)};
+}
+
+/* --- the operation --- */
+
+static int answer(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    const struct slot_map *map = exec->store->state.placement.map;
+    struct buf newer = {0}, *out = &exec->store->scratch[1];
+    int rc = map->version > carry->map_version ? slot_map_encode(&newer, map) : 0;
+    carried->map = buf_bytes(&newer);
+    out->len = 0;
+    if (rc == 0)
+        rc = carried_encode(out, carried);
+    buf_close(&newer);
+    exec->reply->error = 0;
+    return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(out));
+}
+
+int exec_CARRY(struct exec *exec)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    struct carried carried = {CARRIED_YES};
+    struct carry carry;
+    if (carry_decode(exec->request->value, &carry) < 0)
+        return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is not valid, or of another version of kvfs");
+    if (!placement->map || placement->map->cluster != carry.cluster || placement->number != carry.to)
+        return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
+    int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
+    exec_renew(exec);
+    if (rc == 0 && carry.kind == CARRY_FILE)
+        rc = exec_take(exec, &carry, &carried);
+    else if (rc == 0 && carry.kind != CARRY_MAP)
+        receive_stream(exec, &carry, &carried);
+    exec_saw_all(exec);
+    return rc < 0 ? rc : answer(exec, &carry, &carried);
+}

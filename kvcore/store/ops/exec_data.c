@@ -1,0 +1,178 @@
+/* Handlers of the operations on a file's contents. */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/exec.h"
+
+int exec_READ(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_file(exec, &exec->request->node, &node);
+    return rc < 0 ? rc : exec_reply_value(exec, node, exec->request->offset, exec->request->length);
+}
+
+int exec_WRITE(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    int rc = exec_file(exec, &request->node, &node);
+    if (rc == 0)
+        rc = exec_admit_growth(exec, node, tree_write_cost(node, request->offset, request->value.len));
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &node);
+    if (rc < 0)
+        return rc;
+    if (request->value.len) {
+        bool replaces = request->offset == 0 && node_size(node) > 0 && request->value.len >= node_size(node);
+        struct effect effect = exec_effect(exec, EFFECT_WRITE);
+        effect.id = node->id;
+        effect.found = node;
+        effect.offset = request->offset;
+        effect.value = request->value;
+        rc = exec_apply(exec, &effect);
+        node = effect.ret_node;
+        if (rc == 0 && replaces)
+            rc = exec_renew_ttl(exec, &node);
+        if (rc < 0)
+            return rc;
+    }
+    exec_reply_uint(exec, node_size(node));
+    return 0;
+}
+
+static bool is_too_long(uint64_t offset, uint64_t length)
+{
+    return offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset;
+}
+
+/* The effect of a fallocate on this file, and the memory that must be free for it. The memory is not reserved: the
+ * answer promises only that there is enough now. */
+static struct effect allocation(const struct exec *exec, const struct node *node, uint64_t *ret_cost)
+{
+    const struct kv_request *request = exec->request;
+    uint64_t size = node_size(node), end = request->offset + request->length;
+    bool grows = !(request->options & (KV_OPT_HOLE | KV_OPT_KEEP_SIZE)) && end > size;
+    struct effect effect;
+    if (request->options & (KV_OPT_HOLE | KV_OPT_ZERO)) {
+        effect = exec_effect(exec, EFFECT_PUNCH);
+        effect.offset = request->offset;
+        effect.length = request->length;
+        effect.flags = grows ? EFFECT_EXTEND : 0;
+        *ret_cost = tree_cut_cost(node, request->offset) + tree_cut_cost(node, end);
+    } else {
+        uint64_t stored = node_stored_bytes(node);
+        effect = exec_effect(exec, EFFECT_TRUNCATE);
+        effect.offset = grows ? end : size;
+        *ret_cost = request->length > stored ? rope_cost(request->length - stored) : 0;
+    }
+    return effect;
+}
+
+int exec_FALLOCATE(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    uint64_t cost;
+    int rc = exec_file(exec, &request->node, &node);
+    if (rc < 0)
+        return rc;
+    if (request->length == 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "fallocate: the length must not be 0");
+    if (request->options & KV_OPT_HOLE && request->options & KV_OPT_ZERO)
+        return kv_reply_fail(exec->reply, -EINVAL, "fallocate: hole and zero exclude each other");
+    if (is_too_long(request->offset, request->length))
+        return -EFBIG;
+    struct effect effect = allocation(exec, node, &cost);
+    rc = exec_admit_growth(exec, node, cost);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &node);
+    effect.id = node->id;
+    effect.found = node;
+    if (rc == 0)
+        rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, node_size(effect.ret_node));
+    return 0;
+}
+
+int exec_SEEK(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    uint64_t offset;
+    int rc = exec_file(exec, &request->node, &node);
+    if (rc == 0)
+        rc = tree_seek(node, request->offset, request->options & KV_OPT_HOLE, &offset);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, offset);
+    return 0;
+}
+
+/* How many bytes of a copy are done at once, and how much memory they may take. Where files can share memory, only both
+ * ends are copied, beside a pointer for each chunk. The part ends at a chunk's end, so that the next part can share
+ * memory again. */
+static uint64_t copy_part(const struct kv_request *request, uint64_t length, uint64_t *ret_cost)
+{
+    if (request->offset % CHUNK_BYTES != request->target_offset % CHUNK_BYTES) {
+        length = length < COPY_MOVED_MAX ? length : COPY_MOVED_MAX;
+        *ret_cost = length + CHUNK_BYTES;
+        return length;
+    }
+    uint64_t most = COPY_BYTES_MAX - request->offset % CHUNK_BYTES;
+    length = length < most ? length : most;
+    *ret_cost = (length < CHUNK_BYTES ? length : 2 * CHUNK_BYTES) + length / CHUNK_BYTES * 2 * sizeof(void *);
+    return length;
+}
+
+static int copy(struct exec *exec, struct node *target, uint64_t source_id, uint64_t length)
+{
+    const struct kv_request *request = exec->request;
+    uint64_t cost;
+    struct effect effect = exec_effect(exec, EFFECT_COPY);
+    effect.id = target->id;
+    effect.offset = request->target_offset;
+    effect.source = source_id;
+    effect.source_offset = request->offset;
+    effect.length = copy_part(request, length, &cost);
+    int rc = exec_admit_growth(exec, target, cost);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &target);
+    if (rc == 0)
+        rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, effect.length);
+    return 0;
+}
+
+/* copy_file_range(2): copies up to the end of the source. Whether source and target overlap depends on the whole
+ * requested range, not only on the part that is done at once. */
+int exec_COPY(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    uint64_t from = request->offset, to = request->target_offset, length = request->length;
+    struct node *target, *source;
+    int rc = exec_file(exec, &request->target, &target);
+    if (rc == 0)
+        rc = exec_file(exec, &request->node, &source);
+    if (rc < 0)
+        return rc;
+    uint64_t size = node_size(source), left = from < size ? size - from : 0;
+    length = length < left ? length : left;
+    if (length == 0) {
+        exec_reply_uint(exec, 0);
+        return 0;
+    }
+    if (is_too_long(to, length))
+        return -EFBIG;
+    if (source == target && from < to + length && to < from + length)
+        return kv_reply_fail(exec->reply, -EINVAL, "copy: the two ranges of the file overlap");
+    return copy(exec, target, source->id, length);
+}
+
+/* The answer waits until all changes so far, of this node and all others, are synced (wait_of). */
+int exec_SYNC(struct exec *exec)
+{
+    struct node *node;
+    return exec_node(exec, &exec->request->node, &node);
+}

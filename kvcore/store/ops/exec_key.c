@@ -1,0 +1,262 @@
+/* Handlers of the operations on keys, with the meaning that a Redis user expects, on nodes that are files. */
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/store/exec/exec.h"
+
+#include <stdio.h>
+
+#define AT_END UINT64_MAX
+
+/* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Makes an
+ * empty file with its parents if there is none. */
+static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_node)
+{
+    struct tree_place place;
+    uint64_t length = exec->request->value.len;
+    int rc = exec_place(exec, &exec->request->node, true, &place);
+    if (rc < 0)
+        return rc;
+    if (place.node && !node_is_file(place.node))
+        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    if (offset == AT_END)
+        offset = place.node ? node_size(place.node) : 0;
+    if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
+        return -EFBIG;
+    *ret_node = place.node;
+    if (place.node)
+        return exec_admit_growth(exec, place.node, tree_write_cost(place.node, offset, length));
+    rc = exec_admit(exec, exec_create_cost(exec, &place, S_IFREG, offset % CHUNK_BYTES + length));
+    return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_node);
+}
+
+static int write_value(struct exec *exec, enum effect_kind kind, struct node *node, uint64_t offset, struct bytes value,
+                       struct node **ret_node)
+{
+    struct effect effect = exec_effect(exec, kind);
+    effect.id = node->id;
+    effect.found = node;
+    effect.offset = offset;
+    effect.value = value;
+    int rc = exec_apply(exec, &effect);
+    if (rc == 0)
+        *ret_node = effect.ret_node;
+    return rc;
+}
+
+int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+{
+    if (node_has_expired(*node, exec->timeline_ns)) /* reached by id: as a file without a name */
+        return expires_ns == INT64_MAX ? 0 : -ENOENT;
+    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    effect.id = (*node)->id;
+    effect.found = *node;
+    effect.expires_ns = expires_ns;
+    int rc = exec_apply(exec, &effect);
+    if (rc == 0)
+        *node = effect.ret_node;
+    return rc;
+}
+
+/* The time `ttl_ms` from now. -EINVAL: the time is out of range. */
+static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
+{
+    int64_t ns;
+    if (__builtin_mul_overflow(ttl_ms, 1000000, &ns) || __builtin_add_overflow(ns, exec->timeline_ns, &ns) ||
+        ns == INT64_MAX)
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: a time to live of %lld ms is out of range",
+                             kv_op_info(exec->request->op)->name, (long long)ttl_ms);
+    *ret_ns = ns;
+    return 0;
+}
+
+int exec_GET(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_file(exec, &exec->request->node, &node);
+    return rc < 0 ? rc : exec_reply_value(exec, node, 0, UINT64_MAX);
+}
+
+int exec_check_version(struct exec *exec, const struct node *node)
+{
+    const struct kv_request *request = exec->request;
+    uint64_t version = node ? node->version : 0;
+    if (!(request->options & KV_OPT_IF_VERSION) || version == request->if_version)
+        return 0;
+    return kv_reply_fail(exec->reply, KV_VERSION, "%s: the version is %llu, not %llu", kv_op_info(request->op)->name,
+                         (unsigned long long)version, (unsigned long long)request->if_version);
+}
+
+/* Do the options nx, xx and if_version allow this `set`? */
+static int check_set(struct exec *exec, const struct node *node)
+{
+    const struct kv_request *request = exec->request;
+    if (request->options & KV_OPT_NX && node)
+        return -EEXIST;
+    if (request->options & KV_OPT_XX && !node)
+        return -ENOENT;
+    return exec_check_version(exec, node);
+}
+
+int exec_set_at(struct exec *exec, struct tree_place *place, struct bytes value, struct node **ret_node)
+{
+    if (!place->node)
+        return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_node);
+    if (!node_is_file(place->node))
+        return node_is_dir(place->node) ? -EISDIR : -EINVAL;
+    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->node, value.len));
+    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->node, 0, value, ret_node);
+}
+
+int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+{
+    if (expires_ns == INT64_MAX)
+        expires_ns = exec_default_expiry(exec, *node);
+    return expires_ns == node_expires_ns(*node) ? 0 : exec_set_expiry(exec, node, expires_ns);
+}
+
+int exec_SET(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct tree_place place;
+    struct node *node;
+    int64_t expires_ns = INT64_MAX;
+    int rc = exec_place(exec, &request->node, true, &place);
+    if (rc == 0)
+        rc = check_set(exec, place.node);
+    if (rc == 0 && request->options & KV_OPT_TTL)
+        rc = expiry_time(exec, request->ttl_ms, &expires_ns);
+    if (rc == 0)
+        rc = exec_set_at(exec, &place, request->value, &node);
+    if (rc == 0)
+        rc = exec_replace_expiry(exec, &node, expires_ns);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, node->version);
+    return 0;
+}
+
+int exec_APPEND(struct exec *exec)
+{
+    struct node *node;
+    int rc = file_to_write(exec, AT_END, &node);
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &node);
+    if (rc == 0 && exec->request->value.len)
+        rc = write_value(exec, EFFECT_WRITE, node, node_size(node), exec->request->value, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, node_size(node));
+    return 0;
+}
+
+static int integer_of(struct exec *exec, const struct node *node, int64_t *ret_number)
+{
+    struct bytes pieces[2];
+    uint64_t bytes;
+    size_t count = tree_value(node, 0, INTEGER_TEXT_BYTES, pieces, 2, &bytes);
+    if (bytes == 0) {
+        *ret_number = 0;
+        return 0;
+    }
+    if (count != 1 || node_size(node) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "incr: the value is not a 64-bit integer");
+    return 0;
+}
+
+int exec_INCR(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct tree_place place;
+    struct node *node;
+    int64_t number = 0;
+    int rc = exec_place(exec, &request->node, true, &place);
+    if (rc < 0)
+        return rc;
+    if (place.node && !node_is_file(place.node))
+        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    if (place.node && (rc = integer_of(exec, place.node, &number)) < 0)
+        return rc;
+    if (__builtin_add_overflow(number, request->delta, &number))
+        return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit 64 bits");
+    char text[INTEGER_BYTES];
+    int len = snprintf(text, sizeof text, "%lld", (long long)number);
+    rc = exec_set_at(exec, &place, bytes_make(text, (size_t)len), &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_int(exec, number);
+    return 0;
+}
+
+int exec_GETRANGE(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_file(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    int64_t size = (int64_t)node_size(node), first = exec->request->first, last = exec->request->last;
+    if (first < 0)
+        first = first + size > 0 ? first + size : 0;
+    if (last < 0)
+        last += size;
+    last = last < size ? last : size - 1;
+    return exec_reply_value(exec, node, (uint64_t)first, first <= last ? (uint64_t)(last - first) + 1 : 0);
+}
+
+int exec_SETRANGE(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &node);
+    if (rc == 0 && request->value.len)
+        rc = write_value(exec, EFFECT_WRITE, node, request->offset, request->value, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, node_size(node));
+    return 0;
+}
+
+int exec_set_ttl(struct exec *exec, struct node *node, int64_t ttl_ms)
+{
+    int64_t expires_ns = 0;
+    int rc = expiry_time(exec, ttl_ms, &expires_ns);
+    if (rc == 0)
+        rc = exec_set_expiry(exec, &node, expires_ns);
+    return rc == 0 && ttl_ms <= 0 ? exec_expire(exec, node) : rc;
+}
+
+int exec_EXPIRE(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc == 0)
+        rc = exec_set_ttl(exec, node, exec->request->ttl_ms);
+    if (rc < 0)
+        return rc;
+    exec_reply_bool(exec, true);
+    return 0;
+}
+
+int exec_TTL(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    int64_t expires_ns = exec_expires_ns(exec, node);
+    exec_reply_int(exec, expires_ns == INT64_MAX ? -1 : (expires_ns - exec->timeline_ns) / 1000000);
+    return 0;
+}
+
+int exec_PERSIST(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    bool expires = node->flags & NODE_EXPIRES;
+    if (expires && (rc = exec_set_expiry(exec, &node, INT64_MAX)) < 0)
+        return rc;
+    exec_reply_bool(exec, expires);
+    return 0;
+}

@@ -1,0 +1,252 @@
+/* Handlers of the operations on many keys. */
+#include "kvcore/base/error.h"
+#include "kvcore/base/liveness.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/store/exec/exec.h"
+
+#include <stdlib.h>
+
+static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
+{
+    struct tree_place place;
+    int rc = exec_place(exec, ref, false, &place);
+    if (rc < 0)
+        /* Below a file, or in a node that is gone: there is nothing to delete. */
+        return rc == -ENOTDIR || rc == -ESTALE ? 0 : rc;
+    if (!place.node)
+        return 0;
+    if (node_is_dir(place.node))
+        return kv_reply_fail(exec->reply, -EISDIR, "del: '%.*s' is a directory; use rmdir", (int)ref->name.len,
+                             ref->name.data ? ref->name.data : "");
+    if (!place.dir)
+        return kv_reply_fail(exec->reply, -EINVAL, "del: takes a name, not an id");
+    rc = exec_check_version(exec, place.node);
+    if (rc < 0)
+        return rc;
+    if (S_ISLNK(place.node->mode))
+        exec->last_parent = (struct last_parent){0};
+    struct effect effect = exec_effect(exec, EFFECT_UNLINK);
+    effect.dir = place.dir->id;
+    effect.name = place.name;
+    rc = exec_remove(exec, &effect);
+    *count += rc == 0;
+    return rc;
+}
+
+int exec_DEL(struct exec *exec)
+{
+    uint64_t count = 0;
+    if (exec->request->options & KV_OPT_IF_VERSION && exec->request->node_count > 1)
+        return kv_reply_fail(exec->reply, -EINVAL, "del: if_version is for one node at a time");
+    for (size_t i = 0; i < exec->request->node_count; i++) {
+        int rc = del_one(exec, &exec->request->nodes[i], &count);
+        if (rc < 0)
+            return rc;
+    }
+    exec_reply_uint(exec, count);
+    return 0;
+}
+
+int exec_EXISTS(struct exec *exec)
+{
+    uint64_t count = 0;
+    for (size_t i = 0; i < exec->request->node_count; i++) {
+        struct node *node;
+        int rc = exec_node(exec, &exec->request->nodes[i], &node);
+        if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
+            return rc;
+        count += rc == 0;
+    }
+    exec_reply_uint(exec, count);
+    return 0;
+}
+
+/* The file that a key leads to. NULL: mget answers nil, because there is no node or one without a value. Only an
+ * invalid key is an error. */
+static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
+{
+    struct tree_place place;
+    int rc = exec_place(exec, ref, true, &place);
+    *ret_node = NULL;
+    if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
+        return rc;
+    exec->reply->error = 0; /* mget does not tell why there is no value */
+    if (rc == 0 && place.node && node_is_file(place.node))
+        *ret_node = place.node;
+    return 0;
+}
+
+static int copy_value(struct buf *text, const struct node *node)
+{
+    struct bytes pieces[64];
+    uint64_t bytes;
+    int rc = buf_reserve(text, node_size(node));
+    for (uint64_t at = 0; rc == 0 && at < node_size(node); at += bytes) {
+        size_t count = tree_value(node, at, UINT64_MAX, pieces, 64, &bytes);
+        for (size_t i = 0; rc == 0 && i < count; i++)
+            rc = buf_append(text, pieces[i].data, pieces[i].len);
+    }
+    return rc;
+}
+
+/* Copies all values into one buffer, since each may lie in many pieces. */
+int exec_MGET(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct buf *text = &exec->store->scratch[1];
+    struct kv_entry *entries = exec_entries(exec, request->node_count);
+    int rc = entries ? 0 : -ENOMEM;
+    text->len = 0;
+    for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
+        struct node *node;
+        entries[i] = (struct kv_entry){0};
+        rc = find_value(exec, &request->nodes[i], &node);
+        if (rc < 0 || !node)
+            continue;
+        if (node_size(node) > READ_BYTES_MAX - text->len)
+            return kv_reply_fail(exec->reply, -EFBIG,
+                                 "mget: the values are too long for one message (at most %u bytes)", READ_BYTES_MAX);
+        entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = node_size(node)};
+        rc = copy_value(text, node);
+    }
+    if (rc < 0)
+        return rc;
+    for (size_t i = 0; i < request->node_count; i++)
+        if (entries[i].present)
+            entries[i].name.data = text->data ? text->data + entries[i].cookie : "";
+    exec->reply->kind = KV_REPLY_VALUES;
+    exec->reply->entries = entries;
+    exec->reply->count = request->node_count;
+    return 0;
+}
+
+/* One key of an mset. */
+struct planned {
+    struct bytes key; /* first; empty: the ref is not a key */
+    size_t
+        missing_from; /* offset in the key of the first missing name, if a parent is missing; else the key's length */
+    uint64_t parent_cost;         /* the least that one missing parent costs */
+    const struct planned *prefix; /* after sorting: the longest other key with which this one begins */
+};
+
+/* The missing parents of the last key that had any. */
+struct missing_parents {
+    struct bytes key; /* of the lowest one; empty: none yet */
+    struct node *dir; /* the directory in which the highest one would be created */
+    uint64_t bytes;
+    struct planned planned;
+};
+
+/* The memory of a new file below the missing parents, without theirs. */
+static uint64_t file_cost(const struct exec *exec, struct node *dir, struct bytes name, size_t value_len)
+{
+    struct tree_place place; /* no initializer, which would clear 16 KiB */
+    place.dir = dir;
+    place.name = name;
+    place.rest = (struct bytes){0};
+    return exec_create_cost(exec, &place, S_IFREG, value_len);
+}
+
+/* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
+static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, struct missing_parents *missing,
+                    uint64_t *bytes, struct planned *ret_planned)
+{
+    struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
+    if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
+        *bytes += missing->bytes + file_cost(exec, missing->dir, name, value.len);
+        *ret_planned = missing->planned;
+        ret_planned->key = key;
+        return 0;
+    }
+    struct tree_place place;
+    int rc = exec_place(exec, ref, true, &place);
+    if (rc < 0)
+        return rc;
+    if (place.node && !node_is_file(place.node))
+        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    uint64_t cost =
+        place.node ? tree_set_cost(place.node, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
+    *bytes += cost;
+    *ret_planned = (struct planned){.key = key, .missing_from = key.len};
+    if (place.rest.len && place.name.data >= key.data && place.name.data < key.data + key.len) { /* no symlink */
+        ret_planned->missing_from = (size_t)(place.name.data - key.data);
+        ret_planned->parent_cost = exec_parent_cost(&place, 0);
+        *missing = (struct missing_parents){parent, place.dir, cost - file_cost(exec, place.dir, name, value.len),
+                                            *ret_planned};
+    }
+    return 0;
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    liveness_report(((const struct bytes *)a)->len);
+    return bytes_compare(*(const struct bytes *)a, *(const struct bytes *)b);
+}
+
+/* Is one of the sorted keys a directory above another? Either could be set, but not both. */
+static int check_apart(struct exec *exec, struct planned *keys, size_t count)
+{
+    for (size_t i = 1; i < count; i++) {
+        struct bytes key = keys[i].key;
+        const struct planned *prefix = &keys[i - 1];
+        while (prefix &&
+               !(prefix->key.len < key.len && bytes_equal(prefix->key, bytes_make(key.data, prefix->key.len))))
+            prefix = prefix->prefix;
+        keys[i].prefix = prefix;
+        /* Shorter prefixes are followed by the same byte in `prefix`, which has been checked. */
+        if (prefix && key.data[prefix->key.len] == '/')
+            return kv_reply_fail(exec->reply, -EISDIR, "mset: '%.*s' cannot be a value and a directory",
+                                 (int)prefix->key.len, prefix->key.data);
+    }
+    return 0;
+}
+
+/* The memory of missing parents that plan_set has counted for more than one of the sorted keys. */
+static uint64_t repeated_parents_cost(const struct planned *keys, size_t count)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 1; i < count; i++) {
+        struct bytes key = keys[i].key, before = keys[i - 1].key;
+        liveness_report(key.len);
+        for (size_t at = 0; keys[i].parent_cost && at < key.len && at < before.len && key.data[at] == before.data[at];
+             at++)
+            bytes += key.data[at] == '/' && at > keys[i].missing_from ? keys[i].parent_cost : 0;
+    }
+    return bytes;
+}
+
+static int admit_mset(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct buf *rows = &exec->store->scratch[0];
+    struct missing_parents missing = {0};
+    uint64_t bytes = 0;
+    rows->len = 0;
+    int rc = buf_reserve(rows, request->node_count * sizeof(struct planned));
+    struct planned *keys = (struct planned *)rows->data;
+    for (size_t i = 0; rc == 0 && i < request->node_count; i++)
+        rc = plan_set(exec, &request->nodes[i], request->values[i], &missing, &bytes, &keys[i]);
+    if (rc < 0)
+        return rc;
+    qsort(keys, request->node_count, sizeof *keys, compare_keys);
+    rc = check_apart(exec, keys, request->node_count);
+    return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->node_count));
+}
+
+/* Refuses everything that can be seen beforehand, so that all keys change or none. One case is found only while
+ * setting: two refs that reach places below each other by different names. */
+int exec_MSET(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    int rc = admit_mset(exec);
+    for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
+        struct tree_place place;
+        struct node *node;
+        rc = exec_place(exec, &request->nodes[i], true, &place);
+        if (rc == 0)
+            rc = exec_set_at(exec, &place, request->values[i], &node);
+        if (rc == 0)
+            rc = exec_replace_expiry(exec, &node, INT64_MAX);
+    }
+    return rc;
+}

@@ -1,0 +1,403 @@
+/* Handlers of the operations on names: those that change or list a directory. */
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+#include "kvcore/base/fetch.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/store/exec/view.h"
+
+enum {
+    COOKIE_GROUP_MIN = 64, /* the least array size that dir_scan requires */
+    AHEAD = 8,
+};
+
+static int find_directory(struct exec *exec, struct node **ret_dir)
+{
+    int rc = exec_node(exec, &exec->request->node, ret_dir);
+    if (rc < 0)
+        return rc;
+    return node_is_dir(*ret_dir) ? 0 : -ENOTDIR;
+}
+
+/* The directory above a directory. The root is its own. */
+static int directory_above(const struct exec *exec, const struct node *node, struct node **ret_dir)
+{
+    if (!node_is_dir(node))
+        return -ENOTDIR; /* a file may have many names, or none */
+    if (node_has_expired(node, exec->timeline_ns))
+        return -ENOENT;
+    const struct dentry *dentry = node_dir_dentry(node);
+    if (!dentry && node->id != ROOT_ID)
+        return -ENOENT;
+    if (dentry)
+        *ret_dir = dentry->dir;
+    return 0;
+}
+
+int exec_STAT(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc == 0 && exec->request->options & KV_OPT_PARENT)
+        rc = directory_above(exec, node, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_attr(exec, node);
+    return 0;
+}
+
+/* Makes a node at an empty place and answers with its attributes. */
+static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
+{
+    struct tree_place place;
+    struct node *node;
+    int rc = exec_place(exec, &exec->request->node, false, &place);
+    if (rc == 0)
+        rc = place.node ? -EEXIST : exec_need_parent(&place);
+    if (rc == 0)
+        rc = exec_create(exec, &place, type, default_mode, value, rdev, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_attr(exec, node);
+    return 0;
+}
+
+int exec_CREATE(struct exec *exec)
+{
+    struct tree_place place;
+    struct node *node;
+    int rc = exec_place(exec, &exec->request->node, false, &place);
+    if (rc == 0)
+        rc = exec_need_parent(&place);
+    if (rc < 0)
+        return rc;
+    if (place.node && (exec->request->options & KV_OPT_NX || !node_is_file(place.node)))
+        return node_is_dir(place.node) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
+    node = place.node;
+    if (!node && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &node)) < 0)
+        return rc;
+    exec_reply_attr(exec, node);
+    return 0;
+}
+
+int exec_TMPFILE(struct exec *exec)
+{
+    struct node *dir, *node;
+    int rc = find_directory(exec, &dir);
+    if (rc == 0)
+        rc = exec_create_unnamed(exec, dir, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_attr(exec, node);
+    exec_note_maker(exec, node, dir);
+    return exec_hold(exec, exec->session, node->id);
+}
+
+int exec_MKNOD(struct exec *exec)
+{
+    uint32_t type = exec->request->options & KV_OPT_MODE ? exec->request->mode & S_IFMT : S_IFREG;
+    switch (type) {
+    case 0:
+        type = S_IFREG;
+        break;
+    case S_IFREG:
+    case S_IFIFO:
+    case S_IFSOCK:
+    case S_IFCHR:
+    case S_IFBLK:
+        break;
+    default:
+        return kv_reply_fail(exec->reply, -EINVAL, "mknod: type 0%o is not a file, fifo, socket or device", type);
+    }
+    return make(exec, type, 0644, (struct bytes){0}, exec->request->options & KV_OPT_RDEV ? exec->request->rdev : 0);
+}
+
+int exec_MKDIR(struct exec *exec)
+{
+    if (!(exec->request->options & KV_OPT_PARENTS))
+        return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
+    struct tree_place place;
+    struct node *node;
+    int rc = exec_place(exec, &exec->request->node, true, &place);
+    if (rc < 0)
+        return rc;
+    node = place.node;
+    if (node && !node_is_dir(node))
+        return -EEXIST;
+    if (!node)
+        rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &node);
+    if (rc < 0)
+        return rc;
+    exec_reply_attr(exec, node);
+    return 0;
+}
+
+int exec_SYMLINK(struct exec *exec)
+{
+    struct bytes target = exec->request->value;
+    if (target.len == 0)
+        return -ENOENT; /* as symlink(2) says for an empty target */
+    if (target.len > SYMLINK_BYTES_MAX)
+        return -ENAMETOOLONG;
+    if (memchr(target.data, '\0', target.len))
+        return kv_reply_fail(exec->reply, -EINVAL, "symlink: the target has a NUL byte");
+    return make(exec, S_IFLNK, 0777, target, 0);
+}
+
+int exec_READLINK(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    return S_ISLNK(node->mode) ? exec_reply_value(exec, node, 0, SYMLINK_BYTES_MAX) : -EINVAL;
+}
+
+int exec_LINK(struct exec *exec)
+{
+    struct node *node;
+    struct tree_place place;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc == 0)
+        rc = exec_place(exec, &exec->request->target, false, &place);
+    if (rc == 0)
+        rc = place.node ? -EEXIST : exec_need_parent(&place);
+    if (rc == 0)
+        rc = exec_check_key(exec, &place);
+    if (rc == 0 && node_has_expired(node, exec->timeline_ns)) /* as link(2) of a file that has been removed */
+        rc = -ENOENT;
+    if (rc == 0) /* the first name becomes a separate link, too */
+        rc = exec_admit(exec,
+                        node_ext_cost(node) + node_link_cost(node->dentry.name_len) + node_link_cost(place.name.len));
+    if (rc < 0)
+        return rc;
+    struct effect effect = exec_effect(exec, EFFECT_LINK);
+    effect.id = node->id;
+    effect.dir = place.dir->id;
+    effect.name = place.name;
+    rc = exec_clear(exec, &place);
+    if (rc == 0)
+        rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+    exec_forget_maker(exec, effect.ret_node);
+    exec_inherit_ttl(exec, &effect.ret_node, NULL);
+    exec_reply_attr(exec, effect.ret_node);
+    return 0;
+}
+
+/* Makes the session keep a node that has lost its last name. Answers with the node's id, or 0. */
+static int reply_held(struct exec *exec, uint64_t id)
+{
+    bool holds = exec->request->options & KV_OPT_HOLD;
+    if (id && holds)
+        (void)exec_hold(exec, exec->session, id); /* if this fails, the name is gone all the same */
+    exec_reply_uint(exec, holds ? id : 0);
+    return 0;
+}
+
+/* Applies an effect that may need an empty directory. A directory with only expired nodes in it counts as empty: it is
+ * detached with them, however many there are. */
+static int remove_or_replace(struct exec *exec, struct effect *effect, struct node *dir)
+{
+    uint32_t flags = effect->flags;
+    int rc = exec_remove(exec, effect);
+    if (rc != -ENOTEMPTY)
+        return rc;
+    uint64_t id = dir->id;
+    rc = exec_check_children_expired(exec, dir);
+    if (rc == 0)
+        rc = exec_detach(exec, dir, EFFECT_EXPIRED | (flags & EFFECT_HOLD));
+    if (rc == 0 && effect->kind == EFFECT_RENAME) {
+        effect->flags = flags;
+        rc = exec_remove(exec, effect);
+    }
+    effect->ret_held = id;
+    return rc;
+}
+
+static int remove_name(struct exec *exec, enum effect_kind kind)
+{
+    struct tree_place place;
+    int rc = exec_place(exec, &exec->request->node, false, &place);
+    if (rc < 0)
+        return rc;
+    if (!place.node)
+        return -ENOENT;
+    if (!place.dir)
+        return place.node->id == ROOT_ID ? -EBUSY : -EINVAL;
+    struct effect effect = exec_effect(exec, kind);
+    effect.dir = place.dir->id;
+    effect.name = place.name;
+    effect.flags = exec->request->options & KV_OPT_HOLD ? EFFECT_HOLD : 0;
+    rc = remove_or_replace(exec, &effect, place.node);
+    return rc < 0 ? rc : reply_held(exec, effect.ret_held);
+}
+
+int exec_UNLINK(struct exec *exec) { return remove_name(exec, EFFECT_UNLINK); }
+
+int exec_RMDIR(struct exec *exec) { return remove_name(exec, EFFECT_RMDIR); }
+
+int exec_RENAME(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct tree_place from, to;
+    int rc = exec_place(exec, &request->node, false, &from);
+    if (rc == 0)
+        rc = exec_place(exec, &request->target, false, &to);
+    if (rc < 0)
+        return rc;
+    if (!from.node)
+        return -ENOENT;
+    if (!from.dir || !to.dir) /* the root, or a ref by id, has no name that could change */
+        return from.node->id == ROOT_ID || (to.node && to.node->id == ROOT_ID) ? -EBUSY : -EINVAL;
+    rc = exec_need_parent(&to);
+    if (rc == 0)
+        rc = exec_check_key(exec, &to);
+    if (rc < 0)
+        return rc;
+    struct effect effect = exec_effect(exec, EFFECT_RENAME);
+    effect.dir = from.dir->id;
+    effect.name = from.name;
+    effect.to_dir = to.dir->id;
+    effect.to_name = to.name;
+    effect.flags = (request->options & KV_OPT_HOLD ? EFFECT_HOLD : 0) |
+                   (request->options & KV_OPT_NOREPLACE ? EFFECT_NOREPLACE : 0) |
+                   (request->options & KV_OPT_EXCHANGE ? EFFECT_EXCHANGE : 0);
+    if ((effect.flags & EFFECT_NOREPLACE) && (effect.flags & EFFECT_EXCHANGE))
+        return -EINVAL;
+    if (from.node == to.node && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
+        return reply_held(exec, 0); /* rename(2): if both names belong to one node, nothing happens */
+    rc = exec_clear(exec, &to);
+    if (rc == 0)
+        rc = remove_or_replace(exec, &effect, to.node);
+    if (rc < 0)
+        return rc;
+    exec_inherit_ttl(exec, &effect.ret_node, to.node ? NULL : from.dir);
+    if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
+        struct node *other = tree_find(exec->tree, effect.ret_other);
+        exec_inherit_ttl(exec, &other, NULL);
+    }
+    return reply_held(exec, effect.ret_held);
+}
+
+/* --- listings --- */
+
+static size_t page_size(const struct kv_request *request, size_t least)
+{
+    size_t limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT;
+    limit = limit > least ? limit : least;
+    return limit < LISTING_MAX ? limit : LISTING_MAX;
+}
+
+/* Adds one entry to the answer, unless its node has expired. `whole`: with all attributes, which needs memory beside
+ * the node itself. Otherwise only with what never changes: the id and the type. Such an answer tells of no change but
+ * the directory's, so it need not wait until a changed node is on disk. */
+static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie, bool whole, struct kv_entry *entries,
+                      size_t *filled)
+{
+    const struct node *node = dentry_node(dentry);
+    const struct placement *placement = &exec->store->state.placement;
+    if (placement->map && dentry->dir->id == ROOT_ID && !slot_set_has(&placement->open, key_slot(dentry_name(dentry))))
+        return; /* it is arriving, or has left */
+    if (node_has_expired(node, exec->timeline_ns)) {
+        exec_saw(exec, node->version); /* that is why it is left out */
+        return;
+    }
+    struct kv_entry *entry = &entries[(*filled)++];
+    *entry = (struct kv_entry){
+        .name = dentry_name(dentry), .cookie = cookie, .attr = {.id = node->id, .mode = node->mode & S_IFMT}};
+    if (whole)
+        exec_fill_attr(exec, node, &entry->attr);
+}
+
+static void reply_entries(struct exec *exec, struct kv_entry *entries, size_t count, enum kv_entry_shape shape)
+{
+    exec->reply->kind = KV_REPLY_ENTRIES;
+    exec->reply->shape = shape;
+    exec->reply->entries = entries;
+    exec->reply->count = count;
+}
+
+/* Scratch memory for one page of results of `one_bytes` each. */
+static void *page(struct exec *exec, size_t max, size_t one_bytes)
+{
+    struct buf *buf = &exec->store->scratch[1];
+    buf->len = 0;
+    return buf_reserve(buf, max * one_bytes) == 0 ? buf->data : NULL;
+}
+
+int exec_LS(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *dir;
+    int rc = find_directory(exec, &dir);
+    if (rc < 0)
+        return rc;
+    if (exec_is_gone(exec, dir)) {
+        reply_entries(exec, NULL, 0, KV_ENTRY_NAME);
+        return 0;
+    }
+    size_t max = page_size(request, 1), filled = 0;
+    struct dentry **found = page(exec, max, sizeof *found);
+    struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
+    if (!entries)
+        return -ENOMEM;
+    enum kv_entry_shape shape = request->options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
+    struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
+    for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
+        count = exec->clearance.is_passage ? view_list(exec, dir, after, found, max)
+                                           : dir_list(node_dir(dir), after, found, max);
+        for (size_t i = 0; i < count; i++)
+            add_entry(exec, found[i], 0, shape == KV_ENTRY_ATTR, entries, &filled);
+        if (count)
+            after = dentry_name(found[count - 1]);
+    }
+    reply_entries(exec, entries, filled, shape);
+    return 0;
+}
+
+/* Loads entries some places ahead into the processor's cache, since nodes are scattered in memory: first the node, then
+ * the parts that only its attributes need. */
+static void fetch_ahead(const struct dir_found *found, size_t i, size_t count, bool whole)
+{
+    if (i + 2 * AHEAD < count)
+        fetch_line(dentry_node(found[i + 2 * AHEAD].dentry));
+    if (whole && i + AHEAD < count)
+        fetch_line(node_ext(dentry_node(found[i + AHEAD].dentry)));
+}
+
+int exec_READDIR(struct exec *exec)
+{
+    if (exec->request->options & KV_OPT_SHORT && exec->request->options & KV_OPT_LONG)
+        return kv_reply_fail(exec->reply, -EINVAL, "readdir: either short or long");
+    struct node *dir;
+    int rc = find_directory(exec, &dir);
+    if (rc < 0)
+        return rc;
+    if (exec_is_gone(exec, dir)) {
+        reply_entries(exec, NULL, 0, KV_ENTRY_COOKIE_ATTR);
+        return 0;
+    }
+    size_t max = page_size(exec->request, COOKIE_GROUP_MIN), filled = 0;
+    struct dir_found *found = page(exec, max, sizeof *found);
+    struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
+    if (!entries)
+        return -ENOMEM;
+    bool whole = !(exec->request->options & KV_OPT_SHORT);
+    uint64_t after = exec->request->cookie;
+    for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
+        if (!exec->clearance.is_passage)
+            count = dir_scan(node_dir(dir), after, found, max);
+        else if (view_scan(exec, dir, after, found, max, &count) < 0)
+            return -ENOMEM;
+        for (size_t i = 0; i < count; i++) {
+            fetch_ahead(found, i, count, whole);
+            add_entry(exec, found[i].dentry, found[i].cookie, whole, entries, &filled);
+        }
+        if (count)
+            after = found[count - 1].cookie;
+    }
+    reply_entries(exec, entries, filled, KV_ENTRY_COOKIE_ATTR);
+    return 0;
+}

@@ -1,0 +1,210 @@
+/* Handlers of the operations on nodes: attributes and extended attributes. exec_data.c has those on a file's
+ * contents. */
+#include "kvcore/base/error.h"
+#include "kvcore/containers/xattr.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/tree/dir_policy.h"
+
+#include <stdio.h>
+
+static int truncate_to(struct exec *exec, struct node **node, uint64_t size)
+{
+    struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
+    effect.id = (*node)->id;
+    effect.found = *node;
+    effect.offset = size;
+    int rc = exec_apply(exec, &effect);
+    if (rc < 0)
+        return rc;
+    *node = effect.ret_node;
+    return size == 0 ? exec_renew_ttl(exec, node) : 0;
+}
+
+int exec_SETATTR(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    int rc = exec_node(exec, &request->node, &node);
+    if (rc == 0 && request->options & KV_OPT_SIZE)
+        rc = exec_admit(exec, tree_cut_cost(node, request->size));
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &node);
+    if (rc == 0 && request->options & KV_OPT_SIZE)
+        rc = truncate_to(exec, &node, request->size);
+    if (rc == 0 && request->options & KV_OPT_MODE)
+        rc = exec_chmod_acl(exec, &node, request->mode);
+    if (rc < 0)
+        return rc;
+    struct effect effect = exec_effect(exec, EFFECT_ATTR);
+    effect.id = node->id;
+    effect.found = node;
+    effect.mode = exec_mode_theirs(exec, node, request->mode);
+    effect.uid = request->uid;
+    effect.gid = request->gid;
+    effect.atime_ns = request->options & KV_OPT_ATIME_NOW ? exec->now_ns : request->atime_ns;
+    effect.mtime_ns = request->options & KV_OPT_MTIME_NOW ? exec->now_ns : request->mtime_ns;
+    effect.mask = (request->options & KV_OPT_MODE ? EFFECT_MODE : 0) |
+                  (request->options & KV_OPT_UID ? EFFECT_UID : 0) | (request->options & KV_OPT_GID ? EFFECT_GID : 0) |
+                  (request->options & (KV_OPT_ATIME | KV_OPT_ATIME_NOW) ? EFFECT_ATIME : 0) |
+                  (request->options & (KV_OPT_MTIME | KV_OPT_MTIME_NOW) ? EFFECT_MTIME : 0);
+    if (effect.mask || !(request->options & KV_OPT_SIZE)) { /* a chown(2) that changes nothing updates the ctime */
+        rc = exec_apply(exec, &effect);
+        if (rc < 0)
+            return rc;
+        node = effect.ret_node;
+    }
+    exec_reply_attr(exec, node);
+    return 0;
+}
+
+/* --- extended attributes --- */
+
+static int reply_number(struct exec *exec, unsigned long long number)
+{
+    struct buf *text = &exec->store->scratch[1];
+    text->len = 0;
+    int rc = buf_printf(text, "%llu", number);
+    return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(text));
+}
+
+static int get_virtual(struct exec *exec, const struct node *node, struct bytes name)
+{
+    if (bytes_equal(name, bytes_of(XATTR_VERSION)))
+        return reply_number(exec, node->version);
+    if (bytes_equal(name, bytes_of(XATTR_SLOT)))
+        return reply_number(exec, tree_slot_of(exec->tree, node));
+    int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, node) : INT64_MAX;
+    if (expires_ns == INT64_MAX)
+        return -ENODATA;
+    return reply_number(exec, (unsigned long long)((expires_ns - exec->timeline_ns + 999999999) / 1000000000));
+}
+
+static bool is_virtual(struct bytes name)
+{
+    return name.len >= strlen(XATTR_PREFIX) && memcmp(name.data, XATTR_PREFIX, strlen(XATTR_PREFIX)) == 0 &&
+           !dir_policy_is_setting(name);
+}
+
+/* Sets the time to live: seconds from now, as text. */
+static int set_virtual(struct exec *exec, struct node *node, struct bytes name, struct bytes value)
+{
+    if (!bytes_equal(name, bytes_of(XATTR_TTL)))
+        return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
+    int64_t seconds;
+    if (exec_parse_integer(value, &seconds) < 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a count of seconds");
+    if (__builtin_mul_overflow(seconds, 1000, &seconds))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL ": the time is out of range");
+    return exec_set_ttl(exec, node, seconds);
+}
+
+static int check_xattr_name(struct bytes name)
+{
+    if (name.len == 0 || memchr(name.data, '\0', name.len))
+        return -EINVAL;
+    return name.len > XATTR_NAME_BYTES_MAX ? -ERANGE : 0;
+}
+
+/* Of a passage a user sees only the ACLs, which a kernel needs to let anybody through. */
+static bool is_shown(const struct exec *exec, struct bytes name)
+{
+    return !exec->clearance.is_passage || exec_is_acl(name);
+}
+
+int exec_GETXATTR(struct exec *exec)
+{
+    struct node *node;
+    struct bytes value, name = exec->request->name;
+    int rc = check_xattr_name(name);
+    if (rc == 0)
+        rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    if (!is_shown(exec, name))
+        return -ENODATA;
+    if (is_virtual(name))
+        return get_virtual(exec, node, name);
+    const struct node_ext *ext = node_ext(node);
+    if (!ext || !xattrs_get(ext->xattrs, name, &value))
+        return -ENODATA;
+    return exec_reply_bytes(exec, value);
+}
+
+int exec_SETXATTR(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    struct node *node;
+    struct bytes old, value = request->value;
+    int rc = check_xattr_name(request->name);
+    if (rc == 0)
+        rc = exec_node(exec, &request->node, &node);
+    if (rc < 0)
+        return rc;
+    if (request->value.len > XATTR_VALUE_BYTES_MAX)
+        return -E2BIG;
+    if (is_virtual(request->name))
+        return set_virtual(exec, node, request->name, request->value);
+    if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, node, request->name, &value)) < 0)
+        return rc;
+    const struct node_ext *ext = node_ext(node);
+    bool there = ext && xattrs_get(ext->xattrs, request->name, &old);
+    if (request->options & KV_OPT_NX && there)
+        return -EEXIST;
+    if (request->options & KV_OPT_XX && !there)
+        return -ENODATA;
+    rc = exec_admit(exec, node_ext_cost(node) + request->name.len + value.len);
+    if (rc < 0)
+        return rc;
+    if (exec_is_acl(request->name))
+        return exec_set_acl(exec, node, request->name, request->value);
+    struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
+    effect.id = node->id;
+    effect.found = node;
+    effect.name = request->name;
+    effect.value = value;
+    return exec_apply(exec, &effect);
+}
+
+int exec_LISTXATTR(struct exec *exec)
+{
+    struct node *node;
+    int rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    const struct xattrs *xattrs = node_ext(node) ? node_ext(node)->xattrs : NULL;
+    struct bytes name, value;
+    size_t count = 0, at = 0;
+    while (xattrs_next(xattrs, &at, &name, &value))
+        count++;
+    struct kv_entry *entries = exec_entries(exec, count);
+    if (!entries)
+        return -ENOMEM;
+    for (count = at = 0; xattrs_next(xattrs, &at, &name, &value);)
+        if (is_shown(exec, name) && !is_virtual(name))
+            entries[count++] = (struct kv_entry){.name = name};
+    exec->reply->kind = KV_REPLY_ENTRIES;
+    exec->reply->shape = KV_ENTRY_NAME;
+    exec->reply->entries = entries;
+    exec->reply->count = count;
+    return 0;
+}
+
+int exec_REMOVEXATTR(struct exec *exec)
+{
+    struct node *node;
+    int rc = check_xattr_name(exec->request->name);
+    if (rc == 0)
+        rc = exec_node(exec, &exec->request->node, &node);
+    if (rc < 0)
+        return rc;
+    if (is_virtual(exec->request->name)) {
+        if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
+            return -EPERM;
+        return node->flags & NODE_EXPIRES ? exec_set_expiry(exec, &node, INT64_MAX) : -ENODATA;
+    }
+    struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
+    effect.id = node->id;
+    effect.found = node;
+    effect.name = exec->request->name;
+    return exec_apply(exec, &effect);
+}

@@ -1,0 +1,117 @@
+/* The settings and marks of directories (kvcore/tree/dir_policy.h), as requests meet them. A default time to live
+ * becomes an ordinary EXPIRE effect, so replicas and recovery need not know the setting. */
+#include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/text/text.h"
+#include "kvcore/tree/dir_policy.h"
+
+#include <ctype.h>
+
+/* --- settings --- */
+
+/* Also removes a byte order mark, and the NUL that some programs pass with a string. */
+static struct bytes trim(struct bytes text)
+{
+    size_t start = text_mark_len(text), end = text.len;
+    while (end > start && (isspace((unsigned char)text.data[end - 1]) || !text.data[end - 1]))
+        end--;
+    while (start < end && isspace((unsigned char)text.data[start]))
+        start++;
+    return start < end ? bytes_make(text.data + start, end - start) : bytes_of("");
+}
+
+int exec_check_setting(struct exec *exec, const struct node *node, struct bytes name, struct bytes *value)
+{
+    if (!node_is_dir(node))
+        return kv_reply_fail(exec->reply, -ENOTDIR, "setxattr: only a directory can have %.*s", (int)name.len,
+                             name.data);
+    *value = trim(*value);
+    if (dir_policy_is_valid(name, *value))
+        return 0;
+    if (bytes_equal(name, bytes_of(XATTR_EVICT)))
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_EVICT " takes never or unit");
+    return kv_reply_fail(exec->reply, -EINVAL,
+                         "setxattr: " XATTR_DEFAULT_TTL
+                         " takes seconds or a duration such as 30m, from 1ms to 100 years");
+}
+
+/* --- marks --- */
+
+void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks)
+{
+    const char all = (char)(dir_policy_marks(dir) | marks);
+    struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
+    effect.flags = EFFECT_QUIET;
+    effect.id = dir->id;
+    effect.found = dir;
+    effect.name = bytes_of(XATTR_MARKS);
+    effect.value = bytes_make(&all, 1);
+    (void)exec_apply(exec, &effect);
+}
+
+void exec_mark_if_emptied(struct exec *exec, struct node *dir)
+{
+    const struct node *unit;
+    if (dir_count(node_dir(dir)) || !node_dir_dentry(dir) || dir_policy_scope(exec->tree, dir, &unit) == SCOPE_NEVER)
+        return;
+    unsigned marks = dir_policy_marks(dir);
+    if (marks & DIR_EMPTIED)
+        dir_policy_index(exec->tree, dir);
+    else if (!(marks & DIR_IMPLICIT && exec->store->evict.heat.kind != HEAT_NONE)) /* LRU and LFU take it anyway */
+        exec_mark_dir(exec, dir, DIR_EMPTIED);
+}
+
+/* --- the default time to live --- */
+
+/* An expiry removes all names of a file, so a file with several gets none that it does not have already. */
+static const struct node *default_ttl_of(const struct exec *exec, const struct node *file, int64_t *ret_ms)
+{
+    if (!exec->tree->has_settings || !(node_is_file(file) || S_ISLNK(file->mode)) || node_nlink(file) == 0 ||
+        (node_nlink(file) > 1 && !(file->flags & NODE_EXPIRES)) || node_has_expired(file, exec->timeline_ns))
+        return NULL;
+    const struct node *dir = NULL;
+    for (const struct dentry *name = node_first_dentry(file); name && !dir; name = node_next_dentry(name))
+        dir = dir_policy_default_ttl(exec->tree, name->dir, ret_ms);
+    return dir;
+}
+
+bool exec_outlives_ttl(const struct exec *exec, const struct node *file)
+{
+    int64_t ttl_ms;
+    return node_is_file(file) && locks_has(&exec->store->locks, file->id) &&
+           dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+}
+
+int exec_prolong_ttl(struct exec *exec, struct node *file)
+{
+    enum { PROLONGED_MS_MIN = 1000 };
+    int64_t ttl_ms = 0;
+    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    (void)dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+    effect.id = file->id;
+    effect.found = file;
+    effect.expires_ns = exec->timeline_ns + (ttl_ms > PROLONGED_MS_MIN ? ttl_ms : PROLONGED_MS_MIN) * 1000000;
+    return exec_apply(exec, &effect);
+}
+
+int64_t exec_default_expiry(const struct exec *exec, const struct node *file)
+{
+    int64_t ttl_ms;
+    return default_ttl_of(exec, file, &ttl_ms) ? exec->timeline_ns + ttl_ms * 1000000 : INT64_MAX;
+}
+
+int exec_renew_ttl(struct exec *exec, struct node **file)
+{
+    int64_t expires_ns = exec_default_expiry(exec, *file);
+    return expires_ns == INT64_MAX ? 0 : exec_set_expiry(exec, file, expires_ns);
+}
+
+/* The rename or link has happened, and must not fail for lack of memory for the expiry. */
+void exec_inherit_ttl(struct exec *exec, struct node **file, const struct node *from)
+{
+    int64_t ttl_ms;
+    const struct node *dir = (*file)->flags & NODE_EXPIRES ? NULL : default_ttl_of(exec, *file, &ttl_ms);
+    if (dir && dir != dir_policy_default_ttl(exec->tree, from, &ttl_ms))
+        (void)exec_renew_ttl(exec, file);
+}

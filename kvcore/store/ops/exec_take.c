@@ -1,0 +1,263 @@
+/* The target's side of a rename between shards (transfer.h). */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/logins.h"
+#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/state/parcel.h"
+
+enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */
+
+/* Two renames that want each other's files would wait for ever. So only the one from the lower shard waits. */
+static int meet_intent(const struct carry *carry, struct carried *carried)
+{
+    return carry->from < carry->to ? carry_later(carried, "the new name is itself on its way to another shard")
+                                   : KV_BUSY;
+}
+
+/* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
+static int find_place(struct exec *exec, const struct carry *carry, struct tree_place *ret_place)
+{
+    const struct user *user = carry->user.len ? logins_restricted(exec->store, carry->user) : NULL;
+    int rc = user ? warden_judge_new_name(exec, user, &carry->target) : 0;
+    return rc < 0 ? rc : exec_place(exec, &carry->target, false, ret_place);
+}
+
+/* May the file have this name? 0, CARRY_LATER, CARRY_EVICTED (check again), or the error to refuse it with. */
+static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place,
+                 struct carried *carried)
+{
+    int slot;
+    enum gate gate = gate_judge(exec->store, &carry->target, &slot);
+    if (gate == GATE_ELSEWHERE)
+        return slot < 0 ? -ESTALE : KV_MOVED;
+    if (gate == GATE_WAITS)
+        return carry_later(carried, "the slot of the new name is moving");
+    if (carry->position == 0 && tree_find(exec->tree, id))
+        return carry_later(carried, "it has not yet removed the file from when it had it before");
+    int rc = find_place(exec, carry, place);
+    if (rc < 0)
+        return rc == KV_DETOUR ? -EXDEV : rc;
+    const struct node *old = place->node ? place->node : place->expired;
+    if (old && placement_intent_for(&exec->store->state.placement, old->id))
+        return meet_intent(carry, carried);
+    if (!place->dir)
+        return -EINVAL;
+    if (place->node && (carry->noreplace || node_is_dir(place->node)))
+        return carry->noreplace ? -EEXIST : -EISDIR;
+    rc = exec_need_parent(place);
+    if (rc == 0)
+        rc = exec_check_key(exec, place);
+    return rc < 0 ? rc : carry_admit(exec, carry);
+}
+
+/* Makes the file without a name, or adds a piece to it. */
+static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
+{
+    int rc = 0;
+    for (size_t at = 0; rc == 0 && at < carry->effects.len;) {
+        struct effect effect;
+        bool is_first = at == 0 && carry->position == 0;
+        rc = parcel_next(carry->effects, &at, &effect);
+        if (rc < 0)
+            return rc;
+        bool fits = is_first ? effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD
+                             : effect.kind == EFFECT_TRUNCATE || effect.kind == EFFECT_WRITE ||
+                                   effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_STAMP;
+        effect.flags |= EFFECT_MOVED;
+        rc = fits && effect.id == id ? exec_apply(exec, &effect) : -EPROTO;
+    }
+    return rc;
+}
+
+/* Takes the name from the node that has it, and gives it to the file. */
+static int name_file(struct exec *exec, uint64_t id, struct tree_place *place)
+{
+    char name[NAME_BYTES_MAX];
+    struct effect effect = exec_effect(exec, EFFECT_UNLINK);
+    struct session *session = exec->session;
+    effect.dir = place->dir->id;
+    effect.name = bytes_make(memcpy(name, place->name.data, place->name.len), place->name.len);
+    struct effect link = effect;
+    link.kind = EFFECT_LINK;
+    link.id = id;
+    exec->session = NULL;
+    int rc = place->node ? exec_remove(exec, &effect) : exec_clear(exec, place);
+    exec->session = session;
+    return rc < 0 ? rc : exec_apply(exec, &link);
+}
+
+static int note_receipt(struct exec *exec, const struct carry *carry, int error)
+{
+    struct buf note = {0};
+    const struct receipt receipt = {carry->from, carry->number, error, false};
+    return exec_note(exec, placement_note_receipt(&note, &receipt, carry->run, error ? 0 : carry_lead(exec, carry)),
+                     &note);
+}
+
+static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place)
+{
+    struct buf note = {0};
+    int rc = companions_receive(exec->store, carry->companions);
+    exec_renew(exec);
+    if (rc == 0) /* before the effects that give versions */
+        rc = exec_note(exec, placement_note_stage(&note, exec->store->state.placement.stage, carry_lead(exec, carry)),
+                       &note);
+    if (rc == 0)
+        rc = unpack(exec, carry, id);
+    if (rc == 0) /* the sessions may have let go of nodes */
+        rc = find_place(exec, carry, place);
+    if (rc == 0)
+        rc = name_file(exec, id, place);
+    struct node *node = tree_find(exec->tree, id);
+    if (rc == 0)
+        exec_forget_maker(exec, node);
+    if (rc == 0 && carry->expires_ns != INT64_MAX)
+        (void)exec_set_expiry(exec, &node, carry_expiry(exec, carry, carry->expires_ns));
+    if (rc == 0)
+        exec_inherit_ttl(exec, &node, NULL);
+    if (rc < 0)
+        companions_forget(exec->store, id);
+    exec_release(exec, id);
+    return rc;
+}
+
+/* --- long files --- */
+
+static int ask_from(struct carried *carried, uint64_t position)
+{
+    *carried = (struct carried){.status = CARRIED_MORE, .position = position};
+    return CARRY_LATER;
+}
+
+/* The file has got its name, and there was no memory for the receipt. */
+static bool is_installed(const struct tree *tree, const struct incoming *incoming)
+{
+    const struct node *node = incoming ? tree_find(tree, incoming->id) : NULL;
+    return node && node_nlink(node) > 0;
+}
+
+/* Removes the pieces that have come. */
+static void drop_pieces(struct exec *exec, const struct incoming *incoming)
+{
+    const struct node *node = incoming ? tree_find(exec->tree, incoming->id) : NULL;
+    if (node && node_nlink(node) == 0)
+        exec_release(exec, node->id);
+}
+
+/* How much of the file is here. A new primary does not know, and begins anew. */
+static uint64_t position_of(struct exec *exec, const struct carry *carry)
+{
+    struct incoming *incoming = placement_incoming(&exec->store->state.placement, carry->from, carry->number);
+    if (!incoming)
+        return 0;
+    if (incoming->term != exec->store->cluster.terms || !tree_find(exec->tree, incoming->id))
+        incoming->position = 0;
+    if (incoming->position == 0) {
+        drop_pieces(exec, incoming);
+        exec_end(exec);
+        exec->changed = false;
+        exec_renew(exec);
+    }
+    return incoming->position;
+}
+
+static int take_piece(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct incoming first = {.from = carry->from, .number = carry->number, .id = carry->id};
+    struct buf note = {0};
+    int rc = carry_admit(exec, carry);
+    rc = rc == CARRY_EVICTED ? 0 : rc;
+    if (rc == 0 && !placement_incoming(placement, carry->from, carry->number))
+        rc = exec_note(exec, placement_note_incoming(&note, &first), &note);
+    if (rc == 0)
+        rc = unpack(exec, carry, carry->id);
+    if (rc < 0)
+        return rc;
+    struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
+    incoming->term = exec->store->cluster.terms;
+    incoming->position = carry->next;
+    incoming->stalled_ms = 0;
+    return ask_from(carried, carry->next);
+}
+
+/* To refuse is always safe. A source that is still there hears KV_BUSY, and begins anew. */
+static int give_up(struct store *store, const struct incoming *incoming)
+{
+    if (!store_may_shrink(store, RECORD_NAME_BYTES))
+        return -ENOSPC;
+    struct buf note = {0};
+    struct exec exec = exec_begin(store, NULL, NULL, NULL);
+    const struct receipt receipt = {incoming->from, incoming->number, is_installed(exec.tree, incoming) ? 0 : KV_BUSY,
+                                    false};
+    exec_stamp(&exec);
+    drop_pieces(&exec, incoming);
+    int rc = exec_note(&exec, placement_note_receipt(&note, &receipt, 0, 0), &note);
+    exec_end(&exec);
+    return rc;
+}
+
+bool store_drop_stalled(struct store *store, int64_t now_ms)
+{
+    struct placement *placement = &store->state.placement;
+    for (size_t i = placement->incoming_count; i-- > 0;) {
+        struct incoming *incoming = &placement->incomings[i];
+        if (!incoming->stalled_ms)
+            incoming->stalled_ms = now_ms + STALLED_MS;
+        else if (now_ms >= incoming->stalled_ms && give_up(store, incoming) < 0)
+            break;
+    }
+    return placement->incoming_count > 0;
+}
+
+/* --- the decision --- */
+
+/* 0: the file has its name; CARRY_LATER: nothing is decided; or the error to refuse it with. */
+static int decide(struct exec *exec, const struct carry *carry, struct carried *carried)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    const struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
+    struct tree_place place;
+    if (placement->receipt_count + placement->incoming_count >= RECEIPTS_MAX && !incoming)
+        return carry_later(carried, "it remembers too many renames");
+    if (is_installed(exec->tree, incoming))
+        return 0;
+    if (!carry->id)
+        return carry->position == CARRIED_DECIDED ? KV_BUSY : -ENOENT;
+    if ((incoming && incoming->id != carry->id) || (carry->position == 0 && carry->effects.len == 0))
+        return -EPROTO;
+    uint64_t position = position_of(exec, carry);
+    if (carry->position != position)
+        return ask_from(carried, position);
+    int rc = position == 0 || !carry->next ? check(exec, carry, carry->id, &place, carried) : 0;
+    if (rc == CARRY_EVICTED)
+        rc = check(exec, carry, carry->id, &place, carried);
+    if (rc != 0)
+        return rc;
+    return carry->next ? take_piece(exec, carry, carried) : install(exec, carry, carry->id, &place);
+}
+
+int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried)
+{
+    const struct placement *placement = &exec->store->state.placement;
+    struct coherence *coherence = exec->store->coherence;
+    const struct receipt *receipt = placement_receipt(placement, carry->from, carry->number);
+    if (carry->number == 0)
+        return -EPROTO;
+    /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
+    if (receipt && !receipt->error && coherence)
+        coherence_await_everybody(coherence);
+    int error = receipt ? receipt->error : decide(exec, carry, ret_carried);
+    if (error == CARRY_LATER)
+        return 0;
+    *ret_carried = (struct carried){.status = error ? CARRIED_NO : CARRIED_YES, .error = error};
+    if (error) {
+        ret_carried->text = carry_reason(exec, error);
+        drop_pieces(exec, placement_incoming(placement, carry->from, carry->number));
+    }
+    if (carry->next) /* this answer does not wait for the disk, so the source must not act on it */
+        (void)ask_from(ret_carried, CARRIED_DECIDED);
+    return note_receipt(exec, carry, error);
+}

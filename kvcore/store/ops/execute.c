@@ -1,0 +1,318 @@
+/* Executes a request: the steps that every operation has around its handler. */
+#include "kvcore/base/error.h"
+#include "kvcore/rpc/message.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/ops/warden.h"
+
+enum {
+    SCRATCH_KEPT_BYTES_MAX = 4 << 20,
+    EVICTION_ROUNDS = 4, /* a request's need rises if a key or a parent that it names expires meanwhile */
+};
+
+static exec_handler *const handlers[KV_OP_COUNT] = {
+#define X(symbol, name, args, options, flags, reply) [KV_OP_##symbol] = exec_##symbol,
+    KV_OP_LIST(X)
+#undef X
+};
+
+/* --- durability --- */
+
+/* The durability level that the answer to this request waits for. -EINVAL. */
+static int level_of(struct store *store, const struct kv_request *request, enum durability *ret_level,
+                    struct kv_reply *reply)
+{
+    enum durability asked = DURABILITY_MEMORY;
+    if (request->options & KV_OPT_DURABILITY && !durability_of(request->durability, &asked))
+        return kv_reply_fail(reply, -EINVAL, "%s: durability is memory, written, replicated or synced, not '%.*s'",
+                             kv_op_info(request->op)->name,
+                             request->durability.len < 32 ? (int)request->durability.len : 32,
+                             request->durability.data);
+    *ret_level = asked > store->options.durability ? asked : store->options.durability;
+    return 0;
+}
+
+/* The index of the newest change that the answer to a read tells of. Some operations do not note what they have read:
+ * in a shard all changes so far count then. */
+static uint64_t newest_told(const struct exec *exec)
+{
+    const struct store *store = exec->store;
+    const struct kv_reply *reply = exec->reply;
+    if (!exec->seen)
+        return store->shared ? store->state.index : 0;
+    uint64_t newest = exec->seen;
+    if (reply->kind == KV_REPLY_ATTR && reply->attr.version > newest)
+        newest = reply->attr.version; /* `stat` with the option `parent` */
+    if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME)
+        for (size_t i = 0; i < reply->count; i++)
+            newest = reply->entries[i].attr.version > newest ? reply->entries[i].attr.version : newest;
+    return state_index(&store->state, newest);
+}
+
+/* A ping renews the session's leases, if it has any. A heartbeat waits too, so that the clients of a primary that
+ * may have been replaced see it as unresponsive and poll the other members. Other pings check the node itself. */
+static bool ping_needs_lease(const struct session *session)
+{
+    return session->member.joined || (session->message == HEARTBEAT_ID && session->client[0]);
+}
+
+/* What the answer waits for. On a single node no answer leaves before earlier changes are written. So a read only has
+ * to wait for a change of others if the level is `synced`. A replica shows what is committed, and waits for nothing. */
+static struct store_wait wait_of(const struct exec *exec, enum durability level)
+{
+    const struct store *store = exec->store;
+    if (!store->backing || store->follows)
+        return (struct store_wait){0};
+    if (exec->request->op == KV_OP_SYNC)
+        return (struct store_wait){store->state.index, DURABILITY_SYNCED, false};
+    if (exec->changed)
+        return store_wait_least(store, (struct store_wait){exec->index, level, false});
+    if (store->shared && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
+        return (struct store_wait){0, DURABILITY_REPLICATED, true};
+    if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L) /* not about the contents */
+        return (struct store_wait){0};
+    return store_wait_least(store, (struct store_wait){newest_told(exec), level, true});
+}
+
+/* --- exactly once --- */
+
+/* The answer that the session has been given to this request before; NULL: the request is new. */
+static const struct answered *find_answer(struct store *store, struct session *session, enum kv_op op)
+{
+    if (!exec_can_repeat(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
+        return NULL;
+    if (kv_op_info(op)->flags & KV_OP_W)
+        return lasting_repeats(&store->state.sessions, session->lasting, session->message);
+    lasting_clear(&store->state.sessions, session->lasting, session->message);
+    return NULL;
+}
+
+/* Is the stored answer a 0? A rename over an expired file says so, although its record leaves that without a name. */
+static bool tells_of_no_node(const struct answered *answered, const struct kv_request *request)
+{
+    const struct kv_reply zero = {.kind = KV_REPLY_UINT,
+                                  .tells_touched = kv_tells_touched(request->op, request->options)};
+    struct buf answer = {0};
+    bool is = encode_reply(&answer, (uint32_t)answered->message, &zero) == 0 &&
+              bytes_equal(buf_bytes(&answer), buf_bytes(&answered->answer));
+    buf_close(&answer);
+    return is;
+}
+
+/* Answers a request that was carried out over a connection which broke. The answer must wait for the same things as
+ * then. It is no longer known which recalls these were, so it waits for all open ones. */
+static void repeat(struct store *store, const struct answered *answered, enum durability level,
+                   struct store_outcome *outcome)
+{
+    store->state.sessions.repeated++;
+    outcome->repeated = buf_bytes(&answered->answer);
+    if (store->backing)
+        outcome->safe = store_wait_least(store, (struct store_wait){answered->index, level, false});
+    if (store->coherence)
+        outcome->recalls = coherence_fence(store->coherence, &answered->footprint);
+}
+
+/* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a
+ * session. */
+static void remember(struct exec *exec)
+{
+    struct session *session = exec->session;
+    struct answered *answered = lasting_slot(session->lasting, session->message);
+    if (encode_reply(&answered->answer, (uint32_t)session->message, exec->reply) < 0)
+        return;
+    answered->message = session->message;
+    answered->index = exec->index;
+    answered->held = exec->held;
+    answered->footprint = exec->footprint;
+    exec->store->note.result = buf_bytes(&answered->answer);
+}
+
+/* --- the whole request --- */
+
+/* Frees the memory that one huge answer took. */
+static void trim_scratch(struct store *store)
+{
+    for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
+        if (store->scratch[i].capacity > SCRATCH_KEPT_BYTES_MAX)
+            buf_close(&store->scratch[i]);
+}
+
+static void clear_reply(struct kv_reply *reply)
+{
+    reply->error = 0;
+    reply->text[0] = '\0';
+    reply->leased = false;
+    reply->primary = (struct bytes){0};
+    reply->kind = KV_REPLY_NIL;
+    reply->count = 0;
+    reply->tells_touched = false;
+    reply->touched = NULL;
+}
+
+/* May this session send this request now? */
+static int check(struct store *store, const struct session *session, const struct kv_request *request,
+                 struct kv_reply *reply)
+{
+    const struct kv_op_info *info = kv_op_info(request->op);
+    if (store->follows && session->authenticated && !(info->flags & KV_OP_L) &&
+        store_check_role(store, session->reads_replica, request->op, reply) < 0)
+        return reply->error;
+    if (store->loading && !(info->flags & KV_OP_L))
+        return kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% are done; try again soon",
+                             info->name, store->loaded_percent);
+    if (store->is_ahead && !(info->flags & KV_OP_L))
+        return kv_reply_fail(reply, KV_LOADING,
+                             "%s: this replica has yet to hear what of its data counts; try again soon", info->name);
+    if (!session->authenticated && !(info->flags & KV_OP_A))
+        return kv_reply_fail(reply, KV_NOAUTH, "%s: this node has a password: send it by hello first", info->name);
+    if (store->suspended && !store->state.placement.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
+        return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended);
+    if (info->flags & KV_OP_M && !store_may_administer(session))
+        return kv_reply_fail(reply, -EACCES, "%s: that needs the right admin=/", info->name);
+    return 0;
+}
+
+/* Asks the warden about a restricted user's request. */
+static bool is_cleared(struct store *store, struct session *session, const struct kv_request *request,
+                       struct kv_reply *reply, struct clearance *ret_clearance)
+{
+    struct exec exec = exec_begin(store, session, request, reply);
+    if (expiry_count(&exec.tree->expiry))
+        exec_stamp(&exec);
+    int rc = warden_judge(&exec);
+    if (rc == -EACCES && request->options & KV_OPT_LOCKED)
+        fencing_explain_denial(&exec);
+    *ret_clearance = exec.clearance;
+    return rc == 0;
+}
+
+static int judge_again(struct exec *exec)
+{
+    exec->clearance = (struct clearance){.is_past_gate = true};
+    return warden_judge(exec);
+}
+
+static int call_handler(struct exec *exec)
+{
+    exec->store->eviction.subjects.len = 0;
+    int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
+    if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
+        rc = fencing_check(exec);
+    return rc < 0 ? rc : handlers[exec->request->op](exec);
+}
+
+/* The handler has run out of memory before its first effect: evicts, and calls it again. The evictions' records may
+ * have used the room in the log, so that is checked again. */
+static int call_after_eviction(struct exec *exec)
+{
+    bool is_rechecked = exec->clearance.may_lapse || exec->clearance.is_past_gate;
+    for (int round = 0; round < EVICTION_ROUNDS && !exec->changed; round++) {
+        int rc = exec_evict(exec);
+        if (rc < 0)
+            return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
+        rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
+        exec->clearance.may_lapse = is_rechecked;
+        if (rc == 0)
+            rc = call_handler(exec);
+        if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)
+            return rc;
+    }
+    return exec_reject_full(exec, -ENOSPC);
+}
+
+/* Runs the handler, with the steps that every request needs around it. */
+static void run(struct exec *exec, enum durability level)
+{
+    struct store *store = exec->store;
+    struct kv_reply *reply = exec->reply;
+    const struct kv_request *request = exec->request;
+    const struct kv_op_info *info = kv_op_info(request->op);
+    if (info->flags & KV_OP_W || expiry_count(&store->state.tree->expiry))
+        exec_stamp(exec);
+    bool remembers = info->flags & KV_OP_W && exec_can_repeat(exec->session);
+    if (remembers)
+        store->note = (struct store_note){.session = exec->session->id, .message = exec->session->message};
+    exec->footprint.bounded = remembers && store->shared;
+    exec->tells_touched = reply->tells_touched = kv_tells_touched(request->op, request->options);
+    store->touched.count = 0;
+    int rc = call_handler(exec);
+    if (rc == -ENOSPC && exec->need.bytes && !reply->error)
+        rc = call_after_eviction(exec);
+    if (rc == 0 && exec->changed && remembers)
+        remember(exec);
+    exec_end(exec);
+    if (rc == -EINPROGRESS) {
+        exec->outcome->yields = true;
+        store->requests--; /* its last run counts */
+        store->op_counts[request->op]--;
+    }
+    if (rc < 0 && reply->error == 0)
+        kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
+    if (reply->error == -ESTALE)
+        reply->stamp = gate_stale_stamp(store);
+    if (exec->tells_touched)
+        touched_tell(exec, reply);
+    exec->outcome->safe = wait_of(exec, level);
+}
+
+struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
+                                   struct kv_reply *reply)
+{
+    const struct kv_op_info *info = kv_op_info(request->op);
+    struct store_outcome outcome = {0};
+    trim_scratch(store);
+    clear_reply(reply);
+    store->requests++;
+    store->op_counts[request->op]++;
+    enum durability level = DURABILITY_MEMORY;
+    eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews it */
+    if (check(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
+        return outcome;
+    if (store->coherence && coherence_begin(store->coherence, &session->member) < 0) {
+        kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
+        return outcome;
+    }
+    const struct answered *answered = find_answer(store, session, request->op);
+    if (answered) {
+        if (answered->held && !tells_of_no_node(answered, request))
+            store_take_reserved(store, session, request, answered->held);
+        repeat(store, answered, level, &outcome);
+        return outcome;
+    }
+    struct clearance clearance = {0};
+    bool is_allowed = !session->restricted || is_cleared(store, session, request, reply, &clearance);
+    bool passes = is_allowed && (!store->state.placement.map || gate_passes(store, session, request, reply, &outcome));
+    if (!is_allowed) {
+        if (clearance.has_looked && store_reads_wait(store, level))
+            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, true});
+    } else if (!passes) {
+        if (store->backing && !store->follows) /* the answer may rest on any change so far */
+            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
+    } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
+        struct exec exec = exec_begin(store, session, request, reply);
+        exec.outcome = &outcome;
+        exec.clearance = clearance;
+        store->request_value = request->value;
+        run(&exec, level);
+        store->request_value = (struct bytes){0};
+        if (exec.has_effects)
+            eviction_prepare(store);
+    }
+    if (session->owes_recalls && !outcome.yields)
+        coherence_await_visible(store->coherence);
+    if (store->coherence)
+        outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
+    session->owes_recalls = outcome.yields && (session->owes_recalls || outcome.recalls);
+    if (store->coherence && store->coherence->grants.any)
+        store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
+    if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
+        fencing_log_revocations(store);
+    return outcome;
+}
+
+void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
+{
+    if (request->node.kind == KV_REF_KEY && request->node.name.len)
+        tree_fetch(store->state.tree, request->node.name, steps_left);
+}

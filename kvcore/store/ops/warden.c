@@ -1,0 +1,466 @@
+#include "kvcore/store/ops/warden.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/base/hash_set.h"
+#include "kvcore/containers/key.h"
+#include "kvcore/containers/xattr.h"
+#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/transfer.h"
+#include "kvcore/store/state/reach.h"
+
+/* --- the table --- */
+
+enum rule_flag {
+    ANYBODY = 1,     /* it names no node, or its handler looks only at what the session may know */
+    BY_NAME = 2,     /* it makes or removes the name, so better rights for other names of the file do not count */
+    HAS_MODE = 4,    /* the option `mode` becomes a file's */
+    REWRITES = 8,    /* it changes the contents, owner or permissions of its last node */
+    ON_THE_WAY = 16, /* also allowed for a directory above a prefix that the user may write */
+};
+
+struct rule {
+    enum right node, target; /* `node` holds for each of many nodes, too */
+    unsigned flags;
+};
+
+/* An operation whose entry is missing, or empty, needs admin=/. */
+static const struct rule rules[KV_OP_COUNT] = {
+    [KV_OP_HELLO] = {.flags = ANYBODY},
+    [KV_OP_BYE] = {.flags = ANYBODY},
+    [KV_OP_WHOAMI] = {.flags = ANYBODY},
+    [KV_OP_CLAIM] = {.flags = ANYBODY},
+    [KV_OP_PING] = {.flags = ANYBODY},
+    [KV_OP_RECALLED] = {.flags = ANYBODY},
+    [KV_OP_CANCEL] = {.flags = ANYBODY},
+    [KV_OP_INFO] = {.flags = ANYBODY},
+    [KV_OP_WATCH] = {.flags = ANYBODY},
+    [KV_OP_KEEP] = {.flags = ANYBODY},
+    [KV_OP_INUSE] = {.flags = ANYBODY},
+    [KV_OP_RELEASE] = {.flags = ANYBODY},
+    [KV_OP_STATFS] = {.flags = ANYBODY},
+    [KV_OP_SLOT_MAP] = {.flags = ANYBODY},
+    [KV_OP_SLOT_LIST] = {.flags = ANYBODY},
+
+    [KV_OP_EXISTS] = {.node = RIGHT_PASS},
+    [KV_OP_LS] = {.node = RIGHT_PASS},
+    [KV_OP_STAT] = {.node = RIGHT_PASS},
+    [KV_OP_READDIR] = {.node = RIGHT_PASS},
+    [KV_OP_SYNC] = {.node = RIGHT_PASS},
+    [KV_OP_GETXATTR] = {.node = RIGHT_PASS},
+    [KV_OP_LISTXATTR] = {.node = RIGHT_PASS},
+
+    [KV_OP_GET] = {.node = RIGHT_READ},
+    [KV_OP_GETRANGE] = {.node = RIGHT_READ},
+    [KV_OP_MGET] = {.node = RIGHT_READ},
+    [KV_OP_TTL] = {.node = RIGHT_READ},
+    [KV_OP_READLINK] = {.node = RIGHT_READ},
+    [KV_OP_READ] = {.node = RIGHT_READ},
+    [KV_OP_SEEK] = {.node = RIGHT_READ},
+    [KV_OP_LOCK] = {.node = RIGHT_READ}, /* if it is shared */
+    [KV_OP_UNLOCK] = {.node = RIGHT_READ},
+    [KV_OP_GETLOCK] = {.node = RIGHT_READ},
+
+    [KV_OP_SET] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_APPEND] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_INCR] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_SETRANGE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_MSET] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_SETATTR] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_WRITE] = {.node = RIGHT_WRITE, .flags = REWRITES},
+    [KV_OP_FALLOCATE] = {.node = RIGHT_WRITE, .flags = REWRITES},
+    [KV_OP_COPY] = {.node = RIGHT_READ, .target = RIGHT_WRITE, .flags = REWRITES},
+    [KV_OP_SETXATTR] = {.node = RIGHT_WRITE},
+    [KV_OP_REMOVEXATTR] = {.node = RIGHT_WRITE},
+    [KV_OP_EXPIRE] = {.node = RIGHT_WRITE},
+    [KV_OP_PERSIST] = {.node = RIGHT_WRITE},
+
+    [KV_OP_CREATE] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
+    [KV_OP_MKNOD] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
+    [KV_OP_TMPFILE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | ON_THE_WAY},
+    [KV_OP_MKDIR] = {.node = RIGHT_WRITE, .flags = ON_THE_WAY},
+    [KV_OP_SYMLINK] = {.node = RIGHT_WRITE},
+    [KV_OP_LINK] = {.node = RIGHT_WRITE, .target = RIGHT_WRITE},
+    [KV_OP_DEL] = {.node = RIGHT_WRITE, .flags = BY_NAME},
+    [KV_OP_UNLINK] = {.node = RIGHT_WRITE, .flags = BY_NAME},
+    [KV_OP_RMDIR] = {.node = RIGHT_WRITE, .flags = BY_NAME},
+    [KV_OP_RENAME] = {.node = RIGHT_WRITE, .target = RIGHT_WRITE, .flags = BY_NAME},
+
+    [KV_OP_LOCKS] = {.node = RIGHT_ADMIN},
+};
+
+/* --- nodes without a name --- */
+
+/* The server is not told of an open. A mount may have the node open until it has answered the question about it
+ * (farewells.h), or after a restart until it has claimed what it had. */
+static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
+{
+    const struct farewell_party *party = &session->member.farewell;
+    return radix_find(&session->held, id) || (session->lasting && session->lasting->expected) ||
+           (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->answered);
+}
+
+enum right warden_right(const struct store *store, const struct session *session, const struct node *node,
+                        enum right enough)
+{
+    if (!node || (node_nlink(node) == 0 && !may_have_open(store, session, node->id)))
+        return RIGHT_NONE;
+    return reach_node(session->restricted, node, enough);
+}
+
+/* --- where a ref leads --- */
+
+/* A ref while it is judged. */
+struct trial {
+    struct tree_guard guard; /* first */
+    struct exec *exec;
+    const struct user *user;
+    enum right right;        /* for the name that the ref leads to; if it is an id, for the node */
+    const struct node *node; /* NULL: there is none, or the ref leads to no place */
+    struct way way;          /* the key of that name, or of that directory */
+};
+
+enum {
+    IS_UNKNOWN = 1, /* the ref has an id that no node has here, or a hidden node has */
+    IS_HARMLESS,    /* the request will fail, or be sent to another shard, whatever this one has */
+};
+
+static int on_step(struct tree_guard *guard, enum tree_step step, struct bytes name)
+{
+    struct trial *trial = (struct trial *)guard;
+    if (step == TREE_STEP_DOWN) {
+        way_down(&trial->way, name);
+    } else if (step == TREE_STEP_LINK && trial->right < RIGHT_READ) {
+        return -EACCES;
+    } else {
+        trial->exec->clearance.may_lapse = true;
+        way_up(&trial->way);
+    }
+    trial->right = rights_at(&trial->user->rights, way_key(&trial->way));
+    return trial->right == RIGHT_NONE ? -EACCES : 0;
+}
+
+static void go_down(struct trial *trial, struct bytes key)
+{
+    struct bytes name;
+    while (key_next(&key, &name))
+        way_down(&trial->way, name);
+    trial->right = rights_at(&trial->user->rights, way_key(&trial->way));
+}
+
+static bool is_elsewhere(const struct exec *exec, const struct kv_ref *ref)
+{
+    int slot;
+    return exec->store->state.placement.map && gate_judge(exec->store, ref, &slot) == GATE_ELSEWHERE;
+}
+
+/* Symlinks are followed only where the user may read. So a key with less than that right as it is written is decided
+ * without the tree, unless it names a passage. If a walk fails, the right is that of where it has stopped. */
+static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow)
+{
+    struct exec *exec = trial->exec;
+    const struct placement *placement = &exec->store->state.placement;
+    struct tree_place place;
+    if (key_check(ref->name, NULL) < 0)
+        return IS_HARMLESS;
+    trial->right = rights_at(&trial->user->rights, ref->name);
+    if (trial->right == RIGHT_NONE)
+        return 0;
+    if (is_elsewhere(exec, ref)) {
+        go_down(trial, ref->name);
+        return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
+    }
+    exec->clearance.has_looked = true;
+    int rc = tree_walk_guarded(exec->tree, placement->map ? &placement->open : NULL, &trial->guard, ref->name, follow,
+                               exec->timeline_ns, &place);
+    if (rc == KV_DETOUR)
+        return IS_HARMLESS;
+    if (rc < 0 && trial->right == RIGHT_PASS)
+        trial->right = RIGHT_NONE;
+    if (rc < 0)
+        return 0;
+    if (place.rest.len)
+        go_down(trial, place.rest);
+    trial->node = place.node;
+    trial->right = reach_as(trial->right, place.node);
+    return 0;
+}
+
+static int follow_id(struct trial *trial, uint64_t id, enum right enough)
+{
+    struct exec *exec = trial->exec;
+    const struct kv_ref ref = kv_ref_id(id);
+    const struct node *node = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
+    exec->clearance.has_looked |= id != ROOT_ID;
+    if (trial->user == exec->user)
+        trial->right = warden_right(exec->store, exec->session, node, enough);
+    else
+        trial->right = node && node_nlink(node) ? reach_node(trial->user, node, enough) : RIGHT_NONE;
+    if (trial->right == RIGHT_NONE)
+        return IS_UNKNOWN;
+    if (exec->session->lost)
+        hash_set_remove(&exec->session->lost, session_lost_hash(id));
+    trial->node = node;
+    if (node_is_dir(node))
+        (void)way_begin_at(&trial->way, node); /* it has a key, since it has a right */
+    return 0;
+}
+
+static int follow_name(struct trial *trial, const struct kv_ref *ref)
+{
+    struct exec *exec = trial->exec;
+    int rc = follow_id(trial, ref->id, RIGHT_PASS);
+    if (rc != 0)
+        return rc;
+    const struct node *dir = trial->node;
+    trial->node = NULL;
+    if (!node_is_dir(dir) || name_check(ref->name, NULL) < 0)
+        return IS_HARMLESS;
+    go_down(trial, ref->name);
+    if (trial->right == RIGHT_NONE)
+        return 0;
+    if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
+        return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
+    exec->clearance.has_looked = true;
+    const struct node *node = tree_lookup(dir, ref->name);
+    trial->node = node && !node_has_expired(node, exec->timeline_ns) ? node : NULL;
+    trial->right = reach_as(trial->right, trial->node);
+    return 0;
+}
+
+static int follow_ref(struct trial *trial, const struct kv_ref *ref, bool follow)
+{
+    trial->guard.on_step = on_step;
+    trial->node = NULL;
+    way_begin(&trial->way);
+    if (ref->kind == KV_REF_KEY)
+        return follow_key(trial, ref, follow);
+    if (ref->kind == KV_REF_NAME)
+        return follow_name(trial, ref);
+    return follow_id(trial, ref->id, RIGHT_WRITE);
+}
+
+/* --- what gives power on the hosts that mount --- */
+
+static bool begins_with(struct bytes name, const char *beginning)
+{
+    return name.len >= strlen(beginning) && memcmp(name.data, beginning, strlen(beginning)) == 0;
+}
+
+static bool is_device(uint32_t mode) { return S_ISCHR(mode) || S_ISBLK(mode); }
+
+static bool has_setid(uint32_t mode) { return mode & (S_ISUID | S_ISGID); }
+
+/* Would the node give power after the user has changed its contents, its owner or its permissions? */
+static bool keeps_power(const struct kv_request *request, const struct node *node)
+{
+    struct bytes capability;
+    uint32_t mode = request->op == KV_OP_SETATTR && request->options & KV_OPT_MODE ? request->mode : node->mode;
+    if (node_is_dir(node))
+        return false;
+    if (is_device(node->mode) ||
+        (node_ext(node) && xattrs_get(node_ext(node)->xattrs, bytes_of("security.capability"), &capability)))
+        return true;
+    /* What drop_setid leaves of S_ISGID has no effect, since the group may not execute. */
+    return has_setid(mode) && !(request->options & KV_OPT_DROP_SETID);
+}
+
+static bool gives_power(const struct kv_request *request, unsigned flags, const struct node *node)
+{
+    bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
+    if (is_xattr && (begins_with(request->name, "trusted.") || begins_with(request->name, "security.")))
+        return true;
+    if (flags & HAS_MODE && request->options & KV_OPT_MODE) {
+        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && node && node_is_dir(node)))
+            return true;
+        if (request->op == KV_OP_MKNOD && is_device(request->mode))
+            return true;
+    }
+    return node && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && keeps_power(request, node);
+}
+
+/* --- refusals --- */
+
+int warden_refuse(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key)
+{
+    const char *name = right_name(right < RIGHT_READ ? RIGHT_READ : right);
+    if (!key.len)
+        return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there", kv_op_info(op)->name, user->name,
+                             name);
+    return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' for '%.*s%s'", kv_op_info(op)->name,
+                         user->name, name, key.len < 128 ? (int)key.len : 128, key.data, key.len > 128 ? "..." : "");
+}
+
+static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right right)
+{
+    return warden_refuse(trial->exec->reply, trial->exec->request->op, trial->user, right, ref->name);
+}
+
+static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right right)
+{
+    struct exec *exec = trial->exec;
+    uint64_t stamp = gate_stale_stamp(exec->store);
+    bool may_have_moved = stamp && is_elsewhere(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
+    if (hash_set_has(exec->session->lost, session_lost_hash(ref->id)) && !may_have_moved)
+        return refuse(trial, ref, right);
+    kv_reply_fail(exec->reply, -ESTALE, "%s: %s", kv_op_info(exec->request->op)->name, error_text(-ESTALE));
+    exec->reply->stamp = stamp;
+    return -ESTALE;
+}
+
+/* --- requests --- */
+
+static bool follows(const struct kv_request *request)
+{
+    return kv_op_info(request->op)->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS);
+}
+
+/* When a file expires, it loses all its names. */
+static bool sets_expiry(const struct kv_request *request)
+{
+    return request->op == KV_OP_EXPIRE || (request->op == KV_OP_SET && request->options & KV_OPT_TTL) ||
+           (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
+}
+
+static bool has_right(const struct trial *trial, enum right right, unsigned flags)
+{
+    if (trial->right >= right)
+        return true;
+    return trial->right >= RIGHT_READ && trial->node && !(flags & BY_NAME) &&
+           reach_node(trial->user, trial->node, right) >= right;
+}
+
+static bool is_on_the_way(const struct trial *trial)
+{
+    return trial->right != RIGHT_NONE && (!trial->node || node_is_dir(trial->node)) &&
+           rights_write_below(&trial->user->rights, way_key(&trial->way));
+}
+
+static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum right right, unsigned flags)
+{
+    const struct kv_request *request = trial->exec->request;
+    struct clearance *clearance = &trial->exec->clearance;
+    if (!has_right(trial, right, flags)) {
+        if (!(flags & ON_THE_WAY && is_on_the_way(trial)))
+            return refuse(trial, ref, right);
+        clearance->is_on_the_way = true;
+    }
+    clearance->is_passage = trial->right == RIGHT_PASS;
+    if (right < RIGHT_WRITE)
+        return 0;
+    if (gives_power(request, flags, trial->node) && !has_right(trial, RIGHT_ADMIN, 0))
+        return refuse(trial, ref, RIGHT_ADMIN);
+    if (trial->node && sets_expiry(request) && !reach_has_all_names(trial->user, trial->node, RIGHT_WRITE))
+        return kv_reply_fail(trial->exec->reply, -EACCES,
+                             "%s: the file has another name, for which user %s lacks the right 'write'; remove this "
+                             "name instead",
+                             kv_op_info(request->op)->name, trial->user->name);
+    /* A file that is removed meanwhile, by expiry or eviction, takes the right of its other name along. */
+    clearance->may_lapse |= trial->right < right || gives_power(request, flags, NULL);
+    return 0;
+}
+
+/* In a cluster an unknown target may be another shard's, which then judges it (warden_judge_new_name). The gate does
+ * the same with a hidden one, so that the two cannot be told apart. */
+static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
+{
+    if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->clearance.is_past_gate)
+        return false;
+    return is_elsewhere(exec, ref) || !hash_set_has(exec->session->lost, session_lost_hash(ref->id));
+}
+
+static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right right, unsigned flags)
+{
+    struct trial trial;
+    trial.exec = exec;
+    trial.user = exec->user;
+    int rc = follow_ref(&trial, ref, follows(exec->request));
+    if (rc == 0)
+        return judge_place(&trial, ref, right, flags);
+    if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
+        return refuse_unknown(&trial, ref, right);
+    exec->clearance.may_lapse = true;
+    return 0;
+}
+
+int warden_judge_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref)
+{
+    struct trial trial;
+    trial.exec = exec;
+    trial.user = user;
+    int rc = follow_ref(&trial, ref, false);
+    if (rc == IS_UNKNOWN)
+        return -ESTALE;
+    return rc == IS_HARMLESS || trial.right >= RIGHT_WRITE ? 0 : refuse(&trial, ref, RIGHT_WRITE);
+}
+
+struct lock_search {
+    uint64_t id;
+    bool found;
+};
+
+static void on_locked_node(void *user, uint64_t id)
+{
+    struct lock_search *search = user;
+    search->found |= id == search->id;
+}
+
+/* Locks can be given back whatever has become of their node. */
+static bool is_own_lock(const struct exec *exec)
+{
+    struct lock_search search = {.id = exec->request->node.id};
+    if (exec->request->node.kind != KV_REF_ID ||
+        warden_right(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
+        return false;
+    locker_each_node(&exec->session->locker, on_locked_node, &search);
+    return search.found;
+}
+
+/* Will the gate answer without a look at the request's nodes? A rename to another shard was judged when it began. */
+static bool is_for_gate(const struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    const struct slot_map *map = exec->store->state.placement.map;
+    if (!map || exec->clearance.is_past_gate)
+        return false;
+    if (request->op == KV_OP_STAT)
+        return request->options & KV_OPT_MAP && request->map_version < map->version;
+    return (request->op == KV_OP_RENAME || request->op == KV_OP_LINK) &&
+           (transfer_is_open(exec) || transfer_has_verdict(exec));
+}
+
+static bool lists_all_locks(const struct exec *exec)
+{
+    const struct kv_ref *ref = &exec->request->node;
+    const struct rights *rights = &exec->user->rights;
+    for (size_t i = 0; ref->kind == KV_REF_KEY && ref->name.len == 0 && i < rights->count; i++)
+        if (rights->grants[i].right == RIGHT_ADMIN)
+            return true;
+    return false;
+}
+
+int warden_judge(struct exec *exec)
+{
+    const struct kv_request *request = exec->request;
+    const struct kv_op_info *info = kv_op_info(request->op);
+    struct rule rule = rules[request->op];
+    if (rule.flags & ANYBODY || info->flags & KV_OP_S) /* a node answers to these only that it is no sentinel */
+        return 0;
+    if (rule.node == RIGHT_NONE)
+        return kv_reply_fail(exec->reply, -EACCES, "%s: that needs the right admin=/", info->name);
+    if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
+        return 0;
+    if (is_for_gate(exec)) {
+        exec->clearance.may_lapse = true;
+        return 0;
+    }
+    if (request->op == KV_OP_LOCK && !(request->options & KV_OPT_SHARED))
+        rule.node = RIGHT_WRITE;
+    int rc = 0;
+    if (!strchr(info->args, 'n')) {
+        for (size_t i = 0; rc == 0 && i < request->node_count; i++)
+            rc = judge_ref(exec, &request->nodes[i], rule.node, rule.flags);
+        return rc;
+    }
+    rc = judge_ref(exec, &request->node, rule.node, rule.flags);
+    return rc == 0 && rule.target ? judge_ref(exec, &request->target, rule.target, rule.flags) : rc;
+}

@@ -1,0 +1,75 @@
+/* A store as one shard of a cluster: what its primary keeps in memory about that, and what replica/migrate/mover.h does to it.
+ * Pure. The parts:
+ *
+ *   placement.h   what the log knows: the slot map, the stage of a move, renames between shards
+ *   gate.h        which requests are served here, wait, or are sent elsewhere
+ *   export.h      a move's source: the stream of the moving slots' nodes and changes
+ *   transfer.h    a rename's source: the file's way to another shard
+ *   carry.h       the messages between shards; exec_carry.c and exec_take.c receive them
+ *   companions.h  the sessions and locks that go along
+ *   sweep.c       removes what has left
+ *
+ * NODES THAT NOBODY SEES. A target builds the arriving slots in its own tree, and a source removes its own only after
+ * the move, little by little. No request reaches a node below a name whose slot is not open. So to open or close slots
+ * costs the same for one key as for a million.
+ */
+#ifndef KV_STORE_STATE_CLUSTER_H
+#define KV_STORE_STATE_CLUSTER_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/limits.h"
+#include "kvcore/store/state/placement.h"
+
+struct exporter;
+struct store;
+struct wait;
+
+struct cluster {
+    uint64_t terms;            /* how often the store has begun to lead */
+    struct exporter *exporter; /* NULL: no slots are being sent; borrowed */
+    bool is_closing;           /* the moving slots are about to freeze, so no transfer from them begins */
+    bool rests;                /* a transfer has met another one; none begins for a moment */
+    bool is_behind;            /* a client has named a shard that is newer than the map; the mover reads that anew */
+    bool is_crowded;           /* set by the owner: it has no room to park more requests */
+    struct {
+        uint64_t move, run; /* whose stream is being received; 0: none */
+        uint64_t position;  /* bytes of it so far */
+        uint64_t bytes;     /* memory that it has added to the tree */
+    } import;
+    bool is_swept; /* the tree has nothing but owned and arriving slots */
+    uint64_t swept_cookie, swept_dir;
+    struct buf verdicts; /* how transfers have ended, for their parked requests (transfer.c) */
+    /* For `info`: */
+    uint64_t sent_nodes, sent_bytes, parked, failed_move;
+    char failure[ERROR_TEXT_BYTES];
+    char trouble[ERROR_TEXT_BYTES]; /* why a transfer does not end; "": none has failed */
+};
+
+/* The store begins to lead: forgets all that an earlier term was doing. */
+void cluster_lead(struct cluster *cluster);
+
+/* Goes by this map from now on, if it is a later one of the same cluster. -EPROTO, -ENOMEM, -ENOSPC. */
+int store_adopt_map(struct store *store, struct bytes map);
+/* Logs that the moving slots are frozen. -ENOMEM, -ENOSPC. */
+int store_freeze(struct store *store);
+/* Lets parked requests run again, although the placement has not changed. */
+void store_wake(struct store *store);
+
+/* Removes up to about `max` nodes of slots that the shard does not own, until cluster.is_swept. False: the log has no
+ * room for that now. */
+bool store_sweep(struct store *store, size_t max);
+
+/* What is about to leave this shard: some slots, or else one node. */
+struct leaving {
+    const struct slot_set *slots;
+    uint64_t id;
+};
+
+/* The root counts as slot 0. */
+bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id);
+
+/* Recalls all leases of that. *ret_wait, which is NULL before, is not NULL until every cache has dropped them; end it
+ * early by wait_disown_all. -ENOMEM. */
+int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait);
+
+#endif

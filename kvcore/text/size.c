@@ -1,0 +1,39 @@
+#include "kvcore/text/size.h"
+
+#include <ctype.h>
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+
+/* Reads the digits behind a decimal point, as a part of 1. */
+static double read_fraction(const char **text)
+{
+    double fraction = 0, weight = 1;
+    for (++*text; isdigit((unsigned char)**text); ++*text)
+        fraction += (**text - '0') * (weight /= 10);
+    return fraction;
+}
+
+bool size_parse(const char *text, uint64_t *ret_bytes)
+{
+    static const char letters[] = "kmgt";
+    char *end;
+    errno = 0;
+    uint64_t number = strtoull(text, &end, 10), bytes;
+    if (!isdigit((unsigned char)text[0]) || errno)
+        return false;
+    text = end;
+    double fraction = text[0] == '.' && isdigit((unsigned char)text[1]) ? read_fraction(&text) : 0;
+    text += strspn(text, " ");
+    const char *letter = text[0] ? strchr(letters, tolower((unsigned char)text[0])) : NULL;
+    uint64_t factor = letter ? 1ull << 10 * (letter - letters + 1) : 1;
+    text += letter != NULL;
+    if (strcasecmp(text, "b") != 0 && (!letter || strcasecmp(text, "ib") != 0) && text[0])
+        return false;
+    if (__builtin_mul_overflow(number, factor, &bytes) ||
+        __builtin_add_overflow(bytes, (uint64_t)(fraction * (double)factor), &bytes))
+        return false;
+    *ret_bytes = bytes;
+    return true;
+}

@@ -1,0 +1,39 @@
+#include "kvcore/topology/packed.h"
+
+int packed_put_numbers(struct buf *out, const uint64_t *numbers, size_t count)
+{
+    int rc = buf_reserve(out, count * VARINT_BYTES_MAX);
+    if (rc < 0)
+        return rc;
+    char *at = out->data + out->len;
+    for (size_t i = 0; i < count; i++)
+        at = put_varint(at, numbers[i]);
+    out->len = (size_t)(at - out->data);
+    return 0;
+}
+
+int packed_put_bytes(struct buf *out, struct bytes bytes)
+{
+    int rc = PACKED_PUT(out, bytes.len);
+    return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
+}
+
+struct decode packed_begin(struct bytes bytes)
+{
+    struct decode decode = {bytes.data, bytes.data + bytes.len, false};
+    if (decode_varint(&decode) != PACKED_VERSION)
+        decode.bad = true;
+    return decode;
+}
+
+void packed_get_text(struct decode *decode, char *ret_text, size_t text_bytes)
+{
+    struct bytes text = decode_bytes(decode);
+    if (text.len >= text_bytes || (text.len && memchr(text.data, 0, text.len))) {
+        decode->bad = true;
+        text.len = 0;
+    }
+    if (text.len)
+        memcpy(ret_text, text.data, text.len);
+    ret_text[text.len] = '\0';
+}

@@ -1,0 +1,51 @@
+#include "kvcore/topology/password.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/text/text.h"
+
+enum { LINE_BYTES = 4096 };
+
+int password_read_stream(FILE *file, const char *name, char *ret_password, size_t password_bytes, char *why,
+                         size_t why_bytes)
+{
+    char line[LINE_BYTES] = "";
+    if (!fgets(line, sizeof line, file) && ferror(file)) {
+        int rc = -errno;
+        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
+        return rc;
+    }
+    line[strcspn(line, "\r\n")] = '\0';
+    const char *password = line + text_mark_len(bytes_of(line));
+    bool is_valid = password[0] && !text_is_utf16(bytes_of(password)) && strlen(password) < password_bytes;
+    if (is_valid)
+        memcpy(ret_password, password, strlen(password) + 1);
+    else if (!password[0])
+        snprintf(why, why_bytes, "%s: there is no password in its first line", name);
+    else if (text_is_utf16(bytes_of(password)))
+        snprintf(why, why_bytes, "%s: it is in UTF-16; save it as UTF-8", name);
+    else
+        snprintf(why, why_bytes, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
+    return is_valid ? 0 : -EINVAL;
+}
+
+int password_read(const char *path, char *ret_password, size_t password_bytes, char *why, size_t why_bytes)
+{
+    char name[LINE_BYTES];
+    snprintf(name, sizeof name, "password file %s", path);
+    FILE *file = fopen(path, "re");
+    int rc = file ? password_read_stream(file, name, ret_password, password_bytes, why, why_bytes) : -errno;
+    if (file)
+        fclose(file);
+    else
+        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
+    return rc;
+}
+
+bool password_matches(const char *password, struct bytes given)
+{
+    size_t len = strlen(password);
+    unsigned char difference = given.len != len;
+    for (size_t i = 0; i < given.len; i++)
+        difference |= (unsigned char)(given.data[i] ^ password[len ? i % len : 0]);
+    return difference == 0;
+}

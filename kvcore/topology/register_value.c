@@ -1,0 +1,73 @@
+#include "kvcore/topology/register_value.h"
+
+#include "kvcore/topology/member_address.h"
+#include "kvcore/topology/packed.h"
+
+static bool is_alphanumeric(char c)
+{
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
+}
+
+bool register_name_is_valid(struct bytes name)
+{
+    for (size_t i = 1; i < name.len; i++)
+        if (!is_alphanumeric(name.data[i]) && !memchr("-_.", name.data[i], 3))
+            return false;
+    return name.len && name.len < REGISTER_NAME_BYTES && is_alphanumeric(name.data[0]);
+}
+
+static int put_value(struct buf *out, const struct register_value *value)
+{
+    int rc = PACKED_PUT(out, value->version, value->request);
+    return rc < 0 ? rc : packed_put_bytes(out, value->bytes);
+}
+
+static void get_value(struct decode *decode, struct register_value *ret_value)
+{
+    ret_value->version = decode_varint(decode);
+    ret_value->request = decode_varint(decode);
+    ret_value->bytes = decode_bytes(decode);
+    decode->bad |= ret_value->bytes.len > REGISTER_VALUE_BYTES_MAX;
+}
+
+int register_value_encode(struct buf *out, const struct register_value *value)
+{
+    int rc = PACKED_PUT(out, PACKED_VERSION);
+    return rc < 0 ? rc : put_value(out, value);
+}
+
+int register_value_decode(struct bytes bytes, struct register_value *ret_value)
+{
+    struct decode decode = packed_begin(bytes);
+    get_value(&decode, ret_value);
+    return packed_end(&decode);
+}
+
+int register_request_encode(struct buf *out, const struct register_request *request)
+{
+    int rc = PACKED_PUT(out, PACKED_VERSION, request->registers_id, request->expected);
+    if (rc == 0)
+        rc = packed_put_bytes(out, bytes_of(request->name));
+    if (rc == 0)
+        rc = put_value(out, &request->value);
+    if (rc == 0)
+        rc = PACKED_PUT(out, request->node);
+    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(request->address));
+}
+
+int register_request_decode(struct bytes bytes, struct register_request *ret_request)
+{
+    struct decode decode = packed_begin(bytes);
+    ret_request->registers_id = decode_varint(&decode);
+    ret_request->expected = decode_varint(&decode);
+    packed_get_text(&decode, ret_request->name, sizeof ret_request->name);
+    get_value(&decode, &ret_request->value);
+    ret_request->node = packed_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_request->address[0] = '\0';
+    if (ret_request->node)
+        packed_get_text(&decode, ret_request->address, sizeof ret_request->address);
+    member_address_normalize(ret_request->address);
+    decode.bad |= !register_name_is_valid(bytes_of(ret_request->name));
+    decode.bad |= ret_request->value.version && ret_request->value.version <= ret_request->expected;
+    return packed_end(&decode);
+}

@@ -1,0 +1,319 @@
+/* THE BYTES of a map (packed.h), all varints but the addresses:
+ *
+ *   cluster, version, next number; the home (roster.h)
+ *   number of shards;  of each: its number, bytes: its addresses
+ *   runs of slots until there are SLOTS; of each: its length, the owner
+ *   number of moves;   of each: its number, from, to, number of runs; of each run: first slot, last slot
+ */
+#include "kvcore/topology/slot_map.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/topology/packed.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { ADDRESSES_BYTES = SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES };
+
+struct slot_map *slot_map_new(uint64_t cluster)
+{
+    struct slot_map *map = calloc(1, sizeof *map);
+    if (!map)
+        return NULL;
+    map->cluster = cluster;
+    map->version = map->next_number = 1;
+    map->home.since = 1;
+    snprintf(map->home.name, sizeof map->home.name, CLUSTER_REGISTER);
+    return map;
+}
+
+static int append_shard(struct slot_map *map, uint32_t number, const char *addresses)
+{
+    struct map_shard *shards = realloc(map->shards, (map->shard_count + 1) * sizeof *shards);
+    if (!shards)
+        return -ENOMEM;
+    map->shards = shards;
+    shards[map->shard_count] = (struct map_shard){number, strdup(addresses)};
+    if (!shards[map->shard_count].addresses)
+        return -ENOMEM;
+    map->shard_count++;
+    return 0;
+}
+
+static int append_move(struct slot_map *map, const struct map_move *move)
+{
+    struct map_move *moves = realloc(map->moves, (map->move_count + 1) * sizeof *moves);
+    if (!moves)
+        return -ENOMEM;
+    map->moves = moves;
+    moves[map->move_count++] = *move;
+    return 0;
+}
+
+struct slot_map *slot_map_next(const struct slot_map *map)
+{
+    struct slot_map *next = malloc(sizeof *next);
+    if (!next)
+        return NULL;
+    *next = *map;
+    next->version++;
+    next->shards = NULL;
+    next->moves = NULL;
+    next->shard_count = next->move_count = 0;
+    int rc = 0;
+    for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++)
+        rc = append_shard(next, map->shards[i].number, map->shards[i].addresses);
+    for (uint32_t i = 0; rc == 0 && i < map->move_count; i++)
+        rc = append_move(next, &map->moves[i]);
+    if (rc == 0)
+        return next;
+    slot_map_free(next);
+    return NULL;
+}
+
+void slot_map_free(struct slot_map *map)
+{
+    if (!map)
+        return;
+    for (uint32_t i = 0; i < map->shard_count; i++)
+        free(map->shards[i].addresses);
+    free(map->shards);
+    free(map->moves);
+    free(map);
+}
+
+static int compare_number(const void *number, const void *shard)
+{
+    uint32_t a = *(const uint32_t *)number, b = ((const struct map_shard *)shard)->number;
+    return (a > b) - (a < b);
+}
+
+static struct map_shard *find_shard(const struct slot_map *map, uint32_t number)
+{
+    return map->shard_count ? bsearch(&number, map->shards, map->shard_count, sizeof *map->shards, compare_number)
+                            : NULL;
+}
+
+const struct map_shard *slot_map_shard(const struct slot_map *map, uint32_t number) { return find_shard(map, number); }
+
+const struct map_move *slot_map_move_of(const struct slot_map *map, uint32_t shard)
+{
+    for (uint32_t i = 0; i < map->move_count; i++)
+        if (map->moves[i].from == shard || map->moves[i].to == shard)
+            return &map->moves[i];
+    return NULL;
+}
+
+void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots)
+{
+    *ret_slots = (struct slot_set){0};
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        if (map->owners[slot] == shard)
+            slot_set_add(ret_slots, slot);
+}
+
+struct bytes map_shard_primary(const struct map_shard *shard)
+{
+    return bytes_make(shard->addresses, strcspn(shard->addresses, " "));
+}
+
+void slot_map_shard_name(uint32_t shard, char ret_name[REGISTER_NAME_BYTES])
+{
+    snprintf(ret_name, REGISTER_NAME_BYTES, "shard-%u", shard);
+}
+
+/* --- changes --- */
+
+int slot_map_add(struct slot_map *map, const char *addresses)
+{
+    if (map->shard_count == SHARDS_MAX || map->next_number > SHARD_NUMBER_MAX || strlen(addresses) >= ADDRESSES_BYTES)
+        return -ENOSPC;
+    int rc = append_shard(map, map->next_number, addresses);
+    if (rc < 0)
+        return rc;
+    for (unsigned slot = 0; map->shard_count == 1 && slot < SLOTS; slot++)
+        map->owners[slot] = (uint16_t)map->next_number;
+    return (int)map->next_number++;
+}
+
+int slot_map_remove(struct slot_map *map, uint32_t number)
+{
+    struct map_shard *shard = find_shard(map, number);
+    struct slot_set slots;
+    if (!shard)
+        return -ENOENT;
+    slot_map_slots_of(map, number, &slots);
+    if (slot_set_count(&slots) || slot_map_move_of(map, number))
+        return -EBUSY;
+    free(shard->addresses);
+    map->shard_count--;
+    memmove(shard, shard + 1, (size_t)(map->shards + map->shard_count - shard) * sizeof *shard);
+    return 0;
+}
+
+int slot_map_set_addresses(struct slot_map *map, uint32_t number, const char *addresses)
+{
+    struct map_shard *shard = find_shard(map, number);
+    if (!shard)
+        return -ENOENT;
+    char *copy = strndup(addresses, ADDRESSES_BYTES - 1);
+    if (!copy)
+        return -ENOMEM;
+    free(shard->addresses);
+    shard->addresses = copy;
+    return 0;
+}
+
+static int check_move(const struct slot_map *map, const struct map_move *move)
+{
+    if (!find_shard(map, move->from) || !find_shard(map, move->to))
+        return -ENOENT;
+    if (slot_map_move_of(map, move->from) || slot_map_move_of(map, move->to))
+        return -EBUSY;
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        if (slot_set_has(&move->slots, slot) && map->owners[slot] != move->from)
+            return -EINVAL;
+    return move->from == move->to || !slot_set_count(&move->slots) ? -EINVAL : 0;
+}
+
+int slot_map_begin_move(struct slot_map *map, uint32_t from, uint32_t to, const struct slot_set *slots)
+{
+    const struct map_move move = {map->version, from, to, *slots};
+    int rc = check_move(map, &move);
+    return rc < 0 ? rc : append_move(map, &move);
+}
+
+void slot_map_end_move(struct slot_map *map, uint32_t shard, bool done)
+{
+    const struct map_move *move = slot_map_move_of(map, shard);
+    CHECK(move);
+    for (unsigned slot = 0; done && slot < SLOTS; slot++)
+        if (slot_set_has(&move->slots, slot))
+            map->owners[slot] = (uint16_t)move->to;
+    size_t at = (size_t)(move - map->moves);
+    map->moves[at] = map->moves[--map->move_count];
+}
+
+/* --- bytes --- */
+
+/* The first slot behind `first` with another owner, or SLOTS. Each new client asks for the map, so it takes strides. */
+static unsigned end_of_run(const uint16_t *owners, unsigned first)
+{
+    enum { STRIDE = 256 };
+    unsigned end = first + 1;
+    while (end + STRIDE <= SLOTS && memcmp(owners + end - 1, owners + end, STRIDE * sizeof *owners) == 0)
+        end += STRIDE;
+    while (end < SLOTS && owners[end] == owners[first])
+        end++;
+    return end;
+}
+
+static int encode_owners(struct buf *out, const struct slot_map *map)
+{
+    int rc = 0;
+    for (unsigned first = 0, end; rc == 0 && first < SLOTS; first = end) {
+        end = end_of_run(map->owners, first);
+        rc = PACKED_PUT(out, end - first, map->owners[first]);
+    }
+    return rc;
+}
+
+static int encode_move(struct buf *out, const struct map_move *move)
+{
+    unsigned first, last, runs = 0;
+    for (unsigned from = 0; slot_set_next_range(&move->slots, from, &first, &last); from = last + 1)
+        runs++;
+    int rc = PACKED_PUT(out, move->number, move->from, move->to, runs);
+    for (unsigned from = 0; rc == 0 && slot_set_next_range(&move->slots, from, &first, &last); from = last + 1)
+        rc = PACKED_PUT(out, first, last);
+    return rc;
+}
+
+int slot_map_encode(struct buf *out, const struct slot_map *map)
+{
+    int rc = PACKED_PUT(out, PACKED_VERSION, map->cluster, map->version, map->next_number);
+    if (rc == 0)
+        rc = roster_home_encode(out, &map->home);
+    if (rc == 0)
+        rc = PACKED_PUT(out, map->shard_count);
+    for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++) {
+        rc = PACKED_PUT(out, map->shards[i].number);
+        if (rc == 0)
+            rc = packed_put_bytes(out, bytes_of(map->shards[i].addresses));
+    }
+    if (rc == 0)
+        rc = encode_owners(out, map);
+    if (rc == 0)
+        rc = PACKED_PUT(out, map->move_count);
+    for (uint32_t i = 0; rc == 0 && i < map->move_count; i++)
+        rc = encode_move(out, &map->moves[i]);
+    return rc;
+}
+
+static int decode_shards(struct decode *decode, struct slot_map *map)
+{
+    char addresses[ADDRESSES_BYTES];
+    uint32_t before = 0;
+    int rc = 0;
+    for (uint64_t left = decode_varint_to(decode, SHARDS_MAX); rc == 0 && left; left--) {
+        uint32_t number = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+        packed_get_text(decode, addresses, sizeof addresses);
+        if (decode->bad || number <= before || number >= map->next_number)
+            return -EPROTO;
+        rc = append_shard(map, number, addresses);
+        before = number;
+    }
+    return rc;
+}
+
+static int decode_owners(struct decode *decode, struct slot_map *map)
+{
+    for (unsigned slot = 0; slot < SLOTS;) {
+        uint64_t length = decode_varint_to(decode, SLOTS - slot);
+        uint16_t owner = (uint16_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+        if (length == 0 || !find_shard(map, owner))
+            return -EPROTO;
+        while (length--)
+            map->owners[slot++] = owner;
+    }
+    return 0;
+}
+
+static int decode_move(struct decode *decode, struct slot_map *map)
+{
+    struct map_move move = {.number = decode_varint_to(decode, map->version)};
+    unsigned slot = 0;
+    move.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+    move.to = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+    for (uint64_t left = decode_varint_to(decode, SLOTS); left && !decode->bad; left--) {
+        uint64_t first = decode_varint_to(decode, SLOTS - 1), last = decode_varint_to(decode, SLOTS - 1);
+        if (first < slot || last < first)
+            return -EPROTO;
+        for (slot = (unsigned)first; slot <= last; slot++)
+            slot_set_add(&move.slots, slot);
+    }
+    return decode->bad || !move.number || check_move(map, &move) < 0 ? -EPROTO : append_move(map, &move);
+}
+
+int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
+{
+    struct decode decode = packed_begin(bytes);
+    struct slot_map *map = slot_map_new(decode_varint(&decode));
+    if (!map)
+        return -ENOMEM;
+    map->version = decode_varint(&decode);
+    map->next_number = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX + 1);
+    roster_home_decode(&decode, &map->home);
+    int rc = map->version ? decode_shards(&decode, map) : -EPROTO;
+    if (rc == 0)
+        rc = decode_owners(&decode, map);
+    for (uint64_t left = decode_varint_to(&decode, SHARDS_MAX / 2); rc == 0 && left; left--)
+        rc = decode_move(&decode, map);
+    if (rc == 0)
+        rc = packed_end(&decode);
+    if (rc < 0)
+        slot_map_free(map);
+    else
+        *ret_map = map;
+    return rc;
+}

@@ -1,0 +1,43 @@
+/* Slow and busy members: heartbeats during a long operation, and the report that a replica is too far away. The rules
+ * are in shard.h. */
+#include "kvcore/base/log.h"
+#include "replica/host/membership_parts.h"
+
+#include <stdio.h>
+
+void membership_on_progress(void *user)
+{
+    struct membership *membership = user;
+    struct member_heartbeats heartbeats;
+    if (!member_progress(&membership->member, membership_now_ms(), &heartbeats))
+        return;
+    feeders_send_heartbeat(&membership->feeders, heartbeats.to_replicas_ms, engine_time_ns(membership->engine));
+    if (heartbeats.to_primary_ms)
+        upstream_report_progress(membership->upstream, heartbeats.to_primary_ms);
+}
+
+bool membership_explain_slow(const struct membership *membership, const struct feeder *feeder,
+                             char text[ERROR_TEXT_BYTES])
+{
+    const struct shard_times *times = &membership->member.shard.times;
+    int64_t round_trip_ms, required_ms = shard_required_ms(&membership->member.shard, feeder->who.node, &round_trip_ms);
+    if (!required_ms)
+        return false;
+    int64_t advised_ms = (required_ms * 5 / 4 + 99) / 100 * 100; /* with a margin for jitter */
+    bool sets_lease = times->lease_ms != times->silent_ms || feeder->ack.lease_ms != times->lease_ms;
+    snprintf(text, ERROR_TEXT_BYTES,
+             "too slow for the in-sync set: a heartbeat took %lld ms to return; to admit this replica, raise "
+             "replica-timeout%s to %lldms on every member",
+             (long long)round_trip_ms, sets_lease ? " (and primary-lease, where it is set)" : "",
+             (long long)advised_ms);
+    return true;
+}
+
+void membership_log_slow(const struct membership *membership, struct feeder *feeder)
+{
+    char text[ERROR_TEXT_BYTES];
+    bool is_slow = membership_explain_slow(membership, feeder, text);
+    if (is_slow && !feeder->is_logged_slow)
+        log_warning("%s is %s", feeder->who.address, text);
+    feeder->is_logged_slow = is_slow;
+}

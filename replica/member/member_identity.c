@@ -1,0 +1,343 @@
+/* Recognizes that this node is a copy of a member: a clone, or a backup or disk image that was restored. Nothing on a
+ * disk image shows that it is one, so the evidence comes from the other nodes.
+ *
+ * THE ADDRESS. A starting member first sends a status request to its own address in the roster. If another process with
+ * its id replies, this node is a clone, and stops. A directory that was copied file by file is known to be a copy
+ * (kvcore/persist/aof/nodeconf.h), and takes the member's place only if it replies at that address itself.
+ *
+ * THE INCARNATION. Each start draws a new incarnation, which enters the roster before the member adds to its log. The
+ * primary includes it in its first configuration change; a replica uses it to rejoin the in-sync set.
+ * So a copy from before that start finds an incarnation in the roster that it never had. It is then SUPERSEDED, and
+ * does not present the member's id. If it is at the member's address, it is a restored disk, and becomes OUTDATED: it
+ * follows, and reports an empty log so that no election chooses it. The same holds for an original whose place a clone
+ * took while it was stopped, once that clone is gone and out of sync.
+ *
+ *              the roster lists an incarnation                this node replies
+ *              that this disk never had                       at the member's address
+ *    CURRENT ────────────────────────────────> SUPERSEDED ─────────────────────────────────────> OUTDATED
+ *     ^   └──────────── a replica has committed records that this primary lacks ──────────────────^  │
+ *     └───────────────────────────────────────── in sync again ──────────────────────────────────────┘
+ *
+ * THE COMMIT POSITION. Each member saves how far it knows its log to be committed, and never truncates below that. Only
+ * `kv promote --force`, for a whole shard, and `kv replicaof --force`, for one member, lift this. A primary that learns
+ * of committed records that it lacks steps down, unless it has acknowledged writes of its own meanwhile. Then the logs
+ * have diverged, both sides keep their data, and the operator decides.
+ */
+#include "replica/member/member_internal.h"
+
+#include <stdio.h>
+
+enum {
+    CHECK_TIMEOUT_MS = 4000, /* an original that is merely stalled must not count as stopped */
+    CHECK_PERIOD_MS = 1000,
+};
+
+static const struct shard_member *own_entry(const struct member *member, const struct roster *roster)
+{
+    return shard_config_find(&roster->config, member->file.node);
+}
+
+/* --- incarnations ------------------------------------------------------------------------------------------------- */
+
+/* Based on the wall clock, so that two copies of one disk draw different numbers, and because a node that has left its
+ * shard and restarted has forgotten its count. */
+uint64_t member_next_incarnation(const struct member *member, uint64_t before, int64_t now_ms)
+{
+    uint64_t wall = (uint64_t)(member->wall_offset_ms + now_ms) * 1000 + member->process % 1000;
+    return wall > before ? wall : before + 1 + member->process % 1000;
+}
+
+static void remember(struct shard_file *file, uint64_t incarnation)
+{
+    if (file->unlisted_count == UNLISTED_MAX)
+        memmove(file->unlisted, file->unlisted + 1, --file->unlisted_count * sizeof *file->unlisted);
+    file->unlisted[file->unlisted_count++] = incarnation;
+}
+
+static void forget_up_to(struct shard_file *file, uint64_t incarnation)
+{
+    while (file->unlisted_count && file->unlisted[0] <= incarnation)
+        memmove(file->unlisted, file->unlisted + 1, --file->unlisted_count * sizeof *file->unlisted);
+}
+
+static uint64_t draw_incarnation(struct member *member)
+{
+    struct shard_file *file = &member->file;
+    const struct shard_member *entry = own_entry(member, &file->roster);
+    uint64_t listed = entry ? entry->incarnation : 0;
+    if (!file->unlisted_count && file->incarnation > listed)
+        remember(file, file->incarnation);
+    uint64_t last = file->unlisted_count ? file->unlisted[file->unlisted_count - 1] : 0;
+    uint64_t incarnation = member_next_incarnation(member, last > listed ? last : listed, member->now_ms);
+    remember(file, incarnation);
+    return incarnation;
+}
+
+static void set_incarnation(struct member *member, uint64_t incarnation)
+{
+    member->shard.incarnation = member->file.incarnation = incarnation;
+    member->file.next_incarnation = 0;
+    member->shard.proposes_first = false;
+}
+
+void identity_lose_log(struct member *member) { set_incarnation(member, draw_incarnation(member)); }
+
+void identity_propose(const struct member *member, struct shard_config *config)
+{
+    for (uint32_t i = 0; member->file.next_incarnation && !member->unsaved && i < config->count; i++)
+        if (config->members[i].node == member->file.node && config->primary == member->file.node)
+            config->members[i].incarnation = member->file.next_incarnation;
+}
+
+bool identity_is_superseded_by(const struct member *member, const struct roster *roster)
+{
+    const struct shard_file *file = &member->file;
+    const struct shard_member *before = own_entry(member, &file->roster), *listed = own_entry(member, roster);
+    if (!listed || (before && listed->incarnation <= before->incarnation) || listed->incarnation == file->incarnation)
+        return false;
+    for (uint32_t i = 0; i < file->unlisted_count; i++)
+        if (file->unlisted[i] == listed->incarnation)
+            return false;
+    return file->unlisted_count < UNLISTED_MAX ||
+           listed->incarnation > file->unlisted[0]; /* else it may be forgotten */
+}
+
+/* --- the address -------------------------------------------------------------------------------------------------- */
+
+static void begin_check(struct member *member, const struct roster *roster)
+{
+    member->identity.is_unverified = member->identity.is_stale = true;
+    member->identity.due_ms = member->now_ms;
+    snprintf(member->identity.address, sizeof member->identity.address, "%s",
+             roster_address(roster, member->file.node));
+}
+
+void identity_start(struct member *member, bool is_file_copy)
+{
+    member->identity.is_file_copy = is_file_copy;
+    member->identity.start_epoch = member->file.roster.config.epoch;
+    identity_take_roster(member, &member->file.roster);
+    member->identity.next_is_from_disk = member->file.next_incarnation;
+    if (!member->file.next_incarnation)
+        member->file.next_incarnation = draw_incarnation(member);
+    begin_check(member, &member->file.roster);
+}
+
+void identity_take_roster(struct member *member, const struct roster *roster)
+{
+    struct shard_file *file = &member->file;
+    const struct shard_member *listed = own_entry(member, roster);
+    if (identity_is_superseded_by(member, roster)) {
+        file->state = DISK_SUPERSEDED;
+        begin_check(member, roster);
+        member_reset_shard(member);
+    } else if (file->state == DISK_SUPERSEDED) {
+        begin_check(member, roster); /* the original may have moved, or left the in-sync set */
+    } else if (listed) {
+        if (listed->incarnation == file->next_incarnation) {
+            set_incarnation(member, listed->incarnation);
+            if (member->identity.next_is_from_disk) /* another copy of this disk may have used that one */
+                file->next_incarnation = draw_incarnation(member);
+            member->identity.next_is_from_disk = false;
+        }
+        forget_up_to(file, listed->incarnation);
+        if (listed->in_sync && listed->incarnation == file->incarnation)
+            file->state = DISK_CURRENT;
+    }
+}
+
+static void become_outdated(struct member *member)
+{
+    member->file.state = DISK_OUTDATED;
+    identity_lose_log(member);
+    (void)member_save(member);
+    member_reset_shard(member);
+}
+
+static void pass_check(struct member *member)
+{
+    member->identity.is_unverified = member->identity.is_file_copy = false;
+    if (member->file.state == DISK_SUPERSEDED) {
+        member_log(member, LOG_LEVEL_WARNING,
+                   "this data directory is an outdated copy: the member has run since it was made. This node follows "
+                   "the others, and cannot become the primary until it has caught up");
+        become_outdated(member);
+    }
+    member_resume(member);
+}
+
+static const char *advice(const struct member *member)
+{
+    return member->identity.is_file_copy
+               ? "A new replica needs an empty directory. For a separate store, remove replica-of, and start once "
+                 "with --restored=yes"
+               : "A new replica needs an empty directory. For a separate store, remove replica-of and node.conf, and "
+                 "start once with "
+                 "--restored=yes";
+}
+
+/* `is_self`: this node has replied at the member's address. Otherwise no node with the member's id has. */
+static void finish_check(struct member *member, bool is_self)
+{
+    struct member_identity *identity = &member->identity;
+    const struct shard_member *listed = own_entry(member, &member->file.roster);
+    bool may_return = identity->was_at_own_address && !(listed && listed->in_sync);
+    bool passes = is_self || (member->file.state == DISK_SUPERSEDED ? may_return : !identity->is_file_copy);
+    char text[ERROR_TEXT_BYTES];
+    identity->was_at_own_address |= is_self;
+    if (passes && (!identity->is_file_copy || member->host->restore_id(member->host) == 0)) {
+        pass_check(member);
+        return;
+    }
+    snprintf(text, sizeof text,
+             "this data directory is a copy of the member at %.64s, and replaces it only at that address. %s",
+             identity->address, advice(member));
+    member_set_blocked(member, text);
+}
+
+void identity_tick(struct member *member)
+{
+    struct member_identity *identity = &member->identity;
+    if (identity->in_flight || identity->is_clone || member->now_ms < identity->due_ms)
+        return;
+    identity->due_ms = member->now_ms + CHECK_PERIOD_MS;
+    identity->is_stale = false;
+    identity->sent_ms = member->now_ms;
+    identity->in_flight =
+        identity->address[0] && member->host->query(member->host, identity->address, &(struct question){0},
+                                                    CHECK_TIMEOUT_MS, member_identity_reply);
+    if (!identity->in_flight)
+        finish_check(member, false);
+}
+
+void member_identity_reply(struct member *member, const struct standing *status, int64_t now_ms)
+{
+    struct member_identity *identity = &member->identity;
+    char text[ERROR_TEXT_BYTES];
+    member->now_ms = now_ms;
+    identity->in_flight = false;
+    if (!identity->is_unverified || identity->is_stale)
+        return;
+    /* An original that steps down closes its connections, so one failure that is not a timeout proves nothing. */
+    identity->is_retry = !status && !identity->is_retry && now_ms - identity->sent_ms < CHECK_TIMEOUT_MS * 9 / 10;
+    if (identity->is_retry) {
+        identity->due_ms = now_ms;
+        return;
+    }
+    if (!status || status->node != member->file.node || status->process == member->process) {
+        finish_check(member, status && status->process == member->process);
+        return;
+    }
+    identity->is_clone = true;
+    snprintf(text, sizeof text, "this data directory is a copy of the member that is running at %.64s. %s",
+             identity->address, advice(member));
+    member->host->stop(member->host, text);
+}
+
+/* --- the commit position ------------------------------------------------------------------------------------------ */
+
+static void note_committed(struct member *member, struct shard_place committed)
+{
+    if (shard_is_ahead(committed, member->file.committed)) {
+        member->file.committed = committed;
+        member->identity.committed_is_unsaved = true;
+    }
+}
+
+/* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. */
+void member_followed(struct member *member, const struct fed *fed)
+{
+    struct shard_place tail = member->shard.tail;
+    if (fed->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
+        note_committed(member, tail.index < fed->committed ? tail : (struct shard_place){fed->epoch, fed->committed});
+}
+
+/* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
+void identity_note_commit(struct member *member)
+{
+    if (member_leads(member) && member->shard.committed &&
+        member_count_in_sync(member) >= member->options.min_in_sync &&
+        member->host->last_write(member->host) > member->identity.inherited.index)
+        note_committed(member, (struct shard_place){member->shard.epoch, member->shard.committed});
+}
+
+int identity_lead(struct member *member)
+{
+    if (member->identity.has_taken_over)
+        return 0;
+    member->identity.inherited = member->shard.tail;
+    lineage_add(&member->file.lineage, (struct takeover){member->shard.tail, member->shard.epoch});
+    return member_save(member);
+}
+
+/* If this primary's log certainly lacks the record, returns the epoch from which it differs. Otherwise 0. */
+static uint64_t find_fork(const struct member *member, struct shard_place record)
+{
+    const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
+    if (!member_leads(member) || !member->shard.begun || record.epoch < member->file.forced_epoch)
+        return 0;
+    if (gap)
+        return gap->epoch;
+    return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
+}
+
+const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms)
+{
+    struct member_replica present;
+    member->now_ms = now_ms;
+    if (member->host->find_replica(member->host, who->node, &present) && strcmp(present.address, who->address) != 0 &&
+        now_ms - present.ack_ms < member->options.times.silent_ms)
+        return "a node with the same id is following already; one of the two runs on a copy of the other's disk";
+    uint64_t fork_epoch = find_fork(member, who->committed);
+    if (!fork_epoch)
+        return NULL;
+    if (member->file.committed.epoch >= fork_epoch)
+        return MEMBER_DIVERGED_TEXT;
+    member_log(member, LOG_LEVEL_WARNING,
+               "%s has committed records that this node lacks, up to index %llu: this data directory is outdated, and "
+               "another member must become the primary",
+               who->address, (unsigned long long)who->committed.index);
+    become_outdated(member);
+    member_resume(member);
+    return "the primary's data directory is outdated, and it has stepped down";
+}
+
+/* A replica rejoins with its new incarnation. That takes a configuration change, so the replica keeps the old one while
+ * the primary still counts it as in sync, and has not shown that it can reach the register. */
+static void renew_as_replica(struct member *member)
+{
+    const struct roster *roster = &member->file.roster;
+    const struct shard_member *listed = own_entry(member, roster);
+    if (!member->file.next_incarnation || roster->config.primary == member->file.node ||
+        (listed && listed->in_sync && roster->config.epoch == member->identity.start_epoch))
+        return;
+    set_incarnation(member, member->file.next_incarnation);
+    (void)member_save(member);
+}
+
+const char *member_accept_primary(struct member *member, const struct welcome *welcome, int64_t now_ms)
+{
+    struct shard_file *file = &member->file;
+    member->now_ms = now_ms;
+    member_take_roster(member, &welcome->roster, false);
+    if (member->identity.is_unverified)
+        return "this data directory is a copy of another node's";
+    bool is_news = welcome->forced_epoch > file->forced_epoch;
+    file->forced_epoch = is_news ? welcome->forced_epoch : file->forced_epoch;
+    bool loses = welcome->start == WELCOME_CUTS &&
+                 (welcome->common.epoch < file->committed.epoch || welcome->common.index < file->committed.index);
+    if (loses && welcome->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
+        return MEMBER_DIVERGED_TEXT;
+    is_news |= !lineage_equal(&file->lineage, &welcome->lineage);
+    file->lineage = welcome->lineage;
+    if (is_news)
+        (void)member_save(member);
+    renew_as_replica(member);
+    return NULL;
+}
+
+int member_allow_truncation(struct member *member)
+{
+    member->file.committed = (struct shard_place){0};
+    return member_save(member);
+}

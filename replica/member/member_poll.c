@@ -1,0 +1,354 @@
+/* Polls: a member requests the status of all others, and acts on the replies.
+ *
+ *   START       the configuration names this restarted node as the primary: convene_start decides
+ *   ROSTER      a primary sends the roster to disconnected members, and learns of a later one. So does a replica that
+ *               finds no primary, because the elected node may not know of its election
+ *   REMOVAL     a primary wants to remove a member from the in-sync set, or a replica has rejected its epoch: has
+ *               another node been promoted?
+ *   PROMOTION   an operator's command: convene_promotion decides ...
+ *   PROMISES    ... and the other members promise the new epoch
+ *
+ * With sentinels, their register replaces START and REMOVAL, and makes the final decision on a promotion.
+ */
+#include "kvcore/base/error.h"
+#include "replica/member/member_internal.h"
+
+#include <stdio.h>
+
+enum {
+    POLL_PERIOD_MS = 1000,
+    POLL_TIMEOUT_MS = 1000,
+    FAST_TIMEOUT_MS = 100, /* while writes wait for an unresponsive member */
+    PROMOTION_TIMEOUT_MS = 1500,
+    SWAP_TIMEOUT_MS = 3000,
+    RELEASE_WAIT_MS = 3000, /* after the last status request from a sentinel */
+};
+
+/* --- promotion ---------------------------------------------------------------------------------------------------- */
+
+const char *member_check_promotion(const struct member *member, bool releases, int64_t now_ms,
+                                   char buffer[ERROR_TEXT_BYTES])
+{
+    int64_t probed_ms = member->register_client.probed_ms, ago_ms = now_ms - probed_ms;
+    if (member->file.is_sub)
+        return "a sub-replica never takes over; `kv replicaof none` lets it serve by itself what it has";
+    if (member->identity.is_unverified)
+        return member->blocked[0] ? member->blocked : "this node is still starting; try again";
+    if (member->file.is_foreign)
+        return "this node has nothing of the shard yet";
+    if (!releases || !probed_ms || ago_ms >= RELEASE_WAIT_MS ||
+        register_client_is_unreachable(&member->register_client, now_ms))
+        return NULL;
+    snprintf(buffer, ERROR_TEXT_BYTES,
+             "a sentinel was heard %.1f s ago, so they may still watch this shard; once all are stopped, or run "
+             "without its `monitor`, try again in %d s",
+             (double)ago_ms / 1000, RELEASE_WAIT_MS / 1000);
+    return buffer;
+}
+
+void member_promote(struct member *member, bool forced, bool releases, int64_t now_ms)
+{
+    struct member_promotion *promotion = &member->promotion;
+    member->now_ms = now_ms;
+    promotion->forced = forced;
+    promotion->releases = releases;
+    promotion->is_due = true;
+    promotion->deadline_ms = now_ms + shard_scale_ms(&member->options.times, PROMOTION_TIMEOUT_MS);
+    poll_start_if_due(member);
+}
+
+static void fail_promotion(struct member *member, const char *text)
+{
+    member->host->admin_done(member->host, -EBUSY, text);
+}
+
+/* The old primary's lease may still bind this node or the others. */
+static void retry_promotion(struct member *member, const char *text)
+{
+    member->promotion.is_due = member->now_ms < member->promotion.deadline_ms;
+    if (!member->promotion.is_due)
+        fail_promotion(member, text);
+}
+
+/* While this holds, the primary may serve reads. */
+static bool is_bound_by_lease(const struct member *member) { return member->now_ms < member->shard.guard_ms; }
+
+/* The roster is now the proposed one, or another one came first. */
+static void finish_promotion(struct member *member)
+{
+    const struct convened *result = &member->promotion.result;
+    const struct shard_config *config = &member->file.roster.config;
+    if (config->epoch < result->roster.config.epoch || config->primary != member->file.node) {
+        fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows who leads it");
+        return;
+    }
+    if (member->promotion.forced) {
+        member->file.forced_epoch = config->epoch;
+        (void)member_save(member);
+    }
+    member->host->admin_done(member->host, 0, member->promotion.releases ? result->why : NULL);
+}
+
+static void promote_without_register(struct member *member)
+{
+    member_take_roster(member, &member->promotion.result.roster, member->promotion.result.lost);
+    finish_promotion(member);
+}
+
+void promotion_advance(struct member *member)
+{
+    struct member_promotion *promotion = &member->promotion;
+    char text[ERROR_TEXT_BYTES];
+    if (!promotion->is_swapping)
+        return;
+    bool is_decided = member->file.roster.config.version > promotion->expected;
+    promotion->is_swapping = !is_decided && member_is_watched(member) && member->now_ms < promotion->deadline_ms;
+    if (promotion->is_swapping) {
+        member_swap_register(member, promotion->expected, &promotion->result.roster);
+    } else if (is_decided) {
+        finish_promotion(member);
+    } else {
+        member_explain_register(member, text);
+        fail_promotion(member, text);
+    }
+}
+
+/* This node must promise as well: otherwise it could acknowledge the old epoch until the register replies. */
+static void promote_with_register(struct member *member)
+{
+    char text[ERROR_TEXT_BYTES] = "this node cannot promise a new epoch now";
+    if (!member_promise(member, member->promotion.result.roster.config.epoch)) {
+        if (member_misses_register(member))
+            member_explain_register(member, text);
+        retry_promotion(member, text);
+        return;
+    }
+    member->promotion.is_swapping = true;
+    member->promotion.deadline_ms = member->now_ms + SWAP_TIMEOUT_MS;
+    promotion_advance(member);
+}
+
+static void decide_promotion(struct member *member, struct convened *ret_result)
+{
+    const struct member_promotion *promotion = &member->promotion;
+    const struct member_poll *poll = &member->poll;
+    if (promotion->releases)
+        convene_release(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
+    else
+        convene_promotion(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
+                          member_random(member), ret_result);
+}
+
+static void on_promotion(struct member *member)
+{
+    struct convened *result = &member->promotion.result;
+    member->promotion.expected = member->file.roster.config.version;
+    decide_promotion(member, result);
+    if (result->what == CONVENED_WAITS)
+        fail_promotion(member, result->why);
+    else if (member_serves(member, member->now_ms)) /* it stays the primary, so no promises are needed */
+        promote_without_register(member);
+    else if (is_bound_by_lease(member))
+        retry_promotion(member, "this node still hears the primary");
+    else
+        poll_start(member, POLL_PROMISES, result->roster.config.epoch);
+}
+
+static void on_promises(struct member *member)
+{
+    const struct member_poll *poll = &member->poll;
+    char text[ERROR_TEXT_BYTES];
+    for (size_t i = 1; i < poll->reply_count; i++) {
+        if (poll->replies[i].granted)
+            continue;
+        snprintf(text, sizeof text, "%s still hears the primary",
+                 roster_address(&member->file.roster, poll->replies[i].node));
+        retry_promotion(member, text);
+        return;
+    }
+    struct convened again; /* the members may have acknowledged more records between the two polls */
+    decide_promotion(member, &again);
+    if (again.what == CONVENED_NAMES && !again.roster.home.registers_id) {
+        again.roster.config.epoch = member->promotion.result.roster.config.epoch;
+        member->promotion.result = again; /* for its in-sync set */
+    }
+    if (again.what == CONVENED_WAITS)
+        retry_promotion(member, again.why);
+    else if (member->shard.promised > member->promotion.result.roster.config.epoch)
+        fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
+    else if (is_bound_by_lease(member))
+        retry_promotion(member, "this node hears the primary again");
+    else if (member->promotion.result.roster.home.registers_id)
+        promote_with_register(member);
+    else
+        promote_without_register(member);
+}
+
+/* --- the other polls ---------------------------------------------------------------------------------------------- */
+
+/* A promise of a much higher epoch belongs to an operator's promotion, which gets time to finish first. */
+static bool awaits_promotion(struct member *member)
+{
+    struct member_poll *poll = &member->poll;
+    for (size_t i = 0; i < poll->reply_count; i++) {
+        uint64_t promised = poll->replies[i].promised;
+        if (promised >= member->file.roster.config.epoch + CONVENE_PROMOTION_EPOCHS && promised > poll->promise_seen) {
+            poll->promise_seen = promised;
+            poll->promise_seen_ms = member->now_ms;
+        }
+    }
+    return poll->promise_seen && member->now_ms - poll->promise_seen_ms < SWAP_TIMEOUT_MS;
+}
+
+static void on_start(struct member *member)
+{
+    struct member_poll *poll = &member->poll;
+    struct convened result;
+    convene_start(poll->replies, poll->reply_count, member_random(member), &result);
+    if (result.what == CONVENED_WAITS) {
+        if (strcmp(poll->awaited, result.why) != 0)
+            member_log(member, LOG_LEVEL_WARNING, "waiting for members: %s", result.why);
+        memcpy(poll->awaited, result.why, sizeof poll->awaited);
+        return;
+    }
+    if (result.what == CONVENED_NAMES && awaits_promotion(member))
+        return;
+    poll->awaited[0] = '\0';
+    member_take_roster(member, &result.roster, result.lost);
+    /* If this disk is an old image, a silent member may have records of the next epoch. */
+    if (result.what == CONVENED_FOLLOWS && result.roster.config.primary == member->file.node &&
+        poll->reply_count < result.roster.config.count)
+        member->shard.promised += 1 + member_random(member) % CONVENE_RESTART_EPOCHS;
+    member_confirm(member);
+    poll->due_ms = 0; /* if another member was elected, it is notified at once */
+}
+
+/* No member knows a later configuration. So if a replica rejects this epoch, its promise led to no election. */
+static void on_removal(struct member *member)
+{
+    struct shard_todo todo = {0};
+    if (!member_leads(member))
+        return;
+    member->poll.cleared = member->shard.config.version + 1;
+    if (member->poll.refused && !awaits_promotion(member))
+        shard_refused(&member->shard, member->shard.epoch, member->poll.refused, member->now_ms, &todo);
+    member->poll.refused = 0;
+    todo.propose |= member->shard.wanted.version != 0;
+    member_act(member, &todo);
+}
+
+/* --- requests and replies ----------------------------------------------------------------------------------------- */
+
+static const struct roster *latest_roster(const struct member_poll *poll)
+{
+    const struct roster *latest = &poll->replies[0].roster;
+    for (size_t i = 1; i < poll->reply_count; i++)
+        if (roster_is_later(&poll->replies[i].roster.config, &latest->config))
+            latest = &poll->replies[i].roster;
+    return latest;
+}
+
+static void finish_poll(struct member *member)
+{
+    struct member_poll *poll = &member->poll;
+    enum poll_kind kind = poll->kind;
+    poll->kind = POLL_NONE;
+    if (!member->in_shard)
+        return;
+    poll->replies[0] = member_status(member);
+    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || latest_roster(poll)->home.registers_id ||
+        identity_is_superseded_by(member, latest_roster(poll))) {
+        member_take_roster(member, latest_roster(poll), false);
+        poll->replies[0] = member_status(member);
+    }
+    if (member->identity.is_unverified && (kind == POLL_PROMOTION || kind == POLL_PROMISES))
+        fail_promotion(member, "this data directory has turned out to be a copy; see the node's log, and try again");
+    if (member->identity.is_unverified)
+        return;
+    if (member_is_watched(member) && (kind == POLL_START || kind == POLL_REMOVAL))
+        return; /* sentinels have enrolled the shard meanwhile */
+    if (kind == POLL_REMOVAL)
+        on_removal(member);
+    else if (kind == POLL_START)
+        on_start(member);
+    else if (kind == POLL_PROMOTION)
+        on_promotion(member);
+    else if (kind == POLL_PROMISES)
+        on_promises(member);
+}
+
+/* Two addresses may lead to one member, or to this node. */
+static bool has_replied(const struct member *member, uint64_t node)
+{
+    for (size_t i = 1; i < member->poll.reply_count; i++)
+        if (member->poll.replies[i].node == node)
+            return true;
+    return node == member->file.node;
+}
+
+static void on_poll_reply(struct member *member, const struct standing *status, int64_t now_ms)
+{
+    struct member_poll *poll = &member->poll;
+    member->now_ms = now_ms;
+    if (status && status->roster.shard == member->file.roster.shard && !has_replied(member, status->node) &&
+        poll->reply_count < SHARD_MEMBERS_MAX)
+        poll->replies[poll->reply_count++] = *status;
+    if (--poll->in_flight == 0)
+        finish_poll(member);
+}
+
+/* A connected replica has the roster already, but its acknowledgements carry no status. */
+static bool needs_request(const struct member *member, uint64_t node)
+{
+    struct member_replica replica;
+    return node != member->file.node &&
+           (member->poll.kind != POLL_ROSTER || !member->host->find_replica(member->host, node, &replica));
+}
+
+void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
+{
+    struct member_poll *poll = &member->poll;
+    if (poll->kind != POLL_NONE)
+        return;
+    const struct roster *roster = &member->file.roster;
+    const struct question question = {
+        .epoch = epoch, .roster = *roster, .sender_serves = member_serves(member, member->now_ms)};
+    int64_t timeout_ms = kind == POLL_ROSTER || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
+    poll->kind = kind;
+    poll->due_ms = member->now_ms + POLL_PERIOD_MS;
+    poll->reply_count = 1;
+    poll->in_flight = 0;
+    for (uint32_t i = 0; i < roster->config.count; i++)
+        if (needs_request(member, roster->config.members[i].node))
+            poll->in_flight +=
+                member->host->query(member->host, roster->addresses[i], &question,
+                                    (uint32_t)shard_scale_ms(&member->options.times, timeout_ms), on_poll_reply);
+    if (!poll->in_flight)
+        finish_poll(member);
+}
+
+void poll_start_if_due(struct member *member)
+{
+    bool is_named = member->file.roster.config.primary == member->file.node;
+    if (member->poll.kind != POLL_NONE || member->promotion.is_swapping)
+        return;
+    if (member->promotion.is_due) {
+        member->promotion.is_due = false;
+        poll_start(member, POLL_PROMOTION, 0);
+    } else if (member->now_ms < member->poll.due_ms) {
+        return;
+    } else if (is_named && !member_leads(member) && !member_is_watched(member)) {
+        if (!member->unsaved) /* an incarnation that is not on disk must not enter the roster */
+            poll_start(member, POLL_START, 0);
+    } else if (is_named || !member->host->has_primary(member->host)) {
+        poll_start(member, POLL_ROSTER, 0);
+    }
+}
+
+void member_broadcast(struct member *member, uint64_t self, const struct question *question)
+{
+    const struct roster *roster = &question->roster;
+    for (uint32_t i = 0; i < roster->config.count; i++)
+        if (roster->config.members[i].node != self)
+            (void)member->host->query(member->host, roster->addresses[i], question, POLL_TIMEOUT_MS, NULL);
+}

@@ -1,0 +1,144 @@
+/* A switchover: the primary stops reading requests, waits until the target has every record, and steps down in its
+ * favour. The clients are disconnected, and find the new primary by themselves.
+ *
+ *   member_switch_over ──> clients paused ──> drained ──> stepped down ──> the roster names the target
+ *                               └───────────────┴── an obstacle, or the timeout: clients resume
+ */
+#include "kvcore/base/error.h"
+#include "replica/member/member_internal.h"
+
+#include <stdio.h>
+
+enum {
+    SWITCHOVER_TIMEOUT_MS = 2000,
+    LOG_FAILURE_MS = 1000,            /* time for a snapshot to free disk space */
+    LOG_SWITCHOVER_PERIOD_MS = 60000, /* all members' disks may be full */
+};
+
+static bool is_better(const struct member_replica *a, const struct member_replica *b)
+{
+    return a->priority != b->priority ? a->priority < b->priority : a->ack.matched > b->ack.matched;
+}
+
+/* `node` if that replica can take over. For 0: the one with the best priority, then the longest log. 0: none can. */
+static uint64_t choose_target(const struct member *member, uint64_t node)
+{
+    const struct shard_config *config = &member->shard.config;
+    struct member_replica replica, best = {0};
+    uint64_t target = 0;
+    for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++) {
+        if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica) ||
+            replica.obstacle[0] || (node ? entry->node != node : !replica.priority))
+            continue;
+        if (!target || is_better(&replica, &best)) {
+            target = entry->node;
+            best = replica;
+        }
+    }
+    return target;
+}
+
+bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
+{
+    struct member_switchover *switchover = &member->switchover;
+    member->now_ms = now_ms;
+    if (!member_leads(member) || switchover->target || !(switchover->target = choose_target(member, node)))
+        return false;
+    switchover->start_ms = now_ms;
+    switchover->deadline_ms = now_ms + shard_scale_ms(&member->options.times, SWITCHOVER_TIMEOUT_MS);
+    switchover->is_drained = false;
+    member->host->pause_clients(member->host, true);
+    member->host->heartbeat(member->host);
+    if (member_is_watched(member))
+        member_read_register(member);
+    return true;
+}
+
+static void finish(struct member *member, int error, const char *text)
+{
+    member->switchover.target = member->switchover.stepped_down = 0;
+    if (error)
+        member->host->pause_clients(member->host, false);
+    member->host->admin_done(member->host, error, text);
+}
+
+/* This node has stepped down. The switchover ends with the next roster. */
+static void await_roster(struct member *member)
+{
+    const struct roster *roster = &member->file.roster;
+    char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
+    bool has_changed = roster->config.version > member->switchover.stepped_down;
+    if (has_changed && roster->config.primary != member->file.node) {
+        member_broadcast(member, member->file.node, &(struct question){.roster = *roster});
+        finish(member, 0, roster_address(roster, roster->config.primary));
+    } else if (has_changed) {
+        finish(member, -EBUSY, "the shard has changed meanwhile; try again");
+    } else if (member->now_ms > member->switchover.deadline_ms) {
+        if (member_is_watched(member))
+            member_explain_register(member, text);
+        finish(member, KV_UNCERTAIN, text);
+    }
+}
+
+/* The target must acknowledge a new heartbeat first, because it may be paused. The register must reply too, because no
+ * node could serve afterwards without it. Once all writes are committed, their replies get one more step to leave. */
+static void step_down_if_drained(struct member *member, const struct member_replica *target)
+{
+    struct member_switchover *switchover = &member->switchover;
+    struct shard *shard = &member->shard;
+    struct shard_todo todo = {0};
+    bool was_drained = switchover->is_drained;
+    switchover->is_drained = shard->committed == shard->tail.index && target->ack.beat_ms >= switchover->start_ms &&
+                             !target->is_unconfirmed &&
+                             (!member_is_watched(member) || member->register_client.reply_ms >= switchover->start_ms);
+    if (!switchover->is_drained || !was_drained || !shard_hand_over(shard, switchover->target, member->now_ms, &todo))
+        return;
+    member_log(member, LOG_LEVEL_INFO, "handing over to %s", roster_address(&member->file.roster, switchover->target));
+    switchover->stepped_down = shard->config.version;
+    member_act(member, &todo);
+    member->host->pause_clients(member->host, false);
+}
+
+static void await_target(struct member *member)
+{
+    const struct shard_member *entry = shard_config_find(&member->shard.config, member->switchover.target);
+    struct member_replica target;
+    char text[ERROR_TEXT_BYTES];
+    if (member_misses_register(member)) {
+        member_explain_register(member, text);
+        finish(member, -EBUSY, text);
+    } else if (!member_leads(member) || member->now_ms > member->switchover.deadline_ms || !entry || !entry->in_sync ||
+               !member->host->find_replica(member->host, entry->node, &target)) {
+        finish(member, -EBUSY, "the replica does not have everything yet, or does not answer");
+    } else if (target.obstacle[0]) {
+        finish(member, -EBUSY, target.obstacle);
+    } else {
+        step_down_if_drained(member, &target);
+    }
+}
+
+void switchover_advance(struct member *member)
+{
+    if (member->switchover.target && !member->switchover.stepped_down)
+        await_target(member);
+    if (member->switchover.stepped_down)
+        await_roster(member);
+}
+
+/* A primary whose disk is full or broken still serves reads, so the sentinels would never replace it. */
+void switchover_check_log(struct member *member, bool log_fails)
+{
+    struct member_switchover *switchover = &member->switchover;
+    int64_t now_ms = member->now_ms;
+    if (!log_fails || !member_leads(member) || !member_is_watched(member))
+        return;
+    if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
+        switchover->log_failed_ms = now_ms;
+    if (now_ms - switchover->log_failed_ms < LOG_FAILURE_MS ||
+        (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < LOG_SWITCHOVER_PERIOD_MS) ||
+        member_misses_register(member) || member_is_promoting(member) || !member_switch_over(member, 0, now_ms))
+        return;
+    switchover->log_switchover_ms = now_ms;
+    member_log(member, LOG_LEVEL_WARNING,
+               "this primary refuses changes, since its disk is full or broken: a replica is to take over");
+}

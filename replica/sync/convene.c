@@ -1,0 +1,233 @@
+#include "replica/sync/convene.h"
+
+#include "kvcore/base/bytes.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+/* By an operator's promotion. */
+enum { EPOCHS_SKIPPED_MIN = CONVENE_PROMOTION_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
+
+static const struct roster *latest_roster(const struct standing *members, size_t count)
+{
+    const struct roster *latest = &members[0].roster;
+    for (size_t i = 1; i < count; i++)
+        if (members[i].roster.shard == latest->shard && roster_is_later(&members[i].roster.config, &latest->config))
+            latest = &members[i].roster;
+    return latest;
+}
+
+static const struct standing *find(const struct standing *members, size_t count, uint64_t node)
+{
+    for (size_t i = 0; i < count; i++)
+        if (members[i].node == node)
+            return &members[i];
+    return NULL;
+}
+
+static bool kept_its_log(const struct shard_config *config, const struct standing *standing)
+{
+    const struct shard_member *member = shard_config_find(config, standing->node);
+    return member && member->incarnation == standing->incarnation;
+}
+
+/* Whoever is furthest on, of those members in sync, or of those that kept their logs, or of all: the first of them if
+ * several are, unless that is a replica with priority 0. */
+static const struct standing *furthest(const struct shard_config *config, const struct standing *members, size_t count,
+                                       bool in_sync, bool kept)
+{
+    const struct standing *best = NULL;
+    for (size_t i = 0; i < count; i++) {
+        const struct shard_member *member = shard_config_find(config, members[i].node);
+        bool counts = member && (!in_sync || member->in_sync) && (!kept || kept_its_log(config, &members[i]));
+        bool wins_tie = best && best != members && !best->priority && !shard_is_ahead(best->tail, members[i].tail);
+        if (counts && (!best || wins_tie || shard_is_ahead(members[i].tail, best->tail)))
+            best = &members[i];
+    }
+    return best;
+}
+
+__attribute__((format(printf, 2, 3))) static void say(struct convened *convened, const char *format, ...)
+{
+    va_list args;
+    size_t len = strlen(convened->why);
+    va_start(args, format);
+    vsnprintf(convened->why + len, sizeof convened->why - len, format, args);
+    va_end(args);
+}
+
+static uint64_t skipped_by_operator(uint64_t chance)
+{
+    return EPOCHS_SKIPPED_MIN + chance % (EPOCHS_SKIPPED_MAX - EPOCHS_SKIPPED_MIN);
+}
+
+/* A new epoch with this primary. `trims`: only members that have replied, and have its whole log, stay in the set. The
+ * old primary may have removed any other, without anyone here knowing. */
+static void name(struct convened *convened, const struct roster *latest, const struct standing *members, size_t count,
+                 const struct standing *primary, bool trims, uint64_t skipped)
+{
+    struct roster *roster = &convened->roster;
+    struct shard_config *config = &roster->config;
+    *roster = *latest;
+    for (size_t i = 0; i < count; i++)
+        if (members[i].promised > config->epoch)
+            config->epoch = members[i].promised;
+    config->epoch += 1 + skipped;
+    config->version = roster_version(&latest->config, config->epoch);
+    config->cause = convened->lost ? SHARD_SALVAGED : primary->node == config->primary ? SHARD_RENEWED : SHARD_FAILED;
+    config->former = config->primary;
+    config->primary = primary->node;
+    for (uint32_t i = 0; i < config->count; i++) {
+        struct shard_member *member = &config->members[i];
+        const struct standing *standing = find(members, count, member->node);
+        if (standing == primary)
+            *member = (struct shard_member){member->node, standing->incarnation, true};
+        else if (trims)
+            member->in_sync &=
+                standing && kept_its_log(&latest->config, standing) && !shard_is_ahead(primary->tail, standing->tail);
+    }
+    convened->what = CONVENED_NAMES;
+}
+
+/* Those in sync that have not answered, as text. Returns how many. */
+static uint32_t say_silent(struct convened *convened, const struct roster *latest, const struct standing *members,
+                           size_t count)
+{
+    uint32_t silent = 0;
+    for (uint32_t i = 0; i < latest->config.count; i++)
+        if (latest->config.members[i].in_sync && !find(members, count, latest->config.members[i].node))
+            say(convened, "%s%s", silent++ ? ", " : "", latest->addresses[i]);
+    return silent;
+}
+
+/* A promotion needs the promises of all but min_in_sync - 1 members. */
+static bool may_have_been_replaced(const struct roster *latest, const struct standing *members, size_t count)
+{
+    bool has_promise = false;
+    for (size_t i = 0; i < count; i++)
+        has_promise |= members[i].promised >= latest->config.epoch + EPOCHS_SKIPPED_MIN;
+    return count < latest->config.count && (has_promise || count < members[0].min_in_sync);
+}
+
+void convene_start(const struct standing *members, size_t count, uint64_t chance, struct convened *ret_convened)
+{
+    const struct roster *latest = latest_roster(members, count);
+    const struct standing *self = &members[0];
+    *ret_convened = (struct convened){.what = CONVENED_FOLLOWS, .roster = *latest};
+    if (latest->config.primary != self->node)
+        return;
+    if (say_silent(ret_convened, latest, members, count)) {
+        say(ret_convened, " may have changes that are missing here; until all have answered nobody is served, unless "
+                          "`kv promote --force` says that they are lost");
+        ret_convened->what = CONVENED_WAITS;
+        return;
+    }
+    const struct standing *best = furthest(&latest->config, members, count, true, true);
+    if (best == self)
+        return;
+    if (may_have_been_replaced(latest, members, count)) {
+        say(ret_convened, "a member that does not reply may have been promoted; start it, or run `kv promote --force`");
+        ret_convened->what = CONVENED_WAITS;
+        return;
+    }
+    ret_convened->lost = !best;
+    best = best ? best : furthest(&latest->config, members, count, false, false);
+    if (!best->tail.index && latest->config.count > 1) {
+        say(ret_convened,
+            "this node's data is outdated; start another member, or accept that with `kv promote --force`");
+        ret_convened->what = CONVENED_WAITS;
+        return;
+    }
+    name(ret_convened, latest, members, count, best, true, chance % CONVENE_RESTART_EPOCHS);
+}
+
+/* False, and `why` says why: another member leads or should, or this node is none. */
+static bool may_lead(const struct roster *latest, const struct standing *members, size_t count,
+                     struct convened *convened)
+{
+    const struct standing *self = &members[0], *best = furthest(&latest->config, members, count, false, false);
+    const struct standing *primary = find(members, count, latest->config.primary);
+    for (size_t i = 0; i < count; i++) {
+        if (members[i].serves) {
+            say(convened, "%s is the primary, and answers; `kv failover` hands over without a loss",
+                roster_address(latest, members[i].node));
+            return false;
+        }
+    }
+    if (!shard_config_find(&latest->config, self->node))
+        say(convened, "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
+                      "itself what it has");
+    else if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail))
+        say(convened, "%s is the primary already; `kv replicas` shows who follows it",
+            roster_address(latest, primary->node));
+    else if (shard_is_ahead(best->tail, self->tail))
+        say(convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
+    return !convened->why[0];
+}
+
+/* The same by the set, which a register vouches for. Sets `lost`. */
+static bool may_lead_watched(const struct roster *latest, const struct standing *members, size_t count, bool forced,
+                             struct convened *convened)
+{
+    const struct standing *whole = furthest(&latest->config, members, count, true, true);
+    convened->lost = !whole;
+    if (whole && whole != &members[0])
+        say(convened, "%s is in sync, and this node is not; promote that one", roster_address(latest, whole->node));
+    else if (!whole && !forced)
+        say(convened,
+            "no member answers that has every acknowledged change, so some may be lost; --force accepts that");
+    return !convened->why[0];
+}
+
+void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
+                       struct convened *ret_convened)
+{
+    const struct roster *latest = latest_roster(members, count);
+    uint32_t missing = latest->config.count;
+    *ret_convened = (struct convened){.what = CONVENED_WAITS};
+    if (!may_lead(latest, members, count, ret_convened))
+        return;
+    if (latest->home.registers_id) {
+        if (may_lead_watched(latest, members, count, forced, ret_convened))
+            name(ret_convened, latest, members, count, &members[0], ret_convened->lost, skipped_by_operator(chance));
+        return;
+    }
+    for (size_t i = 0; i < count; i++)
+        missing -= kept_its_log(&latest->config, &members[i]);
+    ret_convened->lost = missing >= (min_in_sync ? min_in_sync : 1);
+    if (ret_convened->lost && !forced) {
+        say(ret_convened,
+            "%u of %u members are missing, and a change counts as safe with %u: so acknowledged changes may be lost. "
+            "`kv promote --force` accepts that",
+            missing, latest->config.count, min_in_sync ? min_in_sync : 1);
+        return;
+    }
+    name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
+}
+
+void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
+                     struct convened *ret_convened)
+{
+    const struct roster *latest = latest_roster(members, count);
+    *ret_convened = (struct convened){.what = CONVENED_WAITS};
+    if (!members[0].serves && !(may_lead(latest, members, count, ret_convened) &&
+                                may_lead_watched(latest, members, count, forced, ret_convened)))
+        return;
+    say(ret_convened, "%s",
+        forced ? "this node is the primary, without sentinels; not told: " : "in sync, and silent: ");
+    if (!say_silent(ret_convened, latest, members, count)) {
+        snprintf(ret_convened->why, sizeof ret_convened->why, "no sentinels watch this shard any more");
+    } else {
+        say(ret_convened,
+            ". Changes that only those have are lost, and the old sentinels could still make one of them "
+            "a second primary: %s",
+            forced ? "never start these again with their old directories"
+                   : "start those members, or say --force if the sentinels are gone for good");
+        if (!forced)
+            return;
+        ret_convened->lost = true;
+    }
+    name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
+    ret_convened->roster.home = (struct roster_home){0};
+}

@@ -1,0 +1,44 @@
+#include "replica/sync/lineage.h"
+
+#include "kvcore/topology/packed.h"
+
+#include <string.h>
+
+void lineage_add(struct lineage *lineage, struct takeover takeover)
+{
+    while (lineage->count && lineage->takeovers[lineage->count - 1].epoch > takeover.last.epoch)
+        lineage->count--;
+    if (lineage->count == LINEAGE_MAX)
+        memmove(lineage->takeovers, lineage->takeovers + 1, --lineage->count * sizeof takeover);
+    lineage->takeovers[lineage->count++] = takeover;
+}
+
+const struct takeover *lineage_find_gap(const struct lineage *lineage, struct shard_place record)
+{
+    for (const struct takeover *one = lineage->takeovers; one < lineage->takeovers + lineage->count; one++)
+        if (shard_is_ahead(record, one->last) && record.epoch < one->epoch)
+            return one;
+    return NULL;
+}
+
+bool lineage_equal(const struct lineage *a, const struct lineage *b)
+{
+    return a->count == b->count && memcmp(a->takeovers, b->takeovers, a->count * sizeof *a->takeovers) == 0;
+}
+
+int lineage_encode(struct buf *out, const struct lineage *lineage)
+{
+    int rc = PACKED_PUT(out, lineage->count);
+    for (const struct takeover *one = lineage->takeovers; rc == 0 && one < lineage->takeovers + lineage->count; one++)
+        rc = PACKED_PUT(out, one->last.epoch, one->last.index, one->epoch);
+    return rc;
+}
+
+void lineage_decode(struct decode *decode, struct lineage *ret_lineage)
+{
+    ret_lineage->count = (uint32_t)decode_varint_to(decode, LINEAGE_MAX);
+    for (uint32_t i = 0; i < ret_lineage->count; i++) {
+        ret_lineage->takeovers[i].last = shard_place_decode(decode);
+        ret_lineage->takeovers[i].epoch = decode_varint(decode);
+    }
+}

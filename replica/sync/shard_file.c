@@ -1,0 +1,193 @@
+#include "replica/sync/shard_file.h"
+
+#include "kvcore/base/crc32c.h"
+#include "kvcore/base/error.h"
+#include "kvcore/topology/packed.h"
+
+#include <string.h>
+
+enum {
+    VERSION = 2, /* of a shard with sentinels, which an older kvfs must not take for one without */
+    VERSION_UNWATCHED = 1,
+    HALF_BYTES = 8192,
+    AT_VERSION = 8,
+    AT_LENGTH = 12,
+    AT_SAVES = 16,
+    HEAD_BYTES = 24,
+    CRC_BYTES = 4,
+    SECTOR_BYTES = 512,
+    AT_COMMITTED = HALF_BYTES - SECTOR_BYTES, /* in the second half: saves, epoch, index, CRC */
+    COMMITTED_BYTES = 3 * 8,
+};
+
+enum {
+    TEXTS_BYTES_MAX = (SHARD_MEMBERS_MAX + SENTINELS_MAX + 1) * (2 + ROSTER_ADDRESS_BYTES) + 2 + REGISTER_NAME_BYTES,
+    NUMBERS_MAX = 24 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
+};
+
+static_assert(HEAD_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX + CRC_BYTES <=
+                  AT_COMMITTED,
+              "the longest fits");
+
+static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
+
+static int encode(const struct shard_file *file, struct buf *out)
+{
+    char crc[CRC_BYTES];
+    int rc = buf_reserve(out, HEAD_BYTES + 6 * VARINT_BYTES_MAX);
+    if (rc < 0)
+        return rc;
+    char *at = out->data + HEAD_BYTES;
+    at = put_varint(at, file->node);
+    at = put_varint(at, file->incarnation);
+    at = put_varint(at, file->promised);
+    at = put_varint(at, file->is_foreign);
+    at = put_varint(at, file->is_sub);
+    at = put_varint(at, strlen(file->source));
+    out->len = (size_t)(at - out->data);
+    rc = buf_append(out, file->source, strlen(file->source));
+    if (rc < 0)
+        return rc;
+    rc = roster_encode(out, &file->roster);
+    if (rc == 0)
+        rc = PACKED_PUT(out, (uint64_t)file->promised_lease_ms, file->next_incarnation, file->state,
+                        file->committed.epoch, file->committed.index, file->forced_epoch, file->unlisted_count);
+    if (rc == 0)
+        rc = packed_put_numbers(out, file->unlisted, file->unlisted_count);
+    if (rc == 0)
+        rc = lineage_encode(out, &file->lineage);
+    if (rc < 0)
+        return rc;
+    memcpy(out->data, magic, sizeof magic);
+    put_u32(out->data + AT_VERSION, file->roster.home.registers_id ? VERSION : VERSION_UNWATCHED);
+    put_u32(out->data + AT_LENGTH, (uint32_t)out->len + CRC_BYTES);
+    put_u64(out->data + AT_SAVES, file->saves);
+    put_u32(crc, crc32c(0, out->data, out->len));
+    return buf_append(out, crc, sizeof crc);
+}
+
+/* `half`: HALF_BYTES long. */
+static int decode(const char *half, struct shard_file *ret_file)
+{
+    uint32_t len = get_u32(half + AT_LENGTH);
+    if (memcmp(half, magic, sizeof magic) != 0 || len < HEAD_BYTES + CRC_BYTES || len > HALF_BYTES ||
+        crc32c(0, half, len - CRC_BYTES) != get_u32(half + len - CRC_BYTES))
+        return -EBADMSG;
+    if (get_u32(half + AT_VERSION) > VERSION)
+        return KV_VERSION;
+    struct decode in = {half + HEAD_BYTES, half + len - CRC_BYTES, false};
+    ret_file->saves = get_u64(half + AT_SAVES);
+    ret_file->node = decode_varint(&in);
+    ret_file->incarnation = decode_varint(&in);
+    ret_file->promised = decode_varint(&in);
+    ret_file->is_foreign = decode_varint_to(&in, 1);
+    ret_file->is_sub = decode_varint_to(&in, 1);
+    struct bytes source = decode_bytes(&in);
+    if (source.len >= sizeof ret_file->source)
+        return -EBADMSG;
+    if (source.len)
+        memcpy(ret_file->source, source.data, source.len);
+    roster_decode(&in, &ret_file->roster);
+    ret_file->promised_lease_ms = packed_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
+    if (packed_has_more(&in)) {
+        ret_file->next_incarnation = decode_varint(&in);
+        ret_file->state = (enum disk_state)decode_varint_to(&in, DISK_OUTDATED);
+        ret_file->committed = shard_place_decode(&in);
+        ret_file->forced_epoch = decode_varint(&in);
+        ret_file->unlisted_count = (uint32_t)decode_varint_to(&in, UNLISTED_MAX);
+        for (uint32_t i = 0; i < ret_file->unlisted_count; i++)
+            ret_file->unlisted[i] = decode_varint(&in);
+        lineage_decode(&in, &ret_file->lineage);
+    }
+    return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
+}
+
+/* The first save fills both halves, so an empty one says that it was not finished. */
+static bool is_empty(const char *half)
+{
+    static const char nothing[HEAD_BYTES];
+    return memcmp(half, nothing, sizeof nothing) == 0;
+}
+
+int shard_file_load(struct disk *disk, struct shard_file *ret_file)
+{
+    char halves[2][HALF_BYTES] = {{0}};
+    struct shard_file found[2] = {{0}};
+    struct disk_file *file;
+    int rc = disk_open(disk, SHARD_FILE_NAME, 0, &file);
+    if (rc < 0)
+        return rc;
+    int64_t len = disk_read(file, 0, halves, sizeof halves);
+    disk_close(file);
+    if (len < 0)
+        return (int)len;
+    int first = decode(halves[0], &found[0]), second = decode(halves[1], &found[1]);
+    if (first == KV_VERSION || second == KV_VERSION)
+        return KV_VERSION;
+    if (first < 0 && second < 0)
+        return is_empty(halves[0]) || is_empty(halves[1]) ? -ENOENT : -EBADMSG;
+    *ret_file = found[first < 0 || (second == 0 && found[1].saves > found[0].saves)];
+    const char *committed = halves[1] + AT_COMMITTED;
+    if (get_u64(committed) == ret_file->saves &&
+        get_u32(committed + COMMITTED_BYTES) == crc32c(0, committed, COMMITTED_BYTES))
+        ret_file->committed = (struct shard_place){get_u64(committed + 8), get_u64(committed + 16)};
+    return 0;
+}
+
+int shard_file_save_committed(struct disk *disk, const struct shard_file *file)
+{
+    char bytes[COMMITTED_BYTES + CRC_BYTES];
+    struct disk_file *on_disk = NULL;
+    put_u64(bytes, file->saves);
+    put_u64(bytes + 8, file->committed.epoch);
+    put_u64(bytes + 16, file->committed.index);
+    put_u32(bytes + COMMITTED_BYTES, crc32c(0, bytes, COMMITTED_BYTES));
+    int rc = disk_open(disk, SHARD_FILE_NAME, DISK_WRITE, &on_disk);
+    if (rc == 0)
+        rc = disk_write(on_disk, HALF_BYTES + AT_COMMITTED, bytes, sizeof bytes);
+    disk_close(on_disk);
+    return rc;
+}
+
+/* Makes the file, with room for both halves. */
+static int make(struct disk *disk, struct disk_file **ret_file)
+{
+    static const char nothing[2 * HALF_BYTES];
+    int rc = disk_open(disk, SHARD_FILE_NAME, DISK_WRITE | DISK_CREATE, ret_file);
+    if (rc == 0)
+        rc = disk_write(*ret_file, 0, nothing, sizeof nothing);
+    return rc == 0 ? disk_sync_names(disk) : rc;
+}
+
+static int write_half(struct disk_file *on_disk, struct shard_file *file)
+{
+    struct buf bytes = {0};
+    file->saves++;
+    int rc = encode(file, &bytes);
+    if (rc == 0)
+        rc = disk_write(on_disk, file->saves % 2 * HALF_BYTES, bytes.data, bytes.len);
+    if (rc == 0)
+        rc = disk_sync(on_disk);
+    buf_close(&bytes);
+    return rc;
+}
+
+int shard_file_save(struct disk *disk, struct shard_file *file)
+{
+    struct shard_file before;
+    struct disk_file *on_disk = NULL;
+    bool is_first = shard_file_load(disk, &before) == -ENOENT;
+    int rc = is_first ? make(disk, &on_disk) : disk_open(disk, SHARD_FILE_NAME, DISK_WRITE, &on_disk);
+    if (rc == 0)
+        rc = write_half(on_disk, file);
+    if (rc == 0 && is_first)
+        rc = write_half(on_disk, file);
+    disk_close(on_disk);
+    return rc;
+}
+
+int shard_file_remove(struct disk *disk)
+{
+    int rc = disk_remove(disk, SHARD_FILE_NAME);
+    return rc < 0 && rc != -ENOENT ? rc : disk_sync_names(disk);
+}

@@ -1,0 +1,495 @@
+/* Each call is a sequence of transactions. Every one of them reads the id and the list of sentinels too, so each answer
+ * keeps both up to date. etcd_layout.h has the keys.
+ *
+ *   read --> decide --> callback
+ *             ^  |
+ *             |  v
+ *            write, if the key has the mod_revision that was read, and the id is the call's; else read
+ *
+ * A call belongs to the id under which it began. If etcd has another one or none, the call fails and has written
+ * nothing under the new one.
+ *
+ * A refresh is a call of these registers' own. It creates the id and the list where they are missing. It runs at the
+ * start, when the watch tells of these keys or breaks, and again and again while there is trouble.
+ */
+#include "sentinel/etcd/etcd.h"
+
+#include "kvcore/base/error.h"
+#include "sentinel/etcd/etcd_layout.h"
+#include "sentinel/etcd/etcd_watch.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum {
+    CALLS_MAX = 256,
+    CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves time to deliver the failure */
+    CHANGE_MS = 5000,                    /* of add and remove */
+    RETRY_MS = 250,                      /* between refreshes that fail */
+};
+
+enum { READ_ID, READ_SENTINELS, READ_REGISTER }; /* the reads of a transaction */
+
+enum kind { GET, SWAP, ADD, REMOVE, REFRESH };
+
+struct call {
+    struct etcd *etcd;
+    struct call *next;
+    enum kind kind;
+    uint64_t id, deadline_ms;
+    struct etcd_request *request;
+    uint64_t adoptions; /* etcd->adoptions when the request began */
+    bool has_written;   /* or has tried to */
+    char key[ETCD_KEY_BYTES];
+    uint64_t expected;
+    struct buf value; /* of a swap, encoded */
+    char address[ROSTER_ADDRESS_BYTES];
+    registers_on_value *on_value;
+    registers_on_done *on_done;
+    void *user;
+};
+
+struct watcher {
+    struct watcher *next;
+    char name[REGISTER_NAME_BYTES];
+    void (*on_change)(void *user);
+    void *user;
+};
+
+struct etcd {
+    struct registers registers; /* first */
+    struct etcd_layout layout;
+    struct etcd_client client;
+    struct etcd_watch *watch;
+    struct call *calls;
+    unsigned call_count;
+    struct watcher *watchers;
+    uint64_t revision, adoptions; /* of the answer that id and list are from; how many answers were taken so */
+    uv_timer_t timer;             /* for the next refresh */
+    bool refreshing, refresh_again;
+    uint64_t told_id; /* the id that the watchers have heard of */
+    bool closing;
+    void (*on_closed)(void *user);
+    void *user;
+};
+
+static void on_result(void *user, int rc, const struct etcd_result *result, const char *why);
+static void refresh_in(struct etcd *etcd, uint64_t delay_ms);
+static void end_refresh(struct etcd *etcd, int rc, const char *why);
+
+/* --- the life of a call --- */
+
+static void call_free(struct call *call)
+{
+    buf_close(&call->value);
+    free(call);
+}
+
+static struct call *call_new(struct etcd *etcd, enum kind kind, void *user)
+{
+    struct call *call = malloc(sizeof *call);
+    if (!call)
+        return NULL;
+    uv_update_time(etcd->client.loop);
+    *call = (struct call){.etcd = etcd, .kind = kind, .id = etcd->registers.id, .user = user};
+    call->deadline_ms = uv_now(etcd->client.loop) + (kind == ADD || kind == REMOVE ? CHANGE_MS : CALL_MS);
+    return call;
+}
+
+/* Adds the reads to `txn`, and sends it. */
+static int submit(struct call *call, struct etcd_txn txn)
+{
+    struct etcd *etcd = call->etcd;
+    txn.reads[READ_ID] = etcd->layout.id_key;
+    txn.reads[READ_SENTINELS] = etcd->layout.sentinels_key;
+    txn.reads[READ_REGISTER] = call->key[0] ? call->key : NULL;
+    call->adoptions = etcd->adoptions;
+    return etcd_client_submit(&etcd->client, &txn, call->deadline_ms, &call->request, on_result, call);
+}
+
+/* Takes the call. */
+static int begin(struct call *call)
+{
+    struct etcd *etcd = call->etcd;
+    int rc = etcd->closing || etcd->call_count == CALLS_MAX ? KV_BUSY : submit(call, (struct etcd_txn){0});
+    if (rc < 0) {
+        call_free(call);
+        return rc;
+    }
+    call->next = etcd->calls;
+    etcd->calls = call;
+    etcd->call_count++;
+    return 0;
+}
+
+static void finish(struct call *call, int rc, const struct register_value *value, const char *text)
+{
+    struct call **link = &call->etcd->calls;
+    while (*link != call)
+        link = &(*link)->next;
+    *link = call->next;
+    call->etcd->call_count--;
+    if (call->kind == REFRESH)
+        end_refresh(call->etcd, rc, text);
+    else if (call->on_value)
+        call->on_value(call->user, rc, value ? value : &(struct register_value){0}, text);
+    else
+        call->on_done(call->user, rc, text);
+    call_free(call);
+}
+
+__attribute__((format(printf, 3, 4))) static void finish_saying(struct call *call, int rc, const char *format, ...)
+{
+    char text[ERROR_TEXT_BYTES];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    finish(call, rc, NULL, text);
+}
+
+static void finish_without_memory(struct call *call)
+{
+    finish(call, -ENOMEM, NULL, "the sentinel is out of memory; try again");
+}
+
+static void finish_with_foreign_key(struct call *call, const char *key)
+{
+    finish_saying(call, -EPROTO,
+                  "no sentinel wrote what the key %s in etcd holds; delete it, or give the sentinels another "
+                  "etcd-prefix",
+                  key);
+}
+
+/* Writes a key that is still as `entry` shows it. Only the id itself is written without regard to the id. */
+static void write_key(struct call *call, const char *key, const struct etcd_entry *entry, struct bytes value)
+{
+    const char *id_key = call->etcd->layout.id_key;
+    char id[ETCD_ID_BYTES];
+    etcd_layout_encode_id(call->id, id);
+    struct etcd_txn txn = {.write = key,
+                           .value = value,
+                           .mod_revision = entry->mod_revision,
+                           .guard_key = key == id_key ? NULL : id_key,
+                           .guard_value = id};
+    call->has_written = true;
+    if (submit(call, txn) < 0)
+        finish_without_memory(call);
+}
+
+static void write_sentinels(struct call *call, const struct etcd_entry *entry, const struct sentinel_list *list)
+{
+    struct buf text = {0};
+    if (etcd_layout_encode_sentinels(&text, list) < 0)
+        finish_without_memory(call);
+    else
+        write_key(call, call->etcd->layout.sentinels_key, entry, buf_bytes(&text));
+    buf_close(&text);
+}
+
+/* --- what each kind of call does with an answer --- */
+
+static void advance_register(struct call *call, const struct etcd_result *result)
+{
+    const struct etcd_entry *entry = &result->entries[READ_REGISTER];
+    struct register_value value = {0};
+    if ((result->written || entry->mod_revision) &&
+        register_value_decode(buf_bytes(result->written ? &call->value : &entry->value), &value) < 0)
+        finish_with_foreign_key(call, call->key);
+    else if (call->kind == SWAP && !result->written && value.version == call->expected)
+        write_key(call, call->key, entry, buf_bytes(&call->value));
+    else
+        finish(call, 0, &value, "");
+}
+
+static void advance_change(struct call *call, const struct etcd_entry *entry, struct sentinel_list *list)
+{
+    const char *address = call->address;
+    uint32_t at = 0;
+    while (at < list->count && strcmp(list->addresses[at], address) != 0)
+        at++;
+    bool listed = at < list->count;
+    if (call->kind == ADD && listed) {
+        finish_saying(call, 0, call->has_written ? "%s is a sentinel now" : "%s is a sentinel already", address);
+    } else if (call->kind == ADD && !etcd_layout_is_address(bytes_of(address))) {
+        finish_saying(call, -EINVAL, "that is no address of a sentinel; write HOST:PORT");
+    } else if (call->kind == ADD && list->count == SENTINELS_MAX) {
+        finish_saying(call, -ENOSPC, "there are %d sentinels, which is the limit; remove one first", SENTINELS_MAX);
+    } else if (call->kind == ADD) {
+        strcpy(list->addresses[list->count++], address);
+        write_sentinels(call, entry, list);
+    } else if (!listed && call->has_written) {
+        finish_saying(call, 0, "%s is no sentinel any more", address);
+    } else if (!listed) {
+        finish_saying(call, -ENOENT, "%s is none of the sentinels; `kv sentinel` lists them", address);
+    } else if (list->count == 1) {
+        finish_saying(call, -EINVAL, "%s is the last sentinel; add another one first", address);
+    } else {
+        memmove(list->addresses + at, list->addresses + at + 1, (--list->count - at) * sizeof list->addresses[0]);
+        write_sentinels(call, entry, list);
+    }
+}
+
+static void create_id(struct call *call, const struct etcd_entry *entry)
+{
+    uint64_t id;
+    char text[ETCD_ID_BYTES];
+    int rc = uv_random(NULL, NULL, &id, sizeof id, 0, NULL);
+    if (rc < 0) {
+        finish_saying(call, rc, "the system gives no random number for the registers' id: %s", error_text(rc));
+        return;
+    }
+    etcd_layout_encode_id(id ? id : 1, text);
+    write_key(call, call->etcd->layout.id_key, entry, bytes_of(text));
+}
+
+/* Takes id and list from an answer, unless a later answer has overtaken it. Revisions begin anew when etcd is rebuilt,
+ * so an answer with a lower one counts if it was asked for after the last that counted. */
+static void adopt(const struct call *call, uint64_t revision, uint64_t id, const struct sentinel_list *list)
+{
+    struct etcd *etcd = call->etcd;
+    if (revision < etcd->revision && call->adoptions != etcd->adoptions)
+        return;
+    etcd->revision = revision;
+    etcd->adoptions++;
+    if (call->kind != REFRESH && (id != etcd->registers.id || !list->count))
+        refresh_in(etcd, 0);
+    etcd->registers.id = id;
+    if (list->count)
+        etcd->registers.sentinels = *list;
+    if (id && list->count)
+        etcd->registers.trouble[0] = '\0';
+    else if (!id && !etcd->registers.trouble[0])
+        strcpy(etcd->registers.trouble, "etcd has lost the registers; wait a moment, new ones are being founded");
+}
+
+static void advance(struct call *call, const struct etcd_result *result)
+{
+    struct etcd *etcd = call->etcd;
+    const struct etcd_entry *id_entry = &result->entries[READ_ID], *list_entry = &result->entries[READ_SENTINELS];
+    uint64_t id = etcd_layout_decode_id(buf_bytes(&id_entry->value));
+    struct sentinel_list list = {0};
+    bool list_is_valid = etcd_layout_decode_sentinels(buf_bytes(&list_entry->value), &list) == 0;
+    adopt(call, result->revision, id, &list);
+    if (call->kind == REFRESH)
+        call->id = id;
+
+    if (id_entry->mod_revision && !id)
+        finish_with_foreign_key(call, etcd->layout.id_key);
+    else if (call->kind == REFRESH && !id)
+        create_id(call, id_entry);
+    else if (!call->id)
+        finish_saying(call, -EAGAIN, "this sentinel had not reached the registers in etcd yet; try again");
+    else if (id != call->id)
+        finish_saying(call, -ESTALE,
+                      "the registers in etcd were lost or replaced: %s has changed; restore etcd's data, or go on with "
+                      "the new registers",
+                      etcd->layout.id_key);
+    else if (call->kind == GET || call->kind == SWAP)
+        advance_register(call, result);
+    else if (!list_entry->mod_revision)
+        write_sentinels(call, list_entry, &etcd->registers.sentinels);
+    else if (!list_is_valid)
+        finish_with_foreign_key(call, etcd->layout.sentinels_key);
+    else if (call->kind == REFRESH)
+        finish(call, 0, NULL, "");
+    else
+        advance_change(call, list_entry, &list);
+}
+
+static void on_result(void *user, int rc, const struct etcd_result *result, const char *why)
+{
+    struct call *call = user;
+    struct etcd *etcd = call->etcd;
+    call->request = NULL;
+    if (rc < 0) {
+        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", why);
+        refresh_in(etcd, RETRY_MS);
+        finish(call, rc, NULL, why);
+        return;
+    }
+    etcd_watch_reconsider(etcd->watch);
+    if (!result->written || call->kind == SWAP)
+        advance(call, result);
+    else if (submit(call, (struct etcd_txn){0}) < 0) /* the id or the list was written, and not read back */
+        finish_without_memory(call);
+}
+
+/* --- refreshes and hints --- */
+
+/* Tells the watchers of the register with this key; NULL: all. */
+static void hint(struct etcd *etcd, const char *key)
+{
+    char its_key[ETCD_KEY_BYTES];
+    for (const struct watcher *watcher = etcd->watchers; watcher && !etcd->closing; watcher = watcher->next) {
+        etcd_layout_register_key(&etcd->layout, etcd->registers.id, watcher->name, its_key);
+        if (!key || strcmp(key, its_key) == 0)
+            watcher->on_change(watcher->user);
+    }
+}
+
+static void on_refresh_due(uv_timer_t *timer)
+{
+    struct etcd *etcd = timer->data;
+    struct call *call = call_new(etcd, REFRESH, NULL);
+    etcd->refreshing = call && begin(call) == 0;
+    etcd->refresh_again = false;
+    if (!etcd->refreshing)
+        refresh_in(etcd, RETRY_MS);
+}
+
+static void refresh_in(struct etcd *etcd, uint64_t delay_ms)
+{
+    if (etcd->refreshing)
+        etcd->refresh_again = true;
+    else if (!delay_ms || !uv_is_active((uv_handle_t *)&etcd->timer))
+        uv_timer_start(&etcd->timer, on_refresh_due, delay_ms, 0);
+}
+
+static void end_refresh(struct etcd *etcd, int rc, const char *why)
+{
+    etcd->refreshing = false;
+    if (etcd->closing)
+        return;
+    if (rc < 0)
+        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", why);
+    if (rc < 0 || etcd->refresh_again)
+        refresh_in(etcd, rc < 0 ? RETRY_MS : 0);
+    if (etcd->registers.id && etcd->registers.id != etcd->told_id) {
+        etcd->told_id = etcd->registers.id;
+        hint(etcd, NULL);
+    }
+}
+
+static void on_key_changed(void *user, const char *key)
+{
+    struct etcd *etcd = user;
+    if (!key || strcmp(key, etcd->layout.id_key) == 0 || strcmp(key, etcd->layout.sentinels_key) == 0)
+        refresh_in(etcd, 0);
+    if (etcd->registers.id)
+        hint(etcd, key);
+}
+
+static void on_watch_broken(void *user) { refresh_in(user, RETRY_MS); }
+
+/* --- registers_ops --- */
+
+/* A get if `value` is NULL. */
+static int etcd_swap(struct registers *registers, const char *name, uint64_t expected,
+                     const struct register_value *value, registers_on_value *on_value, void *user)
+{
+    struct etcd *etcd = (struct etcd *)registers;
+    struct call *call = call_new(etcd, value ? SWAP : GET, user);
+    if (!call)
+        return -ENOMEM;
+    etcd_layout_register_key(&etcd->layout, call->id, name, call->key);
+    call->expected = expected;
+    call->on_value = on_value;
+    if (value && register_value_encode(&call->value, value) < 0) {
+        call_free(call);
+        return -ENOMEM;
+    }
+    return begin(call);
+}
+
+static int etcd_get(struct registers *registers, const char *name, registers_on_value *on_value, void *user)
+{
+    return etcd_swap(registers, name, 0, NULL, on_value, user);
+}
+
+static int etcd_watch(struct registers *registers, const char *name, void (*on_change)(void *user), void *user)
+{
+    struct etcd *etcd = (struct etcd *)registers;
+    struct watcher *watcher = malloc(sizeof *watcher);
+    if (!watcher)
+        return -ENOMEM;
+    *watcher = (struct watcher){.next = etcd->watchers, .on_change = on_change, .user = user};
+    snprintf(watcher->name, sizeof watcher->name, "%s", name);
+    etcd->watchers = watcher;
+    return 0;
+}
+
+static int change(struct registers *registers, enum kind kind, const char *address, registers_on_done *on_done,
+                  void *user)
+{
+    struct call *call = call_new((struct etcd *)registers, kind, user);
+    if (!call)
+        return -ENOMEM;
+    if (strlen(address) < sizeof call->address)
+        strcpy(call->address, address);
+    call->on_done = on_done;
+    return begin(call);
+}
+
+static int etcd_add(struct registers *registers, const char *address, registers_on_done *on_done, void *user)
+{
+    return change(registers, ADD, address, on_done, user);
+}
+
+static int etcd_remove(struct registers *registers, const char *address, registers_on_done *on_done, void *user)
+{
+    return change(registers, REMOVE, address, on_done, user);
+}
+
+static void on_timer_closed(uv_handle_t *handle)
+{
+    struct etcd *etcd = handle->data;
+    while (etcd->watchers) {
+        struct watcher *watcher = etcd->watchers;
+        etcd->watchers = watcher->next;
+        free(watcher);
+    }
+    if (etcd->on_closed)
+        etcd->on_closed(etcd->user);
+    free(etcd);
+}
+
+static void etcd_free(struct registers *registers, void (*on_closed)(void *user), void *user)
+{
+    struct etcd *etcd = (struct etcd *)registers;
+    etcd->closing = true;
+    etcd->on_closed = on_closed;
+    etcd->user = user;
+    /* libuv runs close callbacks in reverse order, so this one comes last. */
+    uv_close((uv_handle_t *)&etcd->timer, on_timer_closed);
+    while (etcd->calls) {
+        etcd_client_cancel(etcd->calls->request);
+        finish(etcd->calls, -ECANCELED, NULL, "this sentinel is stopping; ask another one");
+    }
+    etcd_watch_free(etcd->watch);
+    etcd_client_close(&etcd->client);
+}
+
+static const struct registers_ops etcd_ops = {
+    .get = etcd_get, .swap = etcd_swap, .watch = etcd_watch, .add = etcd_add, .remove = etcd_remove, .free = etcd_free};
+
+int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers, char *why,
+                       size_t why_bytes)
+{
+    if (!settings->etcd_count || !settings->sentinels.count) {
+        snprintf(why, why_bytes, "registers in etcd need the settings `etcd` and `sentinels`; add what is missing");
+        return -EINVAL;
+    }
+    struct etcd *etcd = calloc(1, sizeof *etcd);
+    if (!etcd || etcd_client_init(&etcd->client, loop, settings) < 0)
+        goto err_etcd;
+    etcd_layout_init(&etcd->layout, settings->etcd_prefix);
+    if (etcd_watch_new(&etcd->client, etcd->layout.prefix, &etcd->watch, on_key_changed, on_watch_broken, etcd) < 0)
+        goto err_client;
+    etcd->registers.ops = &etcd_ops;
+    etcd->registers.sentinels = settings->sentinels;
+    strcpy(etcd->registers.trouble, "etcd has not answered yet; wait a moment");
+    uv_timer_init(loop, &etcd->timer);
+    etcd->timer.data = etcd;
+    refresh_in(etcd, 0);
+    *ret_registers = &etcd->registers;
+    return 0;
+
+err_client:
+    etcd_client_close(&etcd->client);
+err_etcd:
+    free(etcd);
+    snprintf(why, why_bytes, "cannot set up the client of etcd: out of memory");
+    return -ENOMEM;
+}

@@ -1,0 +1,204 @@
+#include "sentinel/etcd/etcd_json.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/text/base64.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* gRPC's status codes. */
+enum { GRPC_PERMISSION_DENIED = 7, GRPC_UNAUTHENTICATED = 16 };
+
+/* --- requests: base64 and digits need no escaping, so they are printed --- */
+
+/* Appends `before`, the bytes in base64, and `after`. */
+static int put_base64(struct buf *out, const char *before, struct bytes bytes, const char *after)
+{
+    char *text = base64_encode(bytes);
+    int rc = buf_printf(out, "%s\"%s\"%s", before, text, after);
+    free(text);
+    return rc;
+}
+
+/* Appends the reads, but for that of `left_out`, and ends their list. */
+static int put_reads(struct buf *out, const struct etcd_txn *txn, const char *left_out)
+{
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < ETCD_READS_MAX && txn->reads[i]; i++)
+        if (!left_out || strcmp(txn->reads[i], left_out) != 0)
+            rc = put_base64(out, "{\"request_range\":{\"key\":", bytes_of(txn->reads[i]), "}},");
+    if (rc == 0)
+        out->data[out->len - 1] = ']'; /* in place of the last comma */
+    return rc;
+}
+
+static int put_conditions(struct buf *out, const struct etcd_txn *txn)
+{
+    int rc = buf_printf(out, "\"compare\":[{\"target\":\"MOD\",\"result\":\"EQUAL\",\"mod_revision\":\"%" PRIu64 "\",",
+                        txn->mod_revision);
+    if (rc == 0)
+        rc = put_base64(out, "\"key\":", bytes_of(txn->write), "}");
+    if (rc == 0 && txn->guard_key)
+        rc = put_base64(out, ",{\"target\":\"VALUE\",\"result\":\"EQUAL\",\"key\":", bytes_of(txn->guard_key), ",");
+    if (rc == 0 && txn->guard_key)
+        rc = put_base64(out, "\"value\":", bytes_of(txn->guard_value), "}");
+    return rc < 0 ? rc : buf_printf(out, "],");
+}
+
+static int put_write(struct buf *out, const struct etcd_txn *txn)
+{
+    int rc = put_conditions(out, txn);
+    if (rc == 0)
+        rc = put_base64(out, "\"success\":[{\"request_put\":{\"key\":", bytes_of(txn->write), ",");
+    if (rc == 0)
+        rc = put_base64(out, "\"value\":", txn->value, "}},");
+    if (rc == 0)
+        rc = put_reads(out, txn, txn->write);
+    return rc < 0 ? rc : buf_printf(out, ",\"failure\":[");
+}
+
+int etcd_json_encode_txn(struct buf *out, const struct etcd_txn *txn)
+{
+    CHECK(txn->reads[0]); /* without a range, etcd would not ask its leader */
+    int rc = buf_printf(out, "{");
+    if (rc == 0)
+        rc = txn->write ? put_write(out, txn) : buf_printf(out, "\"success\":[");
+    if (rc == 0)
+        rc = put_reads(out, txn, NULL);
+    return rc < 0 ? rc : buf_printf(out, "}");
+}
+
+int etcd_json_encode_watch(struct buf *out, const char *prefix)
+{
+    size_t len = strlen(prefix);
+    CHECK(len && prefix[len - 1] == '/');
+    char *end = strdup(prefix);
+    if (!end)
+        return -ENOMEM;
+    end[len - 1]++;
+    int rc = put_base64(out, "{\"create_request\":{\"key\":", bytes_of(prefix), ",");
+    if (rc == 0)
+        rc = put_base64(out, "\"range_end\":", bytes_of(end), "}}");
+    free(end);
+    return rc;
+}
+
+/* --- answers --- */
+
+static json_t *parse(struct bytes json) { return json.len ? json_loadb(json.data, json.len, 0, NULL) : NULL; }
+
+/* 0: the field is missing, or no number. */
+static uint64_t get_number(const json_t *object, const char *name)
+{
+    const json_t *field = json_object_get(object, name);
+    return json_is_string(field) ? strtoull(json_string_value(field), NULL, 10) : (uint64_t)json_integer_value(field);
+}
+
+/* Appends the field's bytes to `out`; a missing field has none. */
+static int get_base64(const json_t *object, const char *name, struct buf *out)
+{
+    const json_t *field = json_object_get(object, name);
+    if (!field)
+        return 0;
+    if (!json_is_string(field))
+        return -EPROTO;
+    struct bytes text = bytes_make(json_string_value(field), json_string_length(field));
+    size_t len;
+    if (buf_reserve(out, text.len / 4 * 3 + 3) < 0)
+        return -ENOMEM;
+    if (!base64_decode(text, out->data + out->len, &len))
+        return -EPROTO;
+    out->len += len;
+    return 0;
+}
+
+static int get_entry(const json_t *response, const char *key, struct etcd_entry *ret_entry)
+{
+    const json_t *range = json_object_get(response, "response_range");
+    const json_t *found = json_array_get(json_object_get(range, "kvs"), 0);
+    if (!found)
+        return json_is_object(range) ? 0 : -EPROTO;
+    struct buf its_key = {0};
+    int rc = get_base64(found, "key", &its_key);
+    ret_entry->mod_revision = get_number(found, "mod_revision");
+    if (rc == 0 && (!ret_entry->mod_revision || !bytes_equal(buf_bytes(&its_key), bytes_of(key))))
+        rc = -EPROTO;
+    buf_close(&its_key);
+    return rc < 0 ? rc : get_base64(found, "value", &ret_entry->value);
+}
+
+int etcd_json_decode_txn(struct bytes json, const struct etcd_txn *txn, struct etcd_result *ret_result)
+{
+    json_t *root = parse(json);
+    const json_t *responses = json_object_get(root, "responses");
+    struct etcd_result result = {
+        .written = txn->write && json_is_true(json_object_get(root, "succeeded")),
+        .revision = get_number(json_object_get(root, "header"), "revision"),
+    };
+    int rc = result.revision ? 0 : -EPROTO;
+    size_t next = result.written ? 1 : 0;
+    for (size_t i = 0; rc == 0 && i < ETCD_READS_MAX && txn->reads[i]; i++)
+        if (!result.written || strcmp(txn->reads[i], txn->write) != 0)
+            rc = get_entry(json_array_get(responses, next++), txn->reads[i], &result.entries[i]);
+    json_decref(root);
+    if (rc < 0)
+        etcd_json_close_result(&result);
+    else
+        *ret_result = result;
+    return rc;
+}
+
+void etcd_json_close_result(struct etcd_result *result)
+{
+    for (size_t i = 0; i < ETCD_READS_MAX; i++)
+        buf_close(&result->entries[i].value);
+}
+
+int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTES])
+{
+    json_t *root = parse(json);
+    const char *message = json_string_value(json_object_get(root, "message"));
+    uint64_t code = get_number(root, "code");
+    int rc = -EAGAIN;
+    if (!message || !code)
+        rc = -EPROTO;
+    else if (strstr(message, "database space exceeded"))
+        rc = -ENOSPC;
+    else if (code == GRPC_PERMISSION_DENIED || code == GRPC_UNAUTHENTICATED || strstr(message, "user name is empty"))
+        rc = -EACCES;
+    else if (strstr(message, "request is too large") || strstr(message, "larger than max"))
+        rc = -EFBIG;
+    snprintf(ret_message, ETCD_MESSAGE_BYTES, "%s", rc == -EPROTO ? "no answer of etcd 3.4 or later" : message);
+    for (char *at = ret_message; *at; at++)
+        if (*at < ' ' || *at > '~')
+            *at = '?';
+    json_decref(root);
+    return rc;
+}
+
+int etcd_json_decode_news(struct bytes json, struct etcd_news *ret_news)
+{
+    json_t *root = parse(json);
+    const json_t *result = json_object_get(root, "result"), *events = json_object_get(result, "events");
+    struct etcd_news news = {
+        .created = json_is_true(json_object_get(result, "created")),
+        .revision = get_number(json_object_get(result, "header"), "revision"),
+    };
+    int rc = json_is_object(result) ? 0 : -EPROTO;
+    if (json_object_get(root, "error") || json_is_true(json_object_get(result, "canceled")))
+        rc = -ECANCELED;
+    for (size_t i = 0; rc == 0 && i < json_array_size(events); i++) {
+        rc = get_base64(json_object_get(json_array_get(events, i), "kv"), "key", &news.keys);
+        if (rc == 0)
+            rc = buf_append(&news.keys, "", 1);
+    }
+    json_decref(root);
+    if (rc < 0)
+        buf_close(&news.keys);
+    else
+        *ret_news = news;
+    return rc;
+}

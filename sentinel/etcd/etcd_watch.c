@@ -1,0 +1,128 @@
+#include "sentinel/etcd/etcd_watch.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+enum {
+    CREATE_MS = 1000,  /* for etcd to confirm a watch */
+    SILENCE_MS = 5000, /* then a watch is replaced */
+    RETRY_MS = 100,    /* after a failure; doubles with each further one */
+    RETRY_MS_MAX = 1000,
+};
+
+struct etcd_watch {
+    uv_timer_t timer;
+    struct etcd_client *client;
+    struct buf body;
+    struct http_request *stream; /* NULL: between two watches */
+    unsigned endpoint;
+    bool created;
+    uint64_t revision; /* the owner knows of all changes up to this one; 0: unknown */
+    uint64_t retry_ms;
+    void (*on_change)(void *user, const char *key);
+    void (*on_broken)(void *user);
+    void *user;
+};
+
+static void on_timer(uv_timer_t *timer);
+
+static void stop(struct etcd_watch *watch, uint64_t pause_ms)
+{
+    http_cancel(watch->stream);
+    watch->stream = NULL;
+    watch->created = false;
+    uv_timer_start(&watch->timer, on_timer, pause_ms, 0);
+}
+
+static void fail(struct etcd_watch *watch)
+{
+    etcd_client_avoid(watch->client, watch->endpoint);
+    stop(watch, watch->retry_ms);
+    watch->retry_ms = watch->retry_ms * 2 < RETRY_MS_MAX ? watch->retry_ms * 2 : RETRY_MS_MAX;
+    watch->revision = 0; /* another etcd may come back, with the same revision by chance */
+    watch->on_broken(watch->user);
+}
+
+static void on_line(void *user, struct bytes line)
+{
+    struct etcd_watch *watch = user;
+    struct etcd_news news;
+    if (etcd_json_decode_news(line, &news) < 0) {
+        fail(watch);
+        return;
+    }
+    bool missed = news.created && news.revision != watch->revision;
+    watch->created = true;
+    watch->revision = news.revision;
+    watch->retry_ms = RETRY_MS;
+    uv_timer_start(&watch->timer, on_timer, SILENCE_MS, 0);
+    if (missed)
+        watch->on_change(watch->user, NULL);
+    for (size_t at = 0; at < news.keys.len && watch->stream; at += strlen(news.keys.data + at) + 1)
+        watch->on_change(watch->user, news.keys.data + at);
+    buf_close(&news.keys);
+}
+
+static void on_done(void *user, int status, struct bytes answer, const char *why)
+{
+    struct etcd_watch *watch = user;
+    (void)status, (void)answer, (void)why;
+    watch->stream = NULL;
+    fail(watch);
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct etcd_watch *watch = timer->data;
+    if (watch->stream && !watch->created) {
+        fail(watch);
+        return;
+    }
+    /* With this header a member that has lost its leader ends the watch, and refuses a new one. */
+    struct http_post post = {.url = "/v3/watch",
+                             .body = buf_bytes(&watch->body),
+                             .header = "Grpc-Metadata-Hasleader: true",
+                             .on_line = on_line,
+                             .on_done = on_done,
+                             .user = watch};
+    stop(watch, CREATE_MS);
+    watch->endpoint = (unsigned)etcd_client_choose(watch->client, 0);
+    if (etcd_client_post(watch->client, watch->endpoint, &post, &watch->stream) < 0)
+        fail(watch);
+}
+
+void etcd_watch_reconsider(struct etcd_watch *watch)
+{
+    const struct etcd_endpoint *endpoints = watch->client->endpoints;
+    if (watch->stream && endpoints[watch->endpoint].failed && !endpoints[etcd_client_choose(watch->client, 0)].failed)
+        stop(watch, 0);
+}
+
+int etcd_watch_new(struct etcd_client *client, const char *prefix, struct etcd_watch **ret_watch,
+                   void (*on_change)(void *user, const char *key), void (*on_broken)(void *user), void *user)
+{
+    struct etcd_watch *watch = malloc(sizeof *watch);
+    if (!watch)
+        return -ENOMEM;
+    *watch = (struct etcd_watch){
+        .client = client, .retry_ms = RETRY_MS, .on_change = on_change, .on_broken = on_broken, .user = user};
+    if (etcd_json_encode_watch(&watch->body, prefix) < 0) {
+        buf_close(&watch->body);
+        free(watch);
+        return -ENOMEM;
+    }
+    uv_timer_init(client->loop, &watch->timer);
+    watch->timer.data = watch;
+    stop(watch, 0);
+    *ret_watch = watch;
+    return 0;
+}
+
+static void on_closed(uv_handle_t *handle) { free(handle->data); }
+
+void etcd_watch_free(struct etcd_watch *watch)
+{
+    stop(watch, 0);
+    buf_close(&watch->body);
+    uv_close((uv_handle_t *)&watch->timer, on_closed);
+}

@@ -1,0 +1,292 @@
+#include "sentinel/paxos/paxos_acceptor.h"
+
+#include "kvcore/base/error.h"
+#include "sentinel/paxos/paxos_file.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#define OWN_FILE    "acceptor"
+#define VOTE_PREFIX "register-"
+
+enum { FILE_NAME_BYTES = sizeof VOTE_PREFIX + REGISTER_NAME_BYTES };
+
+/* --- what is kept ------------------------------------------------------------------------------------------------- */
+
+static struct paxos_vote *find(const struct paxos_acceptor *acceptor, const char *name)
+{
+    struct paxos_vote *vote;
+    LIST_FOREACH(vote, &acceptor->votes, list)
+        if (strcmp(vote->name, name) == 0)
+            break;
+    return vote;
+}
+
+const struct paxos_vote *paxos_acceptor_find(const struct paxos_acceptor *acceptor, const char *name)
+{
+    return find(acceptor, name);
+}
+
+static struct paxos_vote *vote_new(const char *name)
+{
+    struct paxos_vote *vote = calloc(1, sizeof *vote);
+    if (vote)
+        snprintf(vote->name, sizeof vote->name, "%s", name);
+    return vote;
+}
+
+static void vote_free(struct paxos_vote *vote)
+{
+    buf_close(&vote->content);
+    free(vote);
+}
+
+/* Sets the fields of the vote from its content. */
+static int vote_decode(struct paxos_vote *vote)
+{
+    struct decode decode = packed_begin(buf_bytes(&vote->content));
+    vote->promised.counter = decode_varint(&decode);
+    vote->promised.run = decode_varint(&decode);
+    vote->accepted.counter = decode_varint(&decode);
+    vote->accepted.run = decode_varint(&decode);
+    vote->value.version = decode_varint(&decode);
+    vote->value.request = decode_varint(&decode);
+    vote->value.bytes = decode_bytes(&decode);
+    return decode.bad ? -EBADMSG : 0;
+}
+
+static void vote_link(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
+{
+    LIST_INSERT_HEAD(&acceptor->votes, vote, list);
+    acceptor->name_count += strcmp(vote->name, PAXOS_MEMBERS_NAME) != 0;
+}
+
+static void vote_drop(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
+{
+    LIST_REMOVE(vote, list);
+    acceptor->name_count -= strcmp(vote->name, PAXOS_MEMBERS_NAME) != 0;
+    vote_free(vote);
+}
+
+/* The vote in memory changes only when the new one is on disk. */
+static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct paxos_ballot promised,
+                     struct paxos_ballot accepted, const struct register_value *value)
+{
+    char file[FILE_NAME_BYTES];
+    struct paxos_vote *old = find(acceptor, name), *vote = vote_new(name);
+    if (!vote)
+        return -ENOMEM;
+    snprintf(file, sizeof file, VOTE_PREFIX "%s", name);
+    int rc = PACKED_PUT(&vote->content, PACKED_VERSION, promised.counter, promised.run, accepted.counter, accepted.run,
+                        value->version, value->request);
+    if (rc == 0)
+        rc = packed_put_bytes(&vote->content, value->bytes);
+    if (rc == 0)
+        rc = vote_decode(vote);
+    if (rc == 0)
+        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, file, buf_bytes(&vote->content));
+    if (rc < 0) {
+        vote_free(vote);
+        return rc;
+    }
+    if (old)
+        vote_drop(acceptor, old);
+    vote_link(acceptor, vote);
+    return 0;
+}
+
+static int save_own(struct paxos_acceptor *acceptor)
+{
+    struct buf content = {0};
+    int rc = PACKED_PUT(&content, PACKED_VERSION, acceptor->id);
+    if (rc == 0)
+        rc = paxos_members_encode(&content, &acceptor->members);
+    if (rc == 0)
+        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, OWN_FILE, buf_bytes(&content));
+    acceptor->members_are_saved |= rc == 0;
+    buf_close(&content);
+    return rc;
+}
+
+/* --- the start ---------------------------------------------------------------------------------------------------- */
+
+struct loading {
+    struct paxos_acceptor *acceptor;
+    int rc;
+    char file[FILE_NAME_BYTES]; /* the one that `rc` is about */
+};
+
+static void on_file(const char *file, void *user)
+{
+    struct loading *loading = user;
+    if (strncmp(file, VOTE_PREFIX, strlen(VOTE_PREFIX)) != 0 || !paxos_name_is_valid(file + strlen(VOTE_PREFIX)))
+        return;
+    struct paxos_vote *vote = vote_new(file + strlen(VOTE_PREFIX));
+    if (vote)
+        vote_link(loading->acceptor, vote);
+    else
+        loading->rc = -ENOMEM;
+}
+
+static int load_own(struct paxos_acceptor *acceptor)
+{
+    struct buf content = {0};
+    int rc = paxos_file_load(acceptor->disk, OWN_FILE, &content);
+    if (rc == 0) {
+        struct decode decode = packed_begin(buf_bytes(&content));
+        acceptor->id = decode_varint(&decode);
+        paxos_members_decode(&decode, &acceptor->members);
+        acceptor->members_are_saved = true;
+        rc = decode.bad || !acceptor->id ? -EBADMSG : 0;
+    }
+    buf_close(&content);
+    return rc;
+}
+
+static int load(struct loading *loading)
+{
+    struct paxos_acceptor *acceptor = loading->acceptor;
+    struct paxos_vote *vote;
+    /* The last process may have ended between a rename and its sync, and what is read here is answered from. */
+    int rc = disk_sync_names(acceptor->disk);
+    if (rc == 0)
+        rc = disk_list(acceptor->disk, on_file, loading);
+    if (rc < 0 || loading->rc < 0)
+        return rc < 0 ? rc : loading->rc;
+    snprintf(loading->file, sizeof loading->file, OWN_FILE);
+    rc = load_own(acceptor);
+    if (rc == -ENOENT && LIST_EMPTY(&acceptor->votes))
+        return save_own(acceptor);
+    for (vote = LIST_FIRST(&acceptor->votes); vote && rc == 0; vote = LIST_NEXT(vote, list)) {
+        snprintf(loading->file, sizeof loading->file, VOTE_PREFIX "%s", vote->name);
+        rc = paxos_file_load(acceptor->disk, loading->file, &vote->content);
+        if (rc == 0)
+            rc = vote_decode(vote);
+    }
+    return rc;
+}
+
+int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, char *why,
+                        size_t why_bytes)
+{
+    struct loading loading = {.acceptor = acceptor, .file = "."};
+    *acceptor = (struct paxos_acceptor){.disk = disk, .id = new_id};
+    int rc = load(&loading);
+    if (rc == 0)
+        return 0;
+    if (rc == -EBADMSG || rc == -ENOENT)
+        snprintf(why, why_bytes,
+                 "the file '%s' is %s: empty the directory, start this sentinel, and make it a member anew with "
+                 "`kv sentinel add`",
+                 loading.file, rc == -ENOENT ? "missing" : "damaged");
+    else if (rc == -ENOTSUP)
+        snprintf(why, why_bytes, "the file '%s' was written by a newer kvfs: run that one", loading.file);
+    else
+        snprintf(why, why_bytes, "cannot use '%s': %s", loading.file, error_text(rc));
+    paxos_acceptor_close(acceptor);
+    return rc;
+}
+
+void paxos_acceptor_close(struct paxos_acceptor *acceptor)
+{
+    while (!LIST_EMPTY(&acceptor->votes))
+        vote_drop(acceptor, LIST_FIRST(&acceptor->votes));
+    buf_close(&acceptor->names);
+}
+
+/* --- the list ----------------------------------------------------------------------------------------------------- */
+
+void paxos_acceptor_learn(struct paxos_acceptor *acceptor, const struct paxos_members *members)
+{
+    const struct paxos_members *known = &acceptor->members;
+    if (members->version <= known->version || (known->registers_id && members->registers_id != known->registers_id))
+        return;
+    acceptor->members = *members;
+    acceptor->members_are_saved = false;
+    save_own(acceptor);
+}
+
+void paxos_acceptor_retry(struct paxos_acceptor *acceptor)
+{
+    if (acceptor->disk_error || !acceptor->members_are_saved)
+        save_own(acceptor);
+}
+
+/* --- requests ----------------------------------------------------------------------------------------------------- */
+
+/* May this acceptor vote on the request? */
+static enum paxos_verdict admit(struct paxos_acceptor *acceptor, const struct paxos_message *request)
+{
+    const struct paxos_members *theirs = &request->members, *ours = &acceptor->members;
+    if (ours->registers_id || paxos_members_find(theirs, acceptor->id) >= 0)
+        paxos_acceptor_learn(acceptor, theirs);
+    if (ours->registers_id && theirs->registers_id && ours->registers_id != theirs->registers_id)
+        return PAXOS_FOREIGN;
+    if (request->addressee != acceptor->id)
+        return PAXOS_STRANGER;
+    if (theirs->version < ours->version)
+        return PAXOS_OUTDATED;
+    if (paxos_members_find(ours, acceptor->id) < 0)
+        return PAXOS_STRANGER;
+    return acceptor->members_are_saved || save_own(acceptor) == 0 ? PAXOS_GRANTED : PAXOS_UNSAVED;
+}
+
+/* Names with a promise alone are told too: the round that has the promise may still bring a value. */
+static enum paxos_verdict tell_names(struct paxos_acceptor *acceptor, struct paxos_message *answer)
+{
+    const struct paxos_vote *vote;
+    acceptor->names.len = 0;
+    LIST_FOREACH(vote, &acceptor->votes, list)
+        if (packed_put_bytes(&acceptor->names, bytes_of(vote->name)) < 0)
+            return PAXOS_UNSAVED;
+    answer->value.bytes = buf_bytes(&acceptor->names);
+    return PAXOS_GRANTED;
+}
+
+/* PREPARE and ACCEPT. A repeated request is granted again, without a write. */
+static enum paxos_verdict cast_vote(struct paxos_acceptor *acceptor, const struct paxos_message *request)
+{
+    static const struct paxos_vote none;
+    const struct paxos_vote *found = find(acceptor, request->name), *vote = found ? found : &none;
+    bool accepts = request->kind == PAXOS_ACCEPT;
+    if (!found && request->may_create && acceptor->name_count >= REGISTERS_MAX)
+        return PAXOS_CROWDED;
+    if (paxos_ballot_compare(request->ballot, vote->promised) < 0)
+        return PAXOS_OUTBID;
+    if (paxos_ballot_compare(request->ballot, accepts ? vote->accepted : vote->promised) == 0)
+        return PAXOS_GRANTED;
+    int rc = accepts ? save_vote(acceptor, request->name, request->ballot, request->ballot, &request->value)
+                     : save_vote(acceptor, request->name, request->ballot, vote->accepted, &vote->value);
+    return rc < 0 ? PAXOS_UNSAVED : PAXOS_GRANTED;
+}
+
+static enum paxos_verdict answer_about_register(struct paxos_acceptor *acceptor, const struct paxos_message *request,
+                                                struct paxos_message *answer)
+{
+    enum paxos_verdict verdict = request->kind == PAXOS_PEEK ? PAXOS_GRANTED : cast_vote(acceptor, request);
+    const struct paxos_vote *vote = find(acceptor, request->name);
+    if (vote) {
+        answer->ballot = vote->promised;
+        answer->accepted = vote->accepted;
+    }
+    if (vote && verdict == PAXOS_GRANTED && request->kind != PAXOS_ACCEPT)
+        answer->value = vote->value;
+    return verdict;
+}
+
+void paxos_acceptor_answer(struct paxos_acceptor *acceptor, const struct paxos_message *request,
+                           struct paxos_message *ret_answer)
+{
+    *ret_answer = (struct paxos_message){.kind = request->kind,
+                                         .tag = request->tag,
+                                         .addressee = request->addressee,
+                                         .verdict = admit(acceptor, request),
+                                         .acceptor = acceptor->id};
+    ret_answer->members = acceptor->members;
+    memcpy(ret_answer->address, request->address, sizeof ret_answer->address);
+    memcpy(ret_answer->name, request->name, sizeof ret_answer->name);
+    if (ret_answer->verdict != PAXOS_GRANTED || request->kind == PAXOS_HELLO)
+        return;
+    ret_answer->verdict = request->kind == PAXOS_NAMES ? tell_names(acceptor, ret_answer)
+                                                       : answer_about_register(acceptor, request, ret_answer);
+}

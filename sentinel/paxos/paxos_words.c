@@ -1,0 +1,83 @@
+/* Says what is wrong with the built-in registers, and what to do about it. */
+#include "sentinel/paxos/paxos_parts.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+void paxos_words_append(char *text, const char *format, ...)
+{
+    size_t len = strlen(text);
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text + len, ERROR_TEXT_BYTES - len, format, arguments);
+    va_end(arguments);
+}
+
+void paxos_words_list(char *text, const struct sentinel_list *list, unsigned places, const char *joint)
+{
+    for (unsigned i = 0, told = 0; i < list->count; i++)
+        if (places >> i & 1)
+            paxos_words_append(text, "%s%s", told++ ? joint : "", list->addresses[i]);
+}
+
+/* The members whose last answer has come since this serial, with this verdict. */
+static unsigned answered(const struct paxos *paxos, uint64_t serial, enum paxos_verdict verdict)
+{
+    unsigned places = 0;
+    for (unsigned i = 0; i < paxos->members->list.count; i++)
+        places |= (unsigned)(paxos->contacts[i].serial >= serial && paxos->contacts[i].verdict == verdict) << i;
+    return places;
+}
+
+static void advise(char *text, const char **joint, const char *advice, const struct sentinel_list *list,
+                   unsigned places)
+{
+    if (!places)
+        return;
+    paxos_words_append(text, "%s%s ", *joint, advice);
+    paxos_words_list(text, list, places, " or ");
+    *joint = ", or ";
+}
+
+int paxos_words_failure(const struct paxos *paxos, uint64_t serial, char *ret_text)
+{
+    const struct sentinel_list *list = &paxos->members->list;
+    const char *joint = ": ";
+    if (!paxos->members->registers_id) {
+        paxos_words_trouble(paxos, ret_text);
+        return -ETIMEDOUT;
+    }
+    unsigned well = answered(paxos, serial, PAXOS_GRANTED) | answered(paxos, serial, PAXOS_OUTBID) |
+                    answered(paxos, serial, PAXOS_OUTDATED);
+    unsigned crowded = answered(paxos, serial, PAXOS_CROWDED), unsaved = answered(paxos, serial, PAXOS_UNSAVED);
+    unsigned replaced = answered(paxos, serial, PAXOS_STRANGER) | answered(paxos, serial, PAXOS_FOREIGN);
+    unsigned silent = ((1u << list->count) - 1) & ~(well | crowded | unsaved | replaced);
+    ret_text[0] = '\0';
+    if (paxos_members_are_majority(paxos->members, well)) {
+        paxos_words_append(ret_text, "the sentinels have not agreed in time, as they are slow or busy: try again");
+        return -ETIMEDOUT;
+    }
+    if (paxos_members_are_majority(paxos->members, well | crowded)) {
+        paxos_words_append(ret_text, "the sentinels keep %d names, which is the most: use one of those", REGISTERS_MAX);
+        return -ENOSPC;
+    }
+    paxos_words_append(ret_text, "a majority of the sentinels does not answer");
+    advise(ret_text, &joint, "start", list, silent);
+    advise(ret_text, &joint, "make room on, or repair, the disk of", list, unsaved);
+    advise(ret_text, &joint, "bring back the former directory of", list, replaced);
+    return -ETIMEDOUT;
+}
+
+void paxos_words_trouble(const struct paxos *paxos, char *ret_text)
+{
+    const struct paxos_founding *founding = &paxos->founding;
+    ret_text[0] = '\0';
+    if (!paxos->members->registers_id)
+        paxos_words_append(ret_text, "the registers are not founded yet: %s", founding->obstacle);
+    else if (paxos->acceptor.disk_error)
+        paxos_words_append(ret_text, "this sentinel cannot write to its directory: %s; make room, or repair the disk",
+                           error_text(paxos->acceptor.disk_error));
+    else if (paxos_members_find(paxos->members, paxos->acceptor.id) < 0)
+        paxos_words_append(ret_text, "this sentinel is no member, and has no vote: run `kv sentinel add %s`",
+                           founding->own_address[0] ? founding->own_address : "HOST:PORT");
+}

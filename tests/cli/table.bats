@@ -1,0 +1,113 @@
+#!/usr/bin/env bats
+# kv import and export of tables: keys and values as text. tests/unit/cli/test_table.c covers the formats.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+    start_server
+}
+
+# Keys and values that are hard on text.
+fill() {
+    kv set jobs/1 plain
+    printf 'line\nline\n' | kv set 'jobs/two words'
+    printf 'a\0b\377' | kv set jobs/binary
+    kv set jobs/empty ''
+    kv set -- 'jobs/deep/er/"quoted", key' "\$'x'"
+    kv set -- $'jobs/caf\351' ' blank '
+    kv ln jobs/1 jobs/again
+}
+
+@test "each format brings every key and value back, byte for byte" {
+    local format
+    fill
+    for format in lines json csv; do
+        kv export --$format jobs - >"$T/table"
+        iconv -f utf-8 "$T/table" >"$T/copy"
+        kv import --$format - "$format" <"$T/table" | grep '7 copied\|"copied": 7'
+        kv import --$format "$T/copy" "$format" | grep '7 copied\|"copied": 7'
+        kv export "$format" "$T/$format" >/dev/null
+    done
+    kv export jobs "$T/jobs" >/dev/null
+    diff -r "$T/jobs" "$T/lines"
+    diff -r "$T/jobs" "$T/json"
+    diff -r "$T/jobs" "$T/csv"
+    is_json 'v["1"] == v["again"] == "plain" and v["binary"] == {"base64": "YQBi/w=="}' < <(kv export --json jobs -)
+}
+
+@test "a wrong line is named, and nothing is changed" {
+    kv mkdir dir
+    kv set file x
+    printf 'a 1\nb 2\nc\n' >"$T/table"
+    says 4 "$T/table: line 3: there is no value.*nothing is changed" kv import --lines "$T/table"
+    printf 'a 1\ndir 2\n' >"$T/table"
+    says 4 "line 2: 'dir' is a directory in the store; nothing is changed" kv import --lines "$T/table"
+    printf 'a 1\nfile/b 2\n' >"$T/table"
+    says 4 "line 2: 'file/b' cannot be there" kv import --lines "$T/table"
+    says 4 'No such file' kv import --csv "$T/nowhere"
+    is $'dir\nfile' kv ls
+}
+
+@test "keys of one slot are set all or none, also when the store is full" {
+    stop_server
+    start_server --maxmemory 2mb
+    /usr/bin/python3 -c 'for i in range(200): print(f"jobs/{i}\t" + "x" * 20000)' >"$T/table"
+    says 4 ENOSPC kv import --lines "$T/table"
+    [ "$(wc -l <"$T/said")" -eq 1 ] # the server says what to do
+    [ -z "$(kv ls)" ]
+    # Of several slots some have room.
+    /usr/bin/python3 -c 'for i in range(200): print(f"{i}\t" + "x" * 20000)' >"$T/table"
+    says 4 '^kv: import: [0-9]+ of 200 keys are set' kv import --lines "$T/table"
+    is "$(kv ls | wc -l)" sed -nE 's/.*import: ([0-9]+) of.*/\1/p' "$T/said"
+}
+
+@test "who writes the table, or reads it, may take longer than an answer" {
+    (echo 'a 1' && sleep 1.5 && echo 'b 2') | kv --timeout 1s import --lines
+    /usr/bin/python3 -c 'for i in range(3000): print(f"jobs/{i}\t" + "x" * 200)' | kv import --lines
+    kv --timeout 1s export --lines jobs - | (sleep 1.5 && cat) >"$T/table"
+    is 3000 wc -l <"$T/table"
+}
+
+@test "thousands of keys, in one directory and in the root" {
+    /usr/bin/python3 -c 'for i in range(70000): print(f"jobs/{i}\t{i}\n{i}\t{i}")' >"$T/table"
+    kv import --lines <"$T/table" | grep '^140000 copied'
+    kv export --lines | sort | cmp - <(sort "$T/table")
+}
+
+@test "--json with a directory is about what import and export print, as ever" {
+    mkdir "$T/dir"
+    echo hello >"$T/dir/greeting"
+    kv import --json "$T/dir" | is_json 'v["copied"] == 2'
+    kv export --json "$T/out" | is_json 'v["copied"] >= 1'
+    cmp "$T/dir/greeting" "$T/out/greeting"
+    says 2 'standard output' kv export --csv "$T/file"
+    says 2 'not both' kv import --csv --lines
+    says 2 'too few' kv import
+}
+
+@test "what has no value is left out of a table, and told" {
+    kv ln -s there link
+    kv set key v
+    kv export --lines >"$T/table" 2>"$T/notes"
+    is $'key\tv' cat "$T/table"
+    grep '^kv: export: 1 symbolic links' "$T/notes"
+    says 4 'ENOENT' kv export --json nowhere -
+    fails grep -q '{' "$T/said"
+}
+
+@test "a value that changes meanwhile is exported as it was at some moment" {
+    local writers=() bytes
+    for bytes in 10 3000; do
+        kv bench -q -t set -c 1 -n 100000000 -d $bytes -k jobs/ >/dev/null 3>&- &
+        writers+=($!)
+    done
+    until kv ls jobs 2>/dev/null | grep -q .; do :; done
+    for _ in {1..60}; do
+        kv export --lines jobs -
+    done >"$T/table"
+    kill "${writers[@]}"
+    is 60 wc -l <"$T/table"
+    is '' awk -F '\t' 'length($2) != 10 && length($2) != 3000 { print length($2) }' "$T/table"
+}

@@ -1,0 +1,155 @@
+#!/usr/bin/env bats
+# kv watch: prints every change once and in order, whatever happens to the watcher and the server.
+
+load ../lib/common
+load ../lib/expect
+
+# told SINCE PREFIX LINE...: these are the next events that concern the prefix, without their indexes.
+told() {
+    local since=$1 prefix=$2
+    shift 2
+    kv watch --since "$since" --count $# --timeout 20s "$prefix" | cut -d ' ' -f 2- | diff <(printf '%s\n' "$@") -
+}
+
+# last_line_is FILE INDEX: has the watcher that writes there come so far?
+last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
+
+@test "each change is a line, in order, with the key of that moment" {
+    start_server
+    kv set a/b 1
+    kv set a/b 2
+    kv mkdir dir
+    kv mv a/b 'dir/two words'
+    kv mv a dir/a
+    kv ln 'dir/two words' dir/also
+    kv mv --exchange dir/a dir/also
+    kv del dir/a
+    kv rmdir dir/also
+    told 0 / 'create a' 'create a/b' 'change a/b' 'create dir' "rename a/b -> 'dir/two words'" 'rename a -> dir/a' \
+        'create dir/also' 'exchange dir/a -> dir/also' 'remove dir/a' 'remove dir/also'
+    kv watch --since 0 --count 5 --json >"$T/json"
+    tail -n 1 "$T/json" | is_json 'v["index"] == 4 and v["event"] == "rename" and v["key"] == "a/b"
+        and v["to"] == "dir/two words" and v["time_ns"] > 1e18 and "dir" not in v'
+    head -n 1 "$T/json" | is_json 'v["dir"] is True'
+}
+
+@test "with --raw a loop over the lines has each key as it is" {
+    start_server
+    local keys=(plain 'two words' "it's" 'ca$h*' 'café' $'tab\tinside' $'\xff') odd=($'line\nend' ' first' 'last ' "\$'a'") key
+    for key in "${keys[@]}" "${odd[@]}"; do
+        kv set -- "$key" x
+    done
+    kv watch --raw --since 0 --count 11 | while read -r _ event key; do
+        [ "$event" = create ] && printf '%s\0' "$key"
+    done >"$T/keys"
+    printf '%s\0' "${keys[@]}" "\$'line\\nend'" "\$' first'" "\$'last '" "\$'\$\\'a\\''" | cmp - "$T/keys"
+    kv mv plain 'a -> b'
+    kv watch --raw --since 11 --count 1 | grep -q "rename plain -> \$'a -> b'\$"
+    kv watch --since 1 --count 1 | grep -q "create 'two words'\$"
+}
+
+@test "a watcher hears of its keys only, of expiry, and when it is enough" {
+    start_server --maxmemory 3mb --maxmemory-policy allkeys-lru
+    kv set jobs/1 x
+    kv set jobsite x
+    kv set jobs/1 y
+    told 0 jobs/1 'create jobs/1' 'change jobs/1'
+    told 0 jobs/ 'create jobs' 'create jobs/1' 'change jobs/1'
+
+    local now watcher i
+    now=$(kv watch --index)
+    kv watch --count 1 --timeout 20s jobs >"$T/line" &
+    watcher=$!
+    wait_until watchers_are 1
+    kv set jobsite y
+    kv set --ttl 50ms other x
+    kv set jobs/2 x
+    wait $watcher
+    [[ $(cat "$T/line") == *' create jobs/2' ]]
+    told "$now" other 'create other' 'expire other'
+    says 1 '' kv watch --timeout 100ms nothing
+
+    head -c 1000000 /dev/zero >"$T/large"
+    for i in 1 2 3 4; do kv set large/$i <"$T/large"; done
+    told "$now" large 'create large' 'create large/1' 'create large/2' 'create large/3' 'evict large/1'
+    wait_until watchers_are 0
+}
+
+watchers_are() { kv info watch | grep -qx "waiting:$1"; }
+
+@test "one that is interrupted again and again reads what one that stays reads, across kill -9 of the server" {
+    start_server --dir "$T/data"
+    kv set start x
+    env --default-signal=INT kv watch --since 0 --timeout 60s >"$T/steady" 2>"$T/steady.log" &
+    local steady=$! last=0 index round
+    : >"$T/often"
+    for round in 1 2 3 4 5 6; do
+        kv bench -q -t set,mset -c 4 -P 4 -n 400 -r 100 -k "burst/$round/" >/dev/null &
+        timeout -s INT 0.1 kv watch --since "${last:-0}" >>"$T/often" || [ $? -eq 124 ]
+        last=$(tail -n 1 "$T/often" | cut -d ' ' -f 1)
+        wait $!
+        if [ $round = 3 ]; then
+            kill_server
+            start_server --dir "$T/data"
+        fi
+    done
+    index=$(kv watch --index)
+    until last_line_is "$T/often" "$index"; do
+        last=$(tail -n 1 "$T/often" | cut -d ' ' -f 1)
+        kv watch --since "${last:-0}" --timeout 300ms >>"$T/often" || [ $? -eq 1 ]
+    done
+    wait_until last_line_is "$T/steady" "$index"
+    kill -INT $steady
+    wait $steady
+    cmp "$T/steady" "$T/often"
+    grep -q 'goes on when the server is back' "$T/steady.log"
+    # Nothing is left out: each index that there was has a line.
+    [ "$(cut -d ' ' -f 1 "$T/steady" | uniq | wc -l)" -eq "$index" ]
+}
+
+@test "a watcher waits for a server that is away for longer than a request's timeout" {
+    start_server --dir "$T/data"
+    kv --timeout 1s watch --count 1 >"$T/line" 2>"$T/log" 3>&- &
+    local watcher=$!
+    wait_until watchers_are 1
+    kill_server
+    wait_until grep -q 'goes on when the server is back' "$T/log"
+    sleep 1.3
+    start_server --dir "$T/data"
+    kv set key v
+    wait $watcher
+    grep -q ' create key$' "$T/line"
+}
+
+@test "who is too slow is told that the history is gone, and costs the server nothing" {
+    start_server --watch-history 64kb
+    kv watch >"$T/lines" 2>"$T/complaint" &
+    local watcher=$! status=0
+    wait_until watchers_are 1
+    kill -STOP $watcher
+    kv bench -q -t set -c 2 -P 50 -n 20000 -r 1000 >/dev/null
+    [ "$(kv info watch | sed -n 's/^memory_bytes://p')" -lt 200000 ]
+    kill -CONT $watcher
+    wait $watcher || status=$?
+    [ $status -eq 5 ]
+    grep -q 'read the keys anew.*ERANGE' "$T/complaint"
+    says 5 'no index 99999999 yet' kv watch --since 99999999
+    says 5 'is gone' kv watch --since 0
+
+    # Without a log indexes begin anew, and 7 is not the 7 that it was.
+    kv watch >"$T/lines" 2>"$T/complaint" &
+    watcher=$!
+    wait_until watchers_are 1
+    kill -STOP $watcher
+    stop_server
+    start_server
+    kv bench -q -t set -c 2 -P 50 -n 20100 -r 1000 >/dev/null
+    kill -CONT $watcher
+    status=0
+    wait $watcher || status=$?
+    [ $status -eq 5 ]
+    grep -q 'begun anew' "$T/complaint"
+    stop_server
+    start_server --watch-history 0
+    says 4 'watch-history' kv watch
+}

@@ -1,0 +1,189 @@
+#!/usr/bin/env bats
+# kvproxy and its thin clients. proxied.py has most of the checks; mounts are in tests/mount/setup/proxy.bats.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/proxy
+load ../lib/cluster
+
+setup() { setup_nodes; }
+
+teardown() {
+    teardown_nodes || return
+    ! grep 'work left over' "$T"/*.log
+}
+
+# check NAME [ARGUMENT...]: at the proxy p.
+check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxied.py" "kv://$(address_of p)" "$@"; }
+
+# start_before_one [ARGUMENT...]: the proxy p before the node a.
+start_before_one() { start_node a && start_proxy p "$@" "kv://$(address_of a)"; }
+
+start_three() { start_node a && start_node b && start_node c; }
+
+@test "a stranger and kv use the proxy as one node, and orders to a node are refused" {
+    start_before_one
+    for name in str_or_bin one_node pipelining bytewise notification message_ids; do check $name; done
+    on p set greeting hello
+    is hello on a get greeting
+    says 4 'this is a proxy; send that to a node' on p failover
+}
+
+@test "bad input gets the node's errors, or ends its own connection" {
+    start_before_one
+    for name in half_messages bad_keys errors hostile; do check $name; done
+}
+
+@test "locks, nameless files and watches belong to a connection, and end with it" {
+    start_before_one
+    check order "${NODE_PID[a]}"
+    for name in sessions watch leaves_at_once; do check $name; done
+}
+
+@test "a client that does not read is held, and harms nobody" {
+    start_before_one
+    check slow_reader
+}
+
+@test "past max-connections one more is turned away" {
+    start_before_one --max-connections 5
+    check too_many_connections 5
+    grep -q 'max-connections (5)' "$T/p.log"
+}
+
+@test "the proxy and the store have a password each, and hello with shard makes a tunnel" {
+    echo secret >"$T/password" && echo other >"$T/other"
+    start_server --password-file "$T/other"
+    says 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
+    printf '%s\n' "store = \"$KV_STORE\"" "password-file = \"$T/password\"" "store-password-file = \"$T/other\"" >"$T/conf"
+    start_proxy p -c "$T/conf"
+    check no_password
+    check tunnel
+}
+
+@test "mistakes on the command line and in the file are named" {
+    local store=kv+unix://$T/none
+    says 2 'which store' kvproxy
+    says 2 'takes one STORE' kvproxy "$store" "$store"
+    says 2 'no address of a server' kvproxy "$T"
+    says 2 'a whole store' kvproxy kv://127.0.0.1:1/part
+    says 2 'is for independent nodes' kvproxy --eject "$store"
+    says 2 "timeout takes .* not '0'" kvproxy --timeout 0 "$store"
+    says 1 'refuses to listen on 0.0.0.0:0 without a password' kvproxy --listen 0.0.0.0:0 "$store"
+    echo 'eject = maybe' >"$T/conf"
+    says 1 'conf:1: eject takes yes or no' kvproxy -c "$T/conf" "$store"
+    says 2 'which store' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
+}
+
+@test "a proxy starts before its store, and listens on a Unix socket" {
+    start_proxy p --unix "$T/p.sock" "kv+unix://$T/s.sock"
+    grep -q 'cannot reach' "$T/p.log"
+    start_server
+    is PONG kv -s "kv+unix://$T/p.sock" ping
+    stop_node p
+    [ ! -e "$T/p.sock" ]
+}
+
+@test "when the store is gone, the holder of a lock is closed and others are told" {
+    start_before_one --timeout 500ms
+    check loses_lock "${NODE_PID[a]}"
+}
+
+@test "a proxy that is told to stop still delivers the answers under way" {
+    start_before_one
+    check stop "${NODE_PID[a]}"
+    wait "${NODE_PID[p]}"
+}
+
+counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
+
+@test "each change happens once across a hand-over and a primary's crash" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_proxy p "kv://$(address_of a)"
+    check counts "$T/stop" 3>&- &
+    local counter=$!
+    wait_until counts_beyond 100
+    on a failover
+    wait_until in_sync b a
+    kill_node b
+    on a promote --force
+    wait_until counts_beyond $(($(on p get n) + 100))
+    touch "$T/stop"
+    wait $counter
+}
+
+@test "over independent nodes requests are split, and the root is the union" {
+    start_three
+    start_proxy p "$(hash_of a b c)"
+    check spread "kv://$(address_of a)" "kv://$(address_of b)" "kv://$(address_of c)"
+    for name in one_node sessions watch; do check $name; done
+    kill_node b
+    check locks_beside_a_dead_node "$(on a ls | head -n 1)"
+}
+
+@test "before a cluster requests are split, and each change happens once while its slot moves" {
+    start_cluster 2
+    start_proxy p "kv://$(address_of n2a)"
+    check spread
+    for name in one_node sessions watch; do check $name; done
+    check counts "$T/stop" 3>&- &
+    local counter=$! first
+    first=$(shard_of n)
+    wait_until counts_beyond 100
+    move_key n $((3 - first))
+    move_key n "$first"
+    wait_until counts_beyond $(($(on p get n) + 100))
+    touch "$T/stop"
+    wait $counter
+}
+
+# hold_lock KEY: a thin client holds it until let_lock_go.
+hold_lock() {
+    check holds_lock "$1" "$T/held" 3>&- &
+    HOLDER=$!
+    wait_until test -e "$T/held"
+}
+
+let_lock_go() { rm "$T/held" && wait "$HOLDER"; }
+
+# holder_is_at NODE: the session that has the lock there is connected.
+holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "connected")' >/dev/null; }
+
+@test "the holder of a lock connects to a shard that is added after the lock's first shard has gone" {
+    start_cluster 2
+    start_shard 3
+    start_proxy p "kv://$(address_of n2a)"
+    local key
+    key=$(key_of 2)
+    hold_lock "$key"
+    kv cluster remove --quiet 2
+    echo >"$T/held" # the holder's session learns that shard 2 is gone
+    wait_until test ! -s "$T/held"
+    kill_node n2a
+    kv cluster add --quiet "$(members_of 3)"
+    move_key "$key" 3
+    wait_until holder_is_at n3a
+    let_lock_go
+}
+
+@test "the holder of a lock connects to all shards when its node grows into a cluster" {
+    start_shard 1
+    start_shard 2
+    start_proxy p "kv://$(address_of n1a)"
+    hold_lock job
+    KV_STORE=kv://$(address_of n1a)
+    export KV_STORE
+    kv cluster create --quiet "$(members_of 1)" "$(members_of 2)"
+    move_key job 2
+    wait_until holder_is_at n2a
+    let_lock_go
+}
+
+@test "with --eject a node that is silent or dead is left out until it is back" {
+    start_three
+    start_proxy p --eject "$(hash_of a b c)"
+    check eject "kv://$(address_of b)" "${NODE_PID[b]}"
+}

@@ -1,0 +1,174 @@
+#!/usr/bin/env bats
+# Runs the numbered steps of docs/operating/backup.md, as they are written there. Each host is a node on loopback.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/cluster
+
+setup() {
+    setup_sentinels
+    declare -gA REPLICA_OF=()
+    mkdir "$T/backup"
+}
+
+teardown() { teardown_sentinels; }
+
+ssh() {
+    local host=$1
+    case "${*:2}" in
+    'systemctl stop kvcored') stop_node "$host" ;;
+    'systemctl start kvcored') start_node "$host" ${REPLICA_OF[$host]:+--replica-of "$(address_of "${REPLICA_OF[$host]}")"} ;;
+    *) shift && "${@//\/var\/lib\/private\/kvfs/$T/$host}" ;;
+    esac
+}
+
+# kv, with each host name replaced by that node's address.
+kv_by_names() {
+    local words=() word host hosts
+    for word; do
+        if [[ $word =~ ^(kv://)?([a-f](,[a-f])*)$ ]]; then
+            word=${BASH_REMATCH[1]} hosts=${BASH_REMATCH[2]}
+            for host in ${hosts//,/ }; do word+=$(address_of "$host"),; done
+        fi
+        [ "$word" != a:27400 ] || word=$SENTINEL_OF_A
+        words+=("${word%,}")
+    done
+    kv "${words[@]}"
+}
+
+# follow_steps HEADING
+follow_steps() {
+    local commands command
+    mapfile -t commands < <(awk -v heading="## $1" '/^## / { inside = $0 == heading } inside && /^       [a-z]/' \
+        "$KV_TOP/docs/operating/backup.md" | sed -E "s,/backup/,$T/backup/,g; s/(^| |\()kv /\1kv_by_names /g")
+    ((${#commands[@]} >= 2))
+    for command in "${commands[@]}"; do
+        echo "$command"
+        eval "$command"
+    done
+}
+
+fill() {
+    local key
+    for key in one two/a three/a/b; do on "$1" set $key "old $key"; done
+}
+
+change() {
+    on "$1" set one new
+    on "$1" set later new
+}
+
+is_restored() {
+    local key
+    for key in one two/a three/a/b; do is "old $key" kv -s "$1" get $key; done
+    fails kv -s "$1" get later
+    kv -s "$1" set writable yes
+}
+
+start_unwatched() {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    start_node c --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+}
+
+@test "a node is restored from a dump" {
+    start_node a
+    fill a
+    follow_steps 'Take a dump'
+    change a
+    follow_steps 'Restore a node from a dump'
+    is_restored "kv://$(address_of a)"
+}
+
+@test "a node is restored from its directory" {
+    start_node b
+    fill b
+    follow_steps 'Copy a data directory'
+    change b
+    follow_steps 'Restore a node from its directory'
+    is_restored "kv://$(address_of b)"
+}
+
+restore_shard_from_dump() {
+    start_watched
+    fill a
+    follow_steps 'Take a dump'
+    change a
+    follow_steps 'Restore a shard from a dump'
+    wait_until is_well 3 s1 s2 s3
+    kill_node a
+    is_restored "$WATCHED"
+}
+
+@test "a shard is restored from a dump, and its sentinels adopt it" {
+    is_long
+    REPLICA_OF=([b]=a [c]=a)
+    restore_shard_from_dump
+}
+
+@test "a shard whose members share one replica-of is restored from a dump" {
+    is_long
+    REPLICA_OF=([a]=a [b]=a [c]=a)
+    restore_shard_from_dump
+}
+
+restore_shard_from_directory() {
+    REPLICA_OF=([b]=a [c]=a)
+    fill a
+    follow_steps 'Copy a data directory'
+    wait_until in_sync a b c
+    change a
+    follow_steps "Restore a shard from one member's directory"
+    wait_until in_sync b a c
+    is_restored "kv://$(address_of a)"
+}
+
+@test "a shard without sentinels is restored from one member's directory" {
+    is_long
+    start_unwatched
+    restore_shard_from_directory
+}
+
+@test "a shard with sentinels is restored from one member's directory" {
+    is_long
+    start_watched
+    restore_shard_from_directory
+    wait_until is_well 3 s1 s2 s3
+    kill_node b
+    is_restored "$WATCHED"
+}
+
+@test "a member is replaced" {
+    is_long
+    start_watched
+    fill a
+    follow_steps 'Replace one member'
+    wait_until has a one 'old one'
+    wait_until is_well 3 s1 s2 s3
+}
+
+@test "a cluster is restored from a dump" {
+    is_long
+    for host in a b c d e f; do start_node $host; done
+    kv_by_names cluster create --quiet a,b c,d e,f
+    fill a
+    follow_steps 'Take a dump'
+    change a
+    follow_steps 'Restore a cluster from a dump'
+    is_restored "kv://$(address_of e)"
+}
+
+@test "a member of a cluster is replaced, with its sentinel" {
+    is_long
+    for host in a b c d e f; do start_node $host; done
+    kv_by_names cluster create --quiet a,b c,d e,f
+    fill a
+    SENTINEL_OF_A=$(on a cluster status --json | jq -r '.sentinels[0].address')
+    follow_steps 'Replace one member of a cluster'
+    wait_until in_sync b a
+    kill_node c
+    is 'old one' on d get one
+}

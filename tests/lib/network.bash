@@ -1,0 +1,49 @@
+# A private network with its own DNS server: `load ../network` in the .bats file, after `load ../shard`. Needs root.
+#
+#     start_network                     # after setup_nodes; the programs under test now run inside it
+#     dns_name a.test 127.0.0.2         # DNS never replies for any other name
+#     start_node a
+#     inside cat /etc/resolv.conf       # any other command
+#     stop_network                      # before teardown_nodes returns
+#
+# The network has only loopback addresses, and all its ports are free. A lookup without a reply takes 30 s.
+
+start_network() {
+    local program
+    unshare --net --mount true 2>/dev/null || skip "no network namespace can be made here"
+    echo '127.0.0.1 localhost' >"$T/hosts"
+    echo 'hosts: files dns' >"$T/nsswitch.conf"
+    printf '%s\n' 'nameserver 127.0.0.53' 'search .' 'options timeout:30 attempts:1' >"$T/resolv.conf"
+    mkdir "$T/zone" "$T/network"
+    # shellcheck disable=SC2016
+    unshare --net --mount sh -ec 'ip link set lo up
+        for file in hosts nsswitch.conf resolv.conf; do mount --bind "$1/$file" "/etc/$file"; done
+        exec /usr/bin/python3 "$2" "$1/zone"' sh "$T" "$KV_TOP/tests/lib/dns_server.py" >"$T/dns.out" </dev/null 3>&- &
+    NETWORK_PID=$!
+    wait_until grep -qs ready "$T/dns.out"
+    printf '#!/bin/sh\nexec nsenter --target %s --net --mount --wd="$PWD" "$@"\n' $NETWORK_PID >"$T/network/inside"
+    for program in kv kvcored kvsentinel kvproxy kvfs; do
+        printf '#!/bin/sh\nexec inside "%s" "$@"\n' "$KV_BIN/$program" >"$T/network/$program"
+    done
+    chmod +x "$T"/network/*
+    KV_BIN=$T/network PATH=$T/network:$PATH
+}
+
+stop_network() {
+    [ -n "${NETWORK_PID:-}" ] || return 0
+    kill "$NETWORK_PID"
+    wait "$NETWORK_PID" || true
+}
+
+# dns_name NAME ADDRESS [DELAY_S]; dns_drop NAME: DNS stops replying for it.
+dns_name() { echo "$2 ${3:-0}" >"$T/zone/.next" && mv "$T/zone/.next" "$T/zone/$1"; }
+
+dns_drop() { rm "$T/zone/$1"; }
+
+# dns_queries NAME: the number of lookups so far. dns_was_queried NAME...: each at least once.
+dns_queries() { grep -cxF "$1" "$T/dns.out" || true; }
+
+dns_was_queried() {
+    local name
+    for name; do grep -qxF "$name" "$T/dns.out" || return 1; done
+}

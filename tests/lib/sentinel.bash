@@ -1,0 +1,92 @@
+# A shard with sentinels: `load ../sentinel` in the .bats file, behind `load ../shard`. The file's setup calls
+# setup_sentinels, and its teardown teardown_sentinels.
+#
+#     start_watched 'quorum = 2'        # the nodes a, b, c and the sentinels s1, s2, s3; a is the primary
+#     kill_node a
+#     is value kv -s "$WATCHED" get key
+#     ask s1 shards cache state         # one field of each row that a sentinel answers
+#
+# Sentinels are named by a word, as nodes are, and stop_node, kill_node and address_of work for them. Each has the settings
+# $T/NAME.conf and the directory $T/NAME. The shard's name is `cache`.
+
+setup_sentinels() {
+    setup_nodes
+    # They must know each other's ports before they start. On an address of the test's own nobody takes those meanwhile.
+    SENTINEL_HOST=127.$((RANDOM % 254 + 1)).$((RANDOM % 256)).$((RANDOM % 254 + 1))
+    local ports i
+    mapfile -t ports < <(/usr/bin/python3 -c 'import socket, sys
+for listener in [socket.create_server((sys.argv[1], 0)) for _ in range(5)]:
+    print(listener.getsockname()[1])' "$SENTINEL_HOST")
+    for i in 1 2 3 4 5; do
+        NODE_PORT[s$i]=${ports[i - 1]}
+        echo "$SENTINEL_HOST:${ports[i - 1]}" >"$T/s$i.address"
+        : >"$T/s$i.log"
+    done
+    SENTINELS=$(address_of s1),$(address_of s2),$(address_of s3)
+    WATCHED=kv+sentinel://$SENTINELS/cache
+}
+
+teardown_sentinels() { teardown_nodes; }
+
+# configure_sentinel NAME [LINE...]: it watches the node a, with these lines in that section.
+configure_sentinel() {
+    local name=$1
+    shift
+    printf '%s\n' "listen = {$(address_of "$name")}" "dir = \"$T/$name\"" "sentinels = {$SENTINELS}" \
+        "monitor cache {" "nodes = {$(address_of a)}" "$@" "}" >"$T/$name.conf"
+}
+
+# start_sentinel NAME...: each is ready when this returns.
+start_sentinel() {
+    local name
+    for name; do
+        : >"$T/$name.out"
+        "$KV_BIN/kvsentinel" -c "$T/$name.conf" >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
+        NODE_PID[$name]=$!
+    done
+    for name; do
+        wait_until node_ready_or_gone "$name"
+        node_is_ready "$name" || return 1
+    done
+}
+
+# start_sentinels [LINE...]: s1, s2 and s3, for the nodes that run.
+start_sentinels() {
+    local name
+    for name in s1 s2 s3; do configure_sentinel $name "$@"; done
+    start_sentinel s1 s2 s3
+}
+
+# start_watched [LINE...]: three nodes in sync, and three sentinels that know it.
+start_watched() {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    start_node c --replica-of "$(address_of a)"
+    start_sentinels "$@"
+    wait_until is_well 3 s1 s2 s3
+    wait_until are_at_work s1 s2 s3
+}
+
+# are_at_work SENTINEL...: each has heard of all that they are well.
+are_at_work() {
+    local name
+    for name; do [ -z "$(ask "$name" sentinels "" note)" ] || return 1; done
+}
+
+# ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.
+ask() { /usr/bin/python3 "$KV_TOP/tests/lib/ask_sentinel.py" "$(address_of "$1")" "${@:2}"; }
+
+# is_well MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
+is_well() {
+    local name
+    for name in "${@:2}"; do
+        ask "$name" shards cache | jq -e ".[0] | .in_sync == $1 and (.state == \"ok\" or .state == \"degraded\")" >/dev/null ||
+            return 1
+    done
+}
+
+# primary_is NODE [SENTINEL]
+primary_is() { leads "$1" && [ "$(ask "${2:-s1}" shards cache primary)" = "$(address_of "$1")" ]; }
+
+# tells SENTINEL OPERATION PATTERN: its answer about the shard has that in it.
+tells() { ask "$1" "$2" cache | grep -qE -- "$3"; }

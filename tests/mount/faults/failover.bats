@@ -1,0 +1,70 @@
+#!/usr/bin/env bats
+# A mount of a store whose address names several nodes. The second node takes over the first one's log, as a replica
+# that has everything: programs notice only a pause, and each change happens exactly once.
+
+load ../../lib/common
+load ../../lib/expect
+
+# begin_at NUMBER: the store is served at 127.0.0.NUMBER, each time at the same port.
+begin_at() {
+    start_server --listen "127.0.0.$1:${PORT:-0}" --dir "$T/data"
+    PORT=$(tcp_address)
+    PORT=${PORT##*:}
+    STORE=kv://127.0.0.1:$PORT,127.0.0.2:$PORT
+}
+
+@test "another node takes over under programs that append, make, move and remove: a pause, and each change once" {
+    local writer i node=1 made
+    begin_at 1
+    M=$T/mnt
+    mount_kvfs "$STORE" "$M"
+    python3 - "$M" 2>"$T/writer.log" 3>&- <<'PYTHON' &
+import os, sys
+
+mount = sys.argv[1]
+log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+for number in range(1000):
+    assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
+    if number % 10 == 0:  # each of these fails if it is done twice
+        os.mkdir(f"{mount}/d{number}")
+        os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
+PYTHON
+    writer=$!
+    for i in 100 400 700; do
+        made() { [ -d "$M/e$i" ]; }
+        WAIT_S=60 wait_until made
+        kill_server
+        node=$((3 - node))
+        begin_at $node
+    done
+    wait "$writer" || { cat "$T/writer.log" && return 1; }
+    cmp <(seq 0 999) "$M/log"
+    is 101 bash -c "ls '$M' | wc -l"
+}
+
+@test "a mount comes up though the first node is gone, and shows all of them" {
+    begin_at 2
+    M=$T/mnt
+    mount_kvfs "$STORE/" "$M"
+    kv set key v
+    is v cat "$M/key"
+    is "$STORE" findmnt -no SOURCE --mountpoint "$M"
+    mount_kvfs "kv://127.0.0.2:$PORT" "$T/second"
+    grep -q "is mounted at $M already" "$T/kvfs.log"
+}
+
+@test "a mount of a replica is read-only, and shows what others change a moment later" {
+    begin_at 1
+    M=$T/mnt
+    kv set dir/key v
+    mount_kvfs "$STORE" "$M" -o replica,rw
+    is v cat "$M/dir/key"
+    [[ $(findmnt -no OPTIONS --mountpoint "$M") == ro,* ]]
+    says 1 'Read-only file system' touch "$M/new"
+    says 1 'Read-only file system' bash -c "echo w >'$M/dir/key'"
+    fails rm "$M/dir/key"
+    kv set dir/key changed
+    shows() { [ "$(cat "$M/dir/key")" = changed ]; }
+    WAIT_S=5 wait_until shows
+    grep -qx 'cache.timeout: 1 s' "$M/.kvfs/stats"
+}

@@ -1,0 +1,28 @@
+#!/usr/bin/env bats
+# A mount of a shard, and a member that comes back with an empty disk.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+@test "a mount leaves nothing at the emptied node that it refuses, which can join again" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    mount_kvfs "kv://$(address_of a)" "$T/mnt"
+    echo kept >"$T/mnt/file"
+    kill_node a
+    rm -r "$T/a"
+    start_node a
+    # After its first second the mount tries one node at a time, and each at least once a second.
+    sleep 2.5
+    on b promote --force
+    is kept cat "$T/mnt/file"
+    kill_node a
+    start_node a --replica-of "$(address_of b)"
+    WAIT_S=5 wait_until in_sync b a
+}

@@ -1,0 +1,143 @@
+#!/usr/bin/env bats
+# A mount whose connection breaks, or whose server is killed and restarted from its log: programs notice only a pause,
+# and each change happens exactly once.
+
+load ../../lib/common
+load ../../lib/expect
+
+teardown() {
+    [ -z "${NAMESPACE:-}" ] || ip netns del "$NAMESPACE"
+    teardown_kvfs
+}
+
+start_again() {
+    kill_server
+    start_server "$@"
+}
+
+@test "kill -9 of the server under programs that append, make, move and remove: a pause, and each change once" {
+    local writer i made
+    start_server --dir "$T/data"
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    python3 - "$M" 2>"$T/writer.log" 3>&- <<'PYTHON' &
+import os, sys
+
+mount = sys.argv[1]
+log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+for number in range(1500):
+    assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
+    if number % 10 == 0:  # each of these fails if it is done twice
+        os.mkdir(f"{mount}/d{number}")
+        os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
+        os.close(os.open(f"{mount}/f{number}", os.O_CREAT | os.O_EXCL))
+        os.unlink(f"{mount}/f{number}")
+PYTHON
+    writer=$!
+    for i in 100 500 900; do
+        made() { [ -d "$M/e$i" ]; }
+        WAIT_S=60 wait_until made
+        start_again --dir "$T/data"
+    done
+    wait "$writer" || { cat "$T/writer.log" && return 1; }
+    cmp <(seq 0 1499) "$M/log"
+    is 151 bash -c "ls '$M' | wc -l"
+}
+
+@test "a file that was removed while it was open is written and read on after a restart, and goes when it is closed" {
+    start_server --dir "$T/data"
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    exec 5<>"$M/file"
+    echo before >&5
+    rm "$M/file"
+    start_again --dir "$T/data" 5>&- # or the server would have it open, too
+    echo behind >&5
+    is $'before\nbehind' cat "/proc/$BASHPID/fd/5"
+    held() { [ "$(kv clients --json | jq -r '.[] | select(.client == "kvfs") | .held')" = "$1" ]; }
+    wait_until held 1
+    exec 5>&-
+    wait_until held 0
+}
+
+@test "kv clients shows the mount, away while its connection is gone; --kill ends a session" {
+    start_server
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    kv set file v
+    is v cat "$M/file"
+    client() { kv clients --json | jq -r ".[] | select(.client == \"kvfs\") | .$1"; }
+    [ "$(client state)" = connected ]
+    has_leases() { [ "$(client leases)" -gt 0 ]; }
+    has_leases
+    says 0 'kvfs' kv clients
+    local first
+    first=$(client session)
+    kv clients --kill "$first"
+    says 1 'no session 999' kv clients --kill 999
+    # The mount has a new one, and goes on.
+    is v cat "$M/file"
+    another() { [ -n "$(client session)" ] && [ "$(client session)" != "$first" ]; }
+    wait_until another
+}
+
+# A network namespace with one link to here; its addresses are 10.214.x.1 (here) and .2.
+link_namespace() {
+    local number=$((BASHPID % 250))
+    NAMESPACE=kvfs-test-$BASHPID LINK=kvl$BASHPID HERE=10.214.$number.1
+    ip netns add "$NAMESPACE" 2>/dev/null || { unset NAMESPACE && skip "no network namespaces can be made here"; }
+    ip link add "$LINK" type veth peer name there netns "$NAMESPACE"
+    ip addr add "$HERE/24" dev "$LINK"
+    ip link set "$LINK" up
+    ip -n "$NAMESPACE" addr add "10.214.$number.2/24" dev there
+    ip -n "$NAMESPACE" link set there up
+}
+
+@test "the link of a mount is cut: a writer elsewhere waits for one lease at most, and then nobody sees the old" {
+    local began took
+    link_namespace
+    export KV_PASSWORD=sesame
+    echo "$KV_PASSWORD" >"$T/password"
+    start_server --lease 3s --listen "$HERE:0" --password-file "$T/password"
+    A=$T/a B=$T/b
+    mount_kvfs "$KV_STORE" "$A"
+    mkdir "$B"
+    nsenter --net="/run/netns/$NAMESPACE" "$KV_BIN/kvfs" "$(grep -oE 'kv://[^ ]+' "$T/server.out")" "$B" 3>&-
+    echo old >"$A/file"
+    is old cat "$B/file"
+    ip link set "$LINK" down
+    began=$(date +%s%N)
+    timeout 60 bash -c 'echo new >"$1"' _ "$A/file"
+    took=$((($(date +%s%N) - began) / 1000000))
+    echo "the writer waited $took ms"
+    [ "$took" -ge 500 ] && [ "$took" -le 15000 ]
+    # It cannot ask the server, so it waits rather than say what was.
+    [ "$(timeout -s INT 1 cat "$B/file")" != old ]
+    ip link set "$LINK" up
+    shows_new() { [ "$(timeout 5 cat "$B/file")" = new ]; }
+    WAIT_S=60 wait_until shows_new
+}
+
+@test "a listing that goes on across a restart names every file once" {
+    start_server --dir "$T/data"
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    mkdir "$T/mnt/dir"
+    touch "$T/mnt/dir"/{1..5000}
+    mkfifo "$T/go"
+    python3 - "$T/mnt/dir" "$T/go" >"$T/listed" 3>&- <<'PYTHON' &
+import os, sys
+
+entries = os.scandir(sys.argv[1])  # reads on when it has given what it has read
+print(next(entries).name, flush=True)
+open(sys.argv[2]).close()
+for entry in entries:
+    print(entry.name)
+PYTHON
+    local lister=$!
+    wait_until test -s "$T/listed"
+    stop_server
+    start_server --dir "$T/data"
+    : >"$T/go"
+    wait $lister
+    cmp <(seq 5000) <(sort -n "$T/listed")
+}

@@ -1,0 +1,49 @@
+#!/usr/bin/env bats
+# Real programs on a mount of a shard that sentinels fail over: they notice pauses, and nothing else.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/sentinel
+load ../../lib/workers
+
+setup() {
+    setup_sentinels
+    setup_workers
+}
+
+teardown() {
+    local status=0
+    teardown_workers || status=1
+    teardown_sentinels && return $status
+}
+
+# find_primary: sets PRIMARY, if all are in sync.
+find_primary() {
+    local address
+    address=$(ask s1 shards cache | jq -r '.[0] | select(.state == "ok" and .in_sync == 3) | .primary')
+    for PRIMARY in a b c; do
+        [ "$address" != "$(address_of $PRIMARY)" ] || return 0
+    done
+    return 1
+}
+
+@test "git, sqlite3 and a compiler work through five failovers in a row, and their results are right" {
+    local name signal
+    start_watched
+    mount_kvfs "$WATCHED" "$M"
+    for name in commit insert compile; do begin_work $name; done
+    all_get_on
+    for signal in KILL STOP KILL STOP KILL; do
+        wait_until find_primary
+        if [ $signal = KILL ]; then kill_node "$PRIMARY"; else kill -STOP "${NODE_PID[$PRIMARY]}"; fi
+        all_get_on
+        if [ $signal = KILL ]; then start_node "$PRIMARY"; else kill -CONT "${NODE_PID[$PRIMARY]}"; fi
+    done
+    end_work
+
+    # A new mount has nothing cached.
+    umount_kvfs "$M"
+    mount_kvfs "$WATCHED" "$M"
+    results_are_right
+}

@@ -1,0 +1,102 @@
+#!/usr/bin/env bats
+# Mounts and key clients of a store with a replica, while the one hands over to the other, or has to be replaced:
+# programs notice only a pause, and each change happens exactly once.
+
+load ../../lib/common
+load ../../lib/expect
+
+# Two nodes: the primary at $FIRST, with the process FIRST_PID, and a replica at $SECOND.
+setup() {
+    setup_kvfs
+    start_server --listen 127.0.0.1:0 --dir "$T/first"
+    FIRST=$(tcp_address) FIRST_PID=$SERVER_PID
+    rm "$T/s.sock"
+    start_server --listen 127.0.0.1:0 --dir "$T/second" --replica-of "${FIRST#kv://}"
+    SECOND=$(tcp_address)
+    STORE=$FIRST,${SECOND#kv://}
+    M=$T/mnt
+    wait_until in_sync
+}
+
+teardown() {
+    end_server TERM
+    SERVER_PID=$FIRST_PID
+    kill -CONT "$FIRST_PID" 2>/dev/null || true
+    teardown_kvfs
+}
+
+in_sync() { [ "$(kv -s "$STORE" --timeout 5s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 2 ]; }
+
+# hand_over TIMES: each time as soon as the other node has everything.
+hand_over() {
+    local i
+    for ((i = 0; i < $1; i++)); do
+        wait_until in_sync
+        kv -s "$STORE" failover
+        sleep 0.3 # the programs go on there for a while
+    done
+}
+
+@test "a mount follows the primary, and a program that writes there notices nothing" {
+    local writer
+    mount_kvfs "$FIRST" "$M" # the other node is learnt
+    python3 - "$M" "$T/end" 2>"$T/writer.log" 3>&- <<'PYTHON' &
+import os, sys
+
+mount, end = sys.argv[1:]
+log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+number = 0
+while not os.path.exists(end):
+    assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
+    os.mkdir(f"{mount}/d{number % 2}")  # each of these fails if it is done twice
+    os.rmdir(f"{mount}/d{number % 2}")
+    number += 1
+PYTHON
+    writer=$!
+    hand_over 5
+    touch "$T/end"
+    wait "$writer" || { cat "$T/writer.log" && return 1; }
+    cmp <(seq 0 $(($(wc -l <"$M/log") - 1))) "$M/log"
+}
+
+@test "kv follows the primary: no error, and each change counts once" {
+    local adder
+    add() {
+        local count=0
+        while [ ! -e "$T/end" ]; do
+            kv -s "$STORE" incr n >"$T/n" || return 1
+            count=$((count + 1))
+        done
+        [ "$(cat "$T/n")" = $count ]
+    }
+    add 2>"$T/add.log" 3>&- &
+    adder=$!
+    hand_over 5
+    touch "$T/end"
+    wait "$adder" || { cat "$T/add.log" && return 1; }
+}
+
+@test "a mount leaves a primary that is stopped for the one that was promoted, and shows what that has" {
+    mount_kvfs "$STORE" "$M"
+    echo before >"$M/file"
+    kill -STOP "$FIRST_PID"
+    kv -s "$SECOND" promote --force
+    kv -s "$SECOND" set file behind
+    is behind cat "$M/file"
+    echo new >"$M/file"
+    is new kv -s "$SECOND" get file
+}
+
+@test "a mount of the replica goes on while the primary is away, and changes nothing" {
+    mount_kvfs "$STORE" "$M" -o replica
+    kv -s "$STORE" set dir/key v
+    shows() { [ "$(cat "$M/dir/key" 2>/dev/null)" = "$1" ]; }
+    WAIT_S=5 wait_until shows v
+    grep -qE '^replica\.behind_ms: [0-9]+$' "$M/.kvfs/stats"
+    kill -STOP "$FIRST_PID"
+    sleep 1.1 # the kernel's cache ends
+    is v cat "$M/dir/key"
+    says 1 'Read-only file system' touch "$M/new"
+    says 4 READONLY kv -s "$STORE" --replica del dir/key
+    is v kv -s "$STORE" --replica get dir/key
+}

@@ -1,0 +1,35 @@
+#!/usr/bin/env bats
+# A server that takes more than a second to answer, as over a bad link or on a machine that has too much to do.
+
+load ../../lib/common
+load ../../lib/expect
+
+teardown() {
+    [ -z "${HELPERS:-}" ] || kill $HELPERS 2>/dev/null || true
+    teardown_kvfs
+}
+
+keep_changing() {
+    while :; do
+        kv set file value
+        sleep 0.02
+    done
+}
+
+@test "a file is read while others keep changing it" {
+    local i port
+    start_server --listen 127.0.0.1:0
+    port=$(tcp_address)
+    python3 "$KV_TOP/tests/mount/faults/slow_link.py" "${port##*:}" 1.2 >"$T/port" 3>&- &
+    HELPERS=$!
+    kv set file value
+    wait_until test -s "$T/port"
+    mount_kvfs "kv://127.0.0.1:$(cat "$T/port")" "$T/mnt"
+    for i in {1..8}; do
+        keep_changing >/dev/null 2>&1 3>&- &
+        HELPERS+=" $!"
+    done
+    exec 4<"$T/mnt/file"
+    is value timeout 20 cat <&4
+    exec 4<&-
+}

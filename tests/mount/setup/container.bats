@@ -1,0 +1,82 @@
+#!/usr/bin/env bats
+# A store in a container, or in a unit with MemoryMax=: data that do not fit are refused, and no process is killed for
+# lack of memory.
+
+load ../../lib/common
+load ../../lib/expect
+
+teardown() {
+    local status=0
+    teardown_kvfs || status=1
+    [ -z "${GROUP:-}" ] || wait_until rmdir "$GROUP" || status=1
+    return $status
+}
+
+# make_group MIB: a control group below our own with so much memory, in GROUP.
+make_group() {
+    local own limit
+    own=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
+    if [ -d /sys/fs/cgroup/memory ]; then
+        GROUP=/sys/fs/cgroup/memory$own/kvfs-test-$$ limit=memory.limit_in_bytes
+    else
+        GROUP=/sys/fs/cgroup/kvfs-test-$$ limit=memory.max
+        echo +memory >/sys/fs/cgroup/cgroup.subtree_control 2>/dev/null || true
+    fi
+    if ! mkdir "$GROUP" 2>/dev/null || ! echo "$1M" >"$GROUP/$limit" 2>/dev/null; then
+        rmdir "$GROUP" 2>/dev/null || true
+        GROUP=
+        skip "no control group with a memory limit can be made here"
+    fi
+    LIMIT=$GROUP/$limit
+}
+
+# inside COMMAND...: in the group, in the place of the shell that calls this.
+inside() { echo "$BASHPID" >"$GROUP/cgroup.procs" && exec "$@"; }
+
+memory() { kv info memory | sed -n "s/^$1://p"; }
+
+# The data may take so many MiB.
+may_take() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
+
+@test "in a container of 150 MiB files are refused, and the mount lives" {
+    local i said
+    [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
+    make_group 150
+    mkdir "$T/mnt"
+    (inside "$KV_BIN/kvfs" "$T/data" "$T/mnt" >"$T/kvfs.log" 2>&1 </dev/null 3>&-)
+    export KV_STORE=$T/data
+    [ "$(df -BM --output=size "$T/mnt" | tail -n 1 | tr -d ' M')" -lt 110 ]
+    [ "$(memory limit_source)" = "$LIMIT" ]
+    for i in 1 2 3 4 5 6 7; do
+        said=$(head -c 25M /dev/urandom 2>&1 >"$T/mnt/$i") || break
+    done
+    [[ $said == *'No space left'* ]]
+    # Others of another length in their place, and a snapshot meanwhile.
+    rm "$T/mnt"/*
+    kv snapshot
+    /usr/bin/python3 - "$T/mnt" <<'EOF'
+import errno, sys
+for i in range(6000):
+    try:
+        with open(f"{sys.argv[1]}/{i % 3000}", "wb") as file:
+            file.write(b"x" * (i * 7919 % 50000))
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+EOF
+    ls "$T/mnt" >"$T/names"
+    # An administrator gives it more.
+    [ "$(memory max_bytes)" -lt $((150 << 20)) ]
+    echo 300M >"$LIMIT"
+    wait_until may_take 150
+}
+
+@test "a maxmemory that the container does not allow is warned of" {
+    make_group 64
+    inside "$KV_BIN/kvcored" --unix "$T/s.sock" --maxmemory 1gb >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
+    SERVER_PID=$!
+    wait_until server_is_ready
+    grep -q "maxmemory is 1024 MiB, but there are only 64 MiB.*$LIMIT" "$T/server.log"
+    export KV_STORE=kv+unix://$T/s.sock
+    [ "$(memory max_source)" = maxmemory ]
+}

@@ -1,0 +1,147 @@
+#!/usr/bin/env bats
+# A mounted part of a server's store, kv://HOST/DIRECTORY: its programs see only that part, and other mounts and key
+# clients see the changes made in it.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() {
+    setup_kvfs
+    start_server --listen 127.0.0.1:0 --dir "$T/data"
+    ADDRESS=$(tcp_address)
+    M=$T/part W=$T/whole
+    kv mkdir -p jobs/new other
+    kv set other/secret v
+}
+
+# mount_both: the directory jobs at $M, and the whole store at $W.
+mount_both() {
+    mount_kvfs "$ADDRESS/jobs" "$M"
+    mount_kvfs "$KV_STORE" "$W"
+}
+
+# The size has the room on the disk in it, which others use, too.
+same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
+
+@test "what is below the directory is all there is, under the same keys" {
+    mount_both
+    is new ls "$M"
+    is "$ADDRESS/jobs" findmnt -no SOURCE --mountpoint "$M"
+    echo v >"$M/new/1"
+    is v kv get jobs/new/1
+    kv set jobs/2 w
+    is w cat "$M/2"
+    mkdir "$M/dir"
+    mv "$M/2" "$M/dir"
+    ln "$M/dir/2" "$M/link"
+    is $'dir\nlink\nnew' kv ls jobs
+    is '2 directory' stat -c '%h %F' "$M/dir"
+    is "$M/dir" sh -c "cd '$M/dir' && /bin/pwd"
+    is "$M" sh -c "cd '$M/dir/..' && /bin/pwd"
+    is "$(stat -c %i "$M")" stat -c %i "$M/dir/.."
+    wait_until same_size "$W" "$M"
+    fails cat "$M/../other/secret"
+    rm -r "${M:?}"/*
+    is '' kv ls jobs
+    is $'jobs\nother' kv ls
+}
+
+@test "what others change in it is seen at once, in its root, too" {
+    mount_both
+    for i in {1..30}; do
+        echo "$i" >"$W/jobs/file"
+        holds "$M/file" "$i"
+        mv "$M/file" "$M/$i"
+        [ -e "$W/jobs/$i" ]
+        kv del "jobs/$i"
+        [ ! -e "$M/$i" ]
+        touch -d "@$i" "$W/jobs"
+        is "$i" stat -c %Y "$M"
+        chmod "$((700 + i % 8))" "$M"
+        is "$((700 + i % 8))" stat -c %a "$W/jobs"
+    done
+}
+
+@test "locks of its files exclude those by other mounts" {
+    mount_both
+    touch "$M/file"
+    flock "$M/file" "$KV_BIN/kv" locks | grep -q jobs/file || skip "this system does not let us see who has a file open"
+    exec 9<"$M/file"
+    flock 9
+    says 1 '' flock -n "$W/jobs/file" true
+    exec 9<&-
+    timeout 20 flock "$W/jobs/file" true
+}
+
+@test ".kvfs/watch tells of what is below it, by the names that it has there" {
+    mount_both
+    exec 8<"$M/.kvfs/watch/%2F" 7<"$M/.kvfs/watch/new"
+    kv set jobs/a v
+    mv "$W/jobs/a" "$W/other/a"
+    mv "$W/other/a" "$W/jobs/b"
+    kv set other/c v
+    mv "$W/jobs/b" "$W/jobs/new/d"
+    wait_until eval '[ "$(cut -d " " -f 2- <&8 | tee -a "$T/told" | wc -l)" = 0 ] && grep -q "b -> new/d" "$T/told"'
+    fails grep -E 'other|secret|jobs' "$T/told"
+    is $'create a\nremove a\ncreate b\nrename b -> new/d' grep -v attr "$T/told"
+    is 'rename b -> new/d' cut -d ' ' -f 2- "$M/.kvfs/watch/new" <&7
+    exec 8<&- 7<&-
+}
+
+@test "it stays mounted when the directory is renamed, and when the server is started anew" {
+    mount_both
+    echo v >"$M/file"
+    mv "$W/jobs" "$W/other/jobs"
+    is v cat "$M/file"
+    stop_server
+    start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
+    echo w >"$M/file"
+    is w kv get other/jobs/file
+}
+
+@test "a directory that is not there is refused with how to make it, and so is a file" {
+    mkdir "$M"
+    says 1 "no directory 'no such'; to make it, say: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
+    bash -c "$(grep -o 'kv -s .*' "$T/said")"
+    mount_kvfs "$ADDRESS/no%20such/" "$M"
+    umount_kvfs "$M"
+    says 1 "'other/secret' is not a directory" kvfs "$ADDRESS/other/secret" "$M"
+    [ -z "$(mounts_below "$T")" ]
+}
+
+@test "when the directory is removed its files are gone, and it can be unmounted" {
+    mount_both
+    rmdir "$W/jobs/new" "$W/jobs"
+    fails touch "$M/file"
+    fusermount3 -u "$M"
+}
+
+@test "a file handle from outside does not open there" {
+    [ "$(id -u)" -eq 0 ] || skip "this takes root"
+    mount_both
+    /usr/bin/python3 - "$W/other/secret" "$W" "$M" <<'PYTHON'
+import ctypes, os, sys
+libc = ctypes.CDLL(None, use_errno=True)
+handle = ctypes.create_string_buffer(8 + 128)
+handle[0] = 128
+mount = ctypes.c_int()
+secret, whole, part = (os.fsencode(name) for name in sys.argv[1:])
+assert libc.name_to_handle_at(-100, secret, handle, ctypes.byref(mount), 0) == 0, os.strerror(ctypes.get_errno())
+for place, opens in (whole, True), (part, False):
+    root = os.open(place, os.O_RDONLY)
+    assert (libc.open_by_handle_at(root, handle, os.O_RDONLY) >= 0) == opens, place
+PYTHON
+}
+
+@test "it waits for a server that is away, since only that knows the directory" {
+    local mounting
+    stop_server
+    mkdir "$M"
+    kvfs "$ADDRESS/jobs" "$M" >"$T/said" 2>&1 </dev/null 3>&- &
+    mounting=$!
+    wait_until grep -q "connection refused; waiting for it" "$T/said"
+    [ -z "$(mounts_below "$M")" ]
+    start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
+    wait "$mounting"
+    is new ls "$M"
+}

@@ -1,0 +1,327 @@
+#!/usr/bin/env bats
+# Two mounts of one server whose kernels cache without a limit. A change by one mount or by kv shows on the other at
+# once. While nothing changes, the kernels ask neither daemon.
+
+load ../../lib/common
+load ../../lib/expect
+
+# Two mounts, with leases of TERM.
+two_mounts() {
+    setup_kvfs
+    start_server --lease "${1:-10s}"
+    A=$T/a B=$T/b
+    mount_kvfs "$KV_STORE" "$A"
+    mount_kvfs "$KV_STORE" "$B"
+    grep -q '^cache.timeout: leased$' "$A/.kvfs/stats" || skip "this kernel has no epochs (Linux 6.16): names are not kept"
+}
+
+setup() { :; }
+
+# Calls of the kernel to the daemon so far.
+calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|open|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
+
+# cost_of MOUNT COMMAND...: how many calls; looking costs what it cost just before.
+cost_of() {
+    local mount=$1 first second third
+    shift
+    first=$(calls "$mount")
+    second=$(calls "$mount")
+    "$@" >/dev/null
+    third=$(calls "$mount")
+    echo $((third - second - (second - first)))
+}
+
+@test "what has been shown once costs no call again: stat, cat, ls, a name that is not there" {
+    two_mounts
+    mkdir -p "$A/d"
+    echo value >"$A/d/file"
+    touch "$A/d/other"
+    all() { stat "$B/d/file" && cat "$B/d/file" && ls "$B/d" && ! stat "$B/d/none" 2>/dev/null; }
+    warm() { all >/dev/null && [ "$(cost_of "$B" all)" -eq 0 ]; }
+    # What was just changed under the caches' eyes may be damped for a moment.
+    wait_until warm
+}
+
+@test "one writes and the other reads, hundreds of times: never a stale answer" {
+    two_mounts
+    local i
+    # Twice by each before they change places: who has written itself has nothing old to show.
+    for i in {1..150}; do
+        write_and_read "$A/file" "$B/file" "$i"
+        write_and_read "$A/file" "$B/file" "again $i"
+        write_and_read "$B/file" "$A/file" "much longer $i"
+        write_and_read "$B/file" "$A/file" "again $i"
+    done
+}
+
+write_and_read() {
+    local got
+    echo "$3" >"$1"
+    read -r got <"$2"
+    [ "$got" = "$3" ] || { echo "read $got instead of $3" && return 1; }
+}
+
+@test "entries, attributes, listings and missing names are as the last change left them" {
+    two_mounts
+    local i
+    mkdir "$A/d"
+    for i in {1..40}; do
+        [ ! -e "$B/d/new-$i" ]
+        : >"$A/d/new-$i"
+        [ -e "$B/d/new-$i" ]
+        [ "$(ls "$B/d" | wc -l)" -eq "$i" ]
+        chmod $((400 + i % 2 * 200)) "$A/d/new-$i"
+        is $((400 + i % 2 * 200)) stat -c %a "$B/d/new-$i"
+        [ ! -e "$A/moved" ]
+        mv "$B/d/new-$i" "$B/moved"
+        [ -e "$A/moved" ]
+        [ ! -e "$A/d/new-$i" ]
+        mv "$A/moved" "$A/d/new-$i"
+        [ -e "$B/d/new-$i" ]
+        [ ! -e "$B/moved" ]
+    done
+    rm "$B/d/new-1"
+    [ ! -e "$A/d/new-1" ]
+    ln "$A/d/new-2" "$A/d/link"
+    is 2 stat -c %h "$B/d/new-2"
+    rm "$B/d/link"
+    is 1 stat -c %h "$A/d/new-2"
+}
+
+@test "what kv changes is seen at once" {
+    two_mounts
+    local i
+    for i in {1..50}; do
+        kv set dir/key "$i"
+        is "$i" cat "$A/dir/key"
+        is "$i" cat "$B/dir/key"
+    done
+    kv mv dir/key dir/other
+    [ ! -e "$A/dir/key" ]
+    is 50 cat "$B/dir/other"
+    kv del dir/other
+    [ ! -e "$A/dir/other" ]
+    [ -z "$(ls "$B/dir")" ]
+}
+
+@test "a change of mode, owner or times does not make old bytes look new" {
+    two_mounts
+    echo 1000 >"$A/file"
+    # So often that the file is leased no more for a while: then nobody tells the reader's kernel of a write.
+    python3 - "$A/file" "$B/file" <<'PY'
+import os, sys
+there, here = sys.argv[1:]
+changes = [lambda: os.chmod(here, 0o600), lambda: os.chown(here, -1, os.getgid()), lambda: os.utime(here)]
+with open(there, "r+b", buffering=0) as file:
+    for number in range(1001, 1301):
+        os.pwrite(file.fileno(), b"%d" % number, 0)
+        changes[number % 3]()
+        with open(here, "rb") as shown:
+            assert shown.read() == b"%d\n" % number, number
+PY
+}
+
+@test "a mapping shows what another mount has written" {
+    two_mounts
+    printf '%8192s' old >"$A/file"
+    python3 - "$A/file" "$B/file" <<'PY'
+import mmap, os, sys, time
+fd = os.open(sys.argv[2], os.O_RDONLY)
+shown = mmap.mmap(fd, 8192, prot=mmap.PROT_READ)
+assert shown[8189:8192] == b"old"
+os.stat(sys.argv[2])
+with open(sys.argv[1], "r+b") as file:
+    file.seek(8189)
+    file.write(b"new")
+deadline = time.monotonic() + 20
+while shown[8189:8192] != b"new":
+    assert time.monotonic() < deadline, shown[8189:8192]
+PY
+}
+
+@test "a mount that is stopped delays a writer by one lease at most, and then shows the new" {
+    two_mounts 2s
+    local daemon began took shown size
+    echo old >"$A/file"
+    is old cat "$B/file"
+    daemon=$(daemon_of "$B")
+    wait_until leased
+    kill -STOP "$daemon"
+    began=$(date +%s%N)
+    timeout 60 bash -c 'echo new >"$1"' _ "$A/file" || { kill -CONT "$daemon" && return 1; }
+    took=$((($(date +%s%N) - began) / 1000000))
+    # Its kernel has been told by the guard: who reads here now waits, and is not shown the old.
+    shown=$(timeout 1 cat "$B/file" || true) size=$(timeout 1 stat -c %s "$B/file" || true)
+    kill -CONT "$daemon"
+    is new cat "$B/file" # at once: nothing old is in the daemon's memory either
+    echo "the writer waited $took ms; then B showed '$shown' and the size '$size'"
+    [ -z "$shown$size" ]
+    # It did wait: the other could still show the old. 2 s, and what a slow machine takes.
+    [ "$took" -ge 500 ]
+    [ "$took" -le 15000 ]
+    # And leases are given again.
+    lost_once() { [ "$(sed -n 's/^leases.lost: //p' "$B/.kvfs/stats")" -ge 1 ] && grep -q '^cache.timeout: leased$' "$B/.kvfs/stats"; }
+    wait_until lost_once
+    echo newer >"$A/file"
+    is newer cat "$B/file"
+}
+
+@test "a name that is moved here while another replaces it leads to what the server has moved" {
+    two_mounts 60s
+    local daemon mover replacer
+    echo old >"$A/file"
+    echo new >"$A/other"
+    is old cat "$B/file"
+    daemon=$(daemon_of "$B")
+    kill -STOP "$daemon"
+    python3 -c 'import os, sys; open(sys.argv[2], "w"); os.rename(sys.argv[1] + "/file", sys.argv[1] + "/moved")' "$B" "$T/moving" 3>&- &
+    mover=$!
+    waits() { [ -e "$T/moving" ] && [[ $(sed 's/.*) //' "/proc/$mover/stat") = [SD]* ]]; }
+    wait_until waits
+    kv mv other file 3>&- &
+    replacer=$!
+    replaced() { [ "$(kv get file)" = new ]; }
+    wait_until replaced
+    kill -CONT "$daemon"
+    wait "$mover"
+    wait "$replacer"
+    is new kv get moved
+    is new cat "$B/moved"
+}
+
+# The kernel takes back a name from a directory only when nobody changes another there. Who does waits for the server,
+# that for B, and B is stopped; then the server is, too. Sets PROGRAM.
+hold_up_a_notice() {
+    two_mounts 60s
+    mkdir "$A/dir"
+    echo old >"$A/dir/file"
+    is old cat "$B/dir/file"
+    is old cat "$A/dir/file"
+    kill -STOP "$(daemon_of "$B")"
+    touch "$A/dir/new" 2>"$T/touched" 3>&- &
+    PROGRAM=$!
+    wait_until waits_for_mount "$PROGRAM"
+    kv del dir/file >/dev/null 2>&1 3>&- &
+    notice_waits() { grep -q ') D ' "/proc/$1"/task/*/stat; }
+    wait_until notice_waits "$(daemon_of "$A")"
+    kill -STOP "$SERVER_PID"
+}
+
+# ends_by SIGNAL: the daemon of A, and the program that waited for it.
+ends_by() {
+    local daemon status=0
+    daemon=$(daemon_of "$A")
+    kill -"$1" "$daemon"
+    gone() { [ ! -e "/proc/$daemon" ] && process_ended "$PROGRAM"; }
+    wait_until gone || status=1
+    kill -CONT "$(daemon_of "$B")" "$SERVER_PID"
+    return $status
+}
+
+@test "what is mounted in the mount stays there when leases are lost, with the option submounts" {
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    setup_kvfs
+    start_server --lease 1s
+    A=$T/a
+    mount_kvfs "$KV_STORE" "$A" -o submounts
+    mkdir "$A/dir"
+    mount -t tmpfs none "$A/dir"
+    : >"$A/dir/inside"
+    kill -STOP "$SERVER_PID"
+    lost() { grep -q '^leases.lost: 1$' "$A/.kvfs/stats"; }
+    wait_until lost
+    kill -CONT "$SERVER_PID"
+    ls "$A/dir" >"$T/listed"
+    umount "$A/dir"
+    is inside cat "$T/listed"
+}
+
+@test "a mount ends though the kernel is holding up what it was told" {
+    hold_up_a_notice
+    ends_by TERM
+}
+
+@test "a mount that is killed while the kernel is holding up what it was told lets go of everybody" {
+    hold_up_a_notice
+    ends_by KILL
+}
+
+@test "who creates a file is not given the one that another user has made elsewhere at that moment" {
+    [ "$(id -u)" -eq 0 ] || skip "only root can be two users"
+    setup_kvfs
+    start_server
+    mount_kvfs "$KV_STORE" "$T/a" -o allow_other
+    mount_kvfs "$KV_STORE" "$T/b" -o allow_other
+    chmod 1777 "$T/a"
+    /usr/bin/python3 "$KV_TOP/tests/mount/shared/two_users.py" "$T/a/file" "$T/b/file"
+}
+
+# The mount B has the file cached: a second look costs nothing.
+leased() {
+    cat "$B/file" >/dev/null
+    [ "$(cost_of "$B" cat "$B/file")" -eq 0 ]
+}
+
+@test "both make, move and remove the same names at once, and neither waits for ever" {
+    two_mounts 60s
+    local pids=() mount pid
+    for mount in "$A" "$A" "$B" "$B"; do
+        python3 "${BATS_TEST_FILENAME%/*}/hammer.py" "$mount" "${HAMMER_S:-4}" >>"$T/hammer.log" 2>&1 3>&- &
+        pids+=($!)
+    done
+    for pid in "${pids[@]}"; do
+        wait "$pid" || { cat "$T/hammer.log" && return 1; }
+    done
+    # A deadlock would have lasted a lease, and ended with a session lost.
+    [ "$(lapsed)" -eq 0 ]
+    diff <(ls "$A") <(ls "$B")
+    diff <(ls "$A") <(kv ls)
+}
+
+lapsed() { kv info leases | sed -n 's/^lapsed://p'; }
+
+@test "who lists or creates waits for nobody while a directory's mode changes here and its names elsewhere" {
+    two_mounts
+    mkdir "$A/d"
+    touch "$A/d/file"
+    # Each wait would take a second. The lock that the kernel holds meanwhile is the directory's own.
+    python3 - "$A/d" "$B/d" <<'EOF'
+import ctypes, os, sys, threading, time
+
+here, elsewhere = sys.argv[1:]
+libc, room = ctypes.CDLL(None), ctypes.create_string_buffer(4096)
+folder = os.open(here, os.O_RDONLY)
+
+
+def listing():
+    os.lseek(folder, 0, os.SEEK_SET)
+    while libc.getdents64(folder, room, len(room)) > 0:
+        pass
+
+
+def change_until(event):
+    while not event.is_set():
+        os.fchmod(folder, 0o700)
+        os.fchmod(folder, 0o755)
+
+
+start = time.monotonic()
+listing()
+for number in range(10):
+    os.fchmod(folder, 0o700 + number)
+    os.mkdir(f"{elsewhere}/{number}")
+    listing()
+assert time.monotonic() - start < 5, "listing"
+
+start, end = time.monotonic(), threading.Event()
+changes = threading.Thread(target=change_until, args=(end,))
+changes.start()
+for number in range(20):
+    os.rmdir(f"{elsewhere}/{number}") if number < 10 else os.mkdir(f"{elsewhere}/{number}")
+    os.close(os.open("new", os.O_CREAT | os.O_WRONLY, dir_fd=folder))
+    os.unlink("new", dir_fd=folder)
+end.set()
+changes.join()
+assert time.monotonic() - start < 10, "creating"
+EOF
+}

@@ -1,0 +1,146 @@
+#!/usr/bin/env bats
+# A full server that evicts files, and two mounts that have cached them.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() { :; }
+
+# two_mounts [ARGUMENT...]: of a server with so little memory and these arguments.
+two_mounts() {
+    setup_kvfs
+    start_server --maxmemory 8M "$@"
+    A=$T/a B=$T/b
+    mount_kvfs "$KV_STORE" "$A"
+    mount_kvfs "$KV_STORE" "$B"
+    head -c 100000 /dev/zero >"$T/big"
+}
+
+@test "a full store refuses what is new, and rm makes room at once" {
+    two_mounts
+    mkdir "$A/dir" "$A/dir/empty"
+    for i in {1..100}; do cp "$T/big" "$A/dir/$i" 2>/dev/null || break; done
+    [ "$i" -lt 100 ]
+    says 1 "No space left on device" cp "$T/big" "$B/new"
+    rmdir "$B/dir/empty"
+    for i in {1..10}; do
+        rm "$B/dir/$i" "$A/dir/$((i + 20))"
+        cp "$T/big" "$A/new-$i"
+    done
+}
+
+# read_hot_while_writing READER WRITER...: reads ten files between batches of writes that replace the cache twice.
+read_hot_while_writing() {
+    local round i
+    for round in {1..32}; do
+        cat "$1"/hot/{1..10} >/dev/null
+        for i in {1..5}; do "${@:2}" "cold/$round-$i" <"$T/big"; done
+    done
+}
+
+write_file() { cat >"$A/$1"; }
+
+@test "files that a mount reads from its cache outlast keys and files that are not read" {
+    two_mounts --maxmemory-policy allkeys-lru
+    mkdir "$A"/{hot,cold}
+    for i in {1..10}; do cp "$T/big" "$A/hot/$i"; done
+    cp "$T/big" "$A/read-once"
+    cat "$B/read-once" >/dev/null
+    read_hot_while_writing "$B" kv set
+    fails stat "$A/read-once"
+    fails stat "$B/read-once"
+    read_hot_while_writing "$B" write_file
+    is "$(kv ls cold | wc -l)" sh -c "ls '$B/cold' | wc -l"
+    fails stat "$B/cold/1-1"
+    cmp "$T/big" "$B/cold/32-5"
+    [ "$(kv ls cold | wc -l)" -gt 60 ]
+}
+
+@test "an embedded store keeps the files that are read, and stays full" {
+    setup_kvfs
+    A=$T/mnt
+    head -c 100000 /dev/zero >"$T/big"
+    mount_kvfs "$T/data" "$A" -o maxmemory=8mb,maxmemory-policy=allkeys-lru
+    mkdir "$A"/{hot,cold}
+    for i in {1..10}; do cp "$T/big" "$A/hot/$i"; done
+    read_hot_while_writing "$A" write_file
+    [ "$(kv -s "$T/data" ls cold | wc -l)" -gt 60 ]
+}
+
+@test "a file that cannot fit fails, and leaves more than half of the cache" {
+    two_mounts --maxmemory-policy allkeys-lru
+    for i in {1..100}; do cp "$T/big" "$A/$i"; done
+    before=$(kv ls | wc -l)
+    says 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
+    [ $((2 * ($(kv ls | wc -l) - 1))) -gt "$before" ]
+    rm "$B/huge"
+    fallocate -l 1M "$A/allocated"
+    wait_until grep -q "would displace too much" "$T/server.log"
+    kv policy --evict never /
+    says 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
+    wait_until grep -q "below user.kv.evict=never" "$T/server.log"
+}
+
+@test "the settings of a directory work on a mount, and survive a restart and a dump" {
+    two_mounts --maxmemory-policy allkeys-lru --dir "$BATS_TEST_TMPDIR/data"
+    mkdir -p "$A"/{config,repos/one/objects,sessions/web}
+    setfattr -n user.kv.evict -v never "$A/config"
+    kv policy --evict unit repos
+    kv policy --default-ttl 1h sessions
+    says 1 "Invalid argument" setfattr -n user.kv.evict -v sometimes "$A/config"
+    says 2 "takes never, unit, or inherit" kv policy --evict sometimes config
+    is unit getfattr --absolute-names --only-values -n user.kv.evict "$B/repos"
+    echo old >"$A/sessions/web/id"
+    kv persist sessions/web/id
+    sed -i s/old/new/ "$B/sessions/web/id"
+    [ "$(kv ttl sessions/web/id)" -gt 3500 ]
+    echo value >"$A/config/app"
+    cp "$T/big" "$A/repos/one/objects/pack"
+    echo ref >"$A/repos/one/HEAD"
+    kv dump -q "$T/dump"
+    kv snapshot -w
+    stop_server
+    start_server --maxmemory 8M --maxmemory-policy allkeys-lru --dir "$T/data"
+    for i in {1..200}; do cp "$T/big" "$A/$i"; done
+    is value cat "$B/config/app"
+    is "" ls "$B/repos"
+    rm -r "${A:?}"/{config,repos,sessions}
+    kv load -q --merge "$T/dump"
+    is $'evict: not set\ndefault-ttl: 1h (from sessions)' kv policy sessions/web
+    is never jq -r .evict.value < <(kv policy --json config/)
+    kv policy --evict inherit config
+    is null jq -r .evict < <(kv policy --json config)
+}
+
+@test "a store in kvfs itself has a limit of its own, which df and .kvfs/config show" {
+    setup_kvfs
+    M=$T/mnt
+    head -c 100000 /dev/zero >"$T/big"
+    mount_kvfs "$T/data" "$M" -o maxmemory=8mb
+    grep -qx 'maxmemory: 8mb' "$M/.kvfs/config"
+    is 8 df -BM --output=size "$M" | tail -n 1 | tr -dc 0-9
+    for i in {1..100}; do cp "$T/big" "$M/$i" 2>/dev/null || break; done
+    [ "$i" -lt 100 ]
+    says 1 "No space left on device" cp "$T/big" "$M/new"
+    rm "$M"/{1..5}
+    cp "$T/big" "$M/new"
+    umount_kvfs "$M"
+    says 1 "maxmemory takes a size from 1mb on" kvfs "$T/data" "$M" -o maxmemory=much
+    says 1 "maxmemory-policy takes one of" kvfs "$T/data" "$M" -o maxmemory-policy=some
+}
+
+@test "with a policy a store in kvfs itself gives files up, and the mount shows none of them" {
+    setup_kvfs
+    M=$T/mnt
+    head -c 100000 /dev/zero >"$T/big"
+    mount_kvfs "$T/data" "$M" -o maxmemory=8mb,maxmemory-policy=allkeys-lru
+    export KV_STORE=$T/data
+    for i in {1..200}; do
+        cp "$T/big" "$M/$i"
+        stat "$M/$i" >"$T/said" # the kernel knows it
+    done
+    is "$(kv ls | sort)" ls "$M"
+    for i in {1..200}; do
+        if kv stat "$i" >"$T/said" 2>&1; then is 100000 stat -c %s "$M/$i"; else fails stat "$M/$i"; fi
+    done
+}

@@ -1,0 +1,134 @@
+#!/usr/bin/env bats
+# Locks across hosts: several mounts of one server, as each host has one. What is said is in locks.py.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() {
+    setup_kvfs
+    start_server --dir "$T/data"
+    A=$T/a B=$T/b
+    mount_kvfs "$KV_STORE" "$A"
+    mount_kvfs "$KV_STORE" "$B"
+    touch "$A/probe"
+    flock "$A/probe" "$KV_BIN/kv" locks | grep -q probe || skip "this system does not let us see who has a file open"
+}
+
+check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
+
+@test "flock, fcntl and OFD locks exclude hosts from each other, and end when they should" {
+    check "$A" "$B" closes
+    check "$A" "$B" successors
+    check "$A" "$B" copies
+    check "$A" "$B" records
+    check "$A" "$B" asked
+    check "$A" "$B" threads
+    check "$A" "$B" mappings
+    check "$A" "$B" waits
+    check "$A" "$B" deadlock
+    [ -z "$(kv locks)" ] || wait_until no_locks
+}
+
+no_locks() { [ -z "$(kv locks)" ]; }
+
+@test "under a lock four mounts count without losing one, and two sqlite3 writers keep their database" {
+    mount_kvfs "$KV_STORE" "$T/c"
+    mount_kvfs "$KV_STORE" "$T/d"
+    echo 0 >"$A/number"
+    sqlite3 "$A/base" 'CREATE TABLE t(who, i)'
+    local mount jobs=()
+    for mount in "$A" "$B" "$T/c" "$T/d"; do
+        check "$mount" "$mount" count 3>&- &
+        jobs+=($!)
+    done
+    for mount in "$A" "$B"; do
+        check "$mount" "$mount" rows 3>&- &
+        jobs+=($!)
+    done
+    for job in "${jobs[@]}"; do wait "$job"; done
+    [ "$(cat "$A/number")" = 200 ]
+    [ "$(sqlite3 "$B/base" 'PRAGMA integrity_check; SELECT count(DISTINCT who || i) FROM t;')" = $'ok\n30' ]
+}
+
+@test "a lock outlives a restart of the server, and nobody gets it meanwhile" {
+    local holder
+    flock -F "$A/probe" sleep 30 3>&- &
+    holder=$!
+    wait_until eval 'kv locks | grep -q probe'
+    kill_server
+    start_server --dir "$T/data"
+    run timeout 20 flock -n "$B/probe" true
+    [ "$status" -eq 1 ]
+    kv locks | grep -q 'probe  *held  *flock  *exclusive'
+    kill "$holder"
+    wait "$holder" || true
+    timeout 20 flock "$B/probe" true
+}
+
+@test "who has given up a shared lock for an exclusive one does not get it back by a restart" {
+    local holder other
+    exec 9<"$A/probe"
+    flock -s 9
+    flock -F "$A/probe" sleep 30 3>&- 9<&- &
+    holder=$!
+    wait_until eval 'kv locks | grep -q "waits .*exclusive"'
+    flock -x 9 3>&- &
+    other=$!
+    exec 9<&-
+    wait_until holds $holder
+    kill_server
+    start_server --dir "$T/data"
+    wait_until holds $holder
+    kill $holder
+    wait $other
+}
+
+# holds PROCESS: it has the only lock that is held.
+holds() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
+
+@test "a lock that the server gave when nobody waited for it any more is given back" {
+    (
+        flock -s 9
+        kill -STOP "$SERVER_PID"
+        timeout 0.2 flock -x 9 || true
+        kill -CONT "$SERVER_PID"
+    ) 9<"$A/probe"
+    timeout 20 flock "$B/probe" true
+}
+
+@test "who wants a lock while the server is away waits for it, or can be killed" {
+    local locker
+    touch "$A/first" "$A/second"
+    kill -STOP "$SERVER_PID"
+    flock "$A/first" true 3>&- &
+    locker=$!
+    wait_until waits_for_mount "$locker"
+    kill -CONT "$SERVER_PID"
+    wait "$locker"
+
+    exec 9<"$A/second"
+    kill_server
+    flock 9 3>&- &
+    locker=$!
+    exec 9<&-
+    wait_until waits_for_mount "$locker"
+    kill "$locker"
+    wait_until eval "! kill -0 $locker"
+    fusermount3 -u "$A"
+}
+
+@test "a mount that is killed, or told to end, leaves its locks to the next" {
+    local holder signal
+    for signal in KILL TERM; do
+        flock -F "$A/probe" sleep 30 3>&- &
+        holder=$!
+        wait_until eval 'kv locks | grep -q probe'
+        run flock -n "$B/probe" true
+        [ "$status" -eq 1 ]
+        kill -$signal "$(daemon_of "$A")"
+        timeout 20 flock "$B/probe" true
+        kill "$holder"
+        wait "$holder" || true
+        [ $signal = TERM ] || { fusermount3 -u -z "$A" && mount_kvfs "$KV_STORE" "$A"; }
+    done
+}

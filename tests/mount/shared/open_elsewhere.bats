@@ -1,0 +1,62 @@
+#!/usr/bin/env bats
+# Files that are open on one mount of a server while another mount, kv or an expiry removes their names.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() { :; }
+
+# two_mounts [ARGUMENT...]: of a server with these arguments.
+two_mounts() {
+    setup_kvfs
+    start_server "$@"
+    A=$T/a B=$T/b
+    mount_kvfs "$KV_STORE" "$A"
+    mount_kvfs "$KV_STORE" "$B"
+}
+
+# held N: so many nodes without a name are kept, and nobody is being asked about any.
+held() {
+    [ "$(kv --json info | /usr/bin/python3 -c '
+import json, sys
+info = json.load(sys.stdin)
+print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
+}
+
+@test "an open file outlives its name, whoever takes it, and goes when it is closed" {
+    two_mounts
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/open_elsewhere.py" "$A" "$B"
+}
+
+@test "a removed directory in which somebody stands is empty" {
+    two_mounts
+    mkdir "$A/dir"
+    cd "$B/dir"
+    rmdir "$A/dir"
+    wait_until held 1
+    is "" ls
+    is 0 stat -c %h .
+    says 1 "No such file or directory" touch file
+    says 1 "No such file or directory" mkdir dir
+}
+
+@test "what a killed mount had open goes when its term is over" {
+    two_mounts --lease 3s
+    echo open >"$A/file"
+    exec 5<"$B/file"
+    rm "$A/file"
+    wait_until held 1
+    is open cat <&5
+    kill -KILL "$(kvfs_of "$B")"
+    wait_until held 0
+    exec 5<&-
+    fusermount3 -uz "$B"
+}
+
+# kvfs_of MOUNT: the process behind it.
+kvfs_of() {
+    local pid
+    for pid in $(processes_of "$T"); do
+        tr '\0' '\n' <"/proc/$pid/cmdline" | grep -qxF "$1" && echo "$pid"
+    done
+}

@@ -1,0 +1,242 @@
+#!/usr/bin/env bats
+# Mounts report the inodes that their programs use while the store is short of memory (kvcore/store/exec/open_inodes.h).
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/proxy
+
+# A store with this policy queries at each write that does not fit, and evicts nothing, since no file has a time to live.
+SMALL=(--maxmemory 2M --maxmemory-policy volatile-ttl)
+SMALL_EMBEDDED=maxmemory=2mb,maxmemory-policy=volatile-ttl
+
+setup() {
+    setup_nodes
+    M=$T/mnt PROGRAMS=()
+    head -c 100000 /dev/zero >"$T/big"
+}
+
+teardown() {
+    end_programs
+    teardown_nodes
+}
+
+# start_program SCRIPT [COMMAND...]: a shell, run by COMMAND, executes the script and then sleeps.
+start_program() {
+    rm -f "$T/started"
+    "${@:2}" bash -c "$1 && echo && exec sleep 600" >"$T/started" 3>&- &
+    PROGRAMS+=($!)
+    wait_until test -s "$T/started"
+}
+
+end_programs() {
+    [ ${#PROGRAMS[@]} -gt 0 ] || return 0
+    kill "${PROGRAMS[@]}" 2>/dev/null || true
+    wait "${PROGRAMS[@]}" 2>/dev/null || true
+    PROGRAMS=()
+}
+
+# fill STORE [KEY]: writes below KEY until a SMALL store is full.
+fill() {
+    local i
+    for i in {1..30}; do kv -s "$1" set "${2:-fill}/$i" <"$T/big" &>/dev/null || return 0; done
+    return 1
+}
+
+is_in_use() { [ "$(kv -s "$1" --json info keyspace | jq .keyspace.in_use)" = "$2" ]; }
+
+# reports STORE COUNT [KEY]: after a write below KEY that the full store rejects, so many inodes are in use.
+reports() {
+    kv -s "$1" set "${3:-fill}/rejected" <"$T/big" &>/dev/null || true
+    is_in_use "$1" "$2"
+}
+
+# uses_three STORE: a working directory, an open directory and a file open for writing count; a reader does not.
+uses_three() {
+    mkdir -p "$M/d/cwd" "$M/d/open"
+    touch "$M/d/read" "$M/d/written"
+    start_program "cd $M/d/cwd && exec 4<../open 5<../read 6>>../written 7>>../written"
+    fill "$1"
+    wait_until reports "$1" 3
+    end_programs
+    wait_until reports "$1" 0
+}
+
+@test "a mount reports working directories, open directories and files open for writing" {
+    start_server "${SMALL[@]}"
+    mount_kvfs "$KV_STORE" "$M"
+    uses_three "$KV_STORE"
+}
+
+@test "so does a mount with an embedded store" {
+    is_long
+    mount_kvfs "$T/data" "$M" -o "$SMALL_EMBEDDED"
+    uses_three "$T/data"
+}
+
+@test "so does a mount through a proxy" {
+    is_long
+    start_node a "${SMALL[@]}"
+    start_proxy p "kv://$(address_of a)"
+    mount_kvfs "kv://$(address_of p)" "$M"
+    uses_three "kv://$(address_of a)"
+}
+
+@test "a mount of a subdirectory reports that directory until it is unmounted" {
+    start_server --listen 127.0.0.1:0
+    kv mkdir -p top/sub
+    mount_kvfs "$(tcp_address)/top/sub" "$M"
+    wait_until is_in_use "$KV_STORE" 1
+    umount_kvfs "$M"
+    wait_until is_in_use "$KV_STORE" 0
+}
+
+@test "bind mounts and mount points in another namespace are in use" {
+    is_long
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    start_server --listen 127.0.0.1:0 "${SMALL[@]}"
+    kv mkdir -p 'top/a volume' top/covered
+    mount_kvfs "$(tcp_address)/top" "$M" -o submounts
+    mkdir "$T/bound"
+    start_program "mount --bind '$M/a volume' $T/bound && mount -t tmpfs none $M/covered" unshare --mount
+    fill "$KV_STORE"
+    wait_until reports "$KV_STORE" 3
+    end_programs
+    wait_until reports "$KV_STORE" 1
+}
+
+@test "the reports of an idle full store stay current" {
+    is_long
+    start_server "${SMALL[@]}"
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$T/data" "$T/embedded" -o "$SMALL_EMBEDDED"
+    mkdir "$M/d" "$T/embedded/d"
+    fill "$KV_STORE"
+    fill "$T/data"
+    for _ in 1 2; do
+        start_program "exec 4<$M/d 5<$T/embedded/d"
+        wait_until is_in_use "$KV_STORE" 1
+        wait_until is_in_use "$T/data" 1
+        end_programs
+        wait_until is_in_use "$KV_STORE" 0
+        wait_until is_in_use "$T/data" 0
+    done
+}
+
+@test "the report of a killed mount ends with its session" {
+    is_long
+    start_server "${SMALL[@]}" --lease 1s
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/d"
+    start_program "cd $M/d"
+    fill "$KV_STORE"
+    wait_until reports "$KV_STORE" 1
+    kill -KILL "$(daemon_of "$M")"
+    wait_until is_in_use "$KV_STORE" 0
+}
+
+@test "a mount reports to the new primary after a failover" {
+    is_long
+    start_node a "${SMALL[@]}"
+    start_node b "${SMALL[@]}" --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    KV_STORE=kv://$(address_of a),$(address_of b)
+    export KV_STORE
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir "$M/d" "$M/e"
+    start_program "cd $M/d"
+    fill "$KV_STORE"
+    wait_until reports "$KV_STORE" 1
+    on a failover
+    wait_until leads b
+    start_program "cd $M/e"
+    wait_until reports "$KV_STORE" 2
+}
+
+# second_node_queries KEY: the node n2a, which has KEY, is full and the other is not.
+second_node_queries() {
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir -p "$M/$1/d"
+    start_program "cd $M/$1/d"
+    fill "$KV_STORE" "$1"
+    wait_until reports "$KV_STORE" 1 "$1"
+    end_programs
+    wait_until reports "$KV_STORE" 0 "$1"
+}
+
+@test "a full shard of a cluster queries for itself" {
+    is_long
+    start_cluster 2 0 "${SMALL[@]}"
+    second_node_queries "$(key_of 2)"
+}
+
+@test "so does a full node of a kv+hash store" {
+    is_long
+    start_node n1a "${SMALL[@]}"
+    start_node n2a "${SMALL[@]}"
+    KV_STORE=$(hash_of n1a n2a)
+    export KV_STORE
+    kv mkdir k{1..20}
+    second_node_queries "$(on n2a ls | head -n 1 | tr -d /)"
+}
+
+# --- what eviction spares ---
+
+# write_megabytes COUNT: writes new files through the mount, 64 KB each.
+write_megabytes() { head -c "$1M" /dev/zero | split -b 64K -a 3 - "$(mktemp -d "$M/cache/XXXXXX")/"; }
+
+has_reports() { ! is_in_use "$KV_STORE" 0; }
+
+# spares_what_is_in_use: KV_STORE is an LRU cache of 4 MB. Each thing in use has an unused twin, which must be evicted.
+spares_what_is_in_use() {
+    mkdir -p "$M"/cache/{cwd,unused} "$M"/units/{cwd,unused}/sub
+    kv policy --evict unit units
+    for file in cache/{cwd/f,unused/f,written,closed} units/{cwd,unused}/f; do echo first >"$M/$file"; done
+    start_program "cd $M/units/cwd/sub"
+    start_program "cd $M/cache/cwd && exec 4>>../written"
+    write_megabytes 3
+    wait_until has_reports
+    write_megabytes 8
+
+    is "" kv ls cache/cwd
+    fails kv stat cache/unused
+    fails kv stat cache/closed
+    fails kv stat units/unused
+    is first kv get units/cwd/f
+    echo second >>"/proc/${PROGRAMS[1]}/fd/4"
+    is $'first\nsecond' kv get cache/written
+    echo new >"/proc/${PROGRAMS[1]}/cwd/g"
+    is new kv get cache/cwd/g
+}
+
+@test "a file open for writing and an emptied working directory survive while the cache is overwritten twice" {
+    start_server --maxmemory 4M --maxmemory-policy allkeys-lru
+    mount_kvfs "$KV_STORE" "$M"
+    spares_what_is_in_use
+}
+
+@test "they survive in an embedded store, and are evicted once their programs have ended" {
+    is_long
+    export KV_STORE=$T/data
+    mount_kvfs "$KV_STORE" "$M" -o maxmemory=4mb,maxmemory-policy=allkeys-lru
+    spares_what_is_in_use
+    end_programs
+    wait_until is_in_use "$KV_STORE" 0
+    write_megabytes 16
+    for key in cache/cwd cache/written units/cwd; do fails kv stat $key; done
+}
+
+@test "the emptied directory of a subdirectory mount survives" {
+    is_long
+    start_server --listen 127.0.0.1:0 --maxmemory 4M --maxmemory-policy allkeys-lru
+    kv mset cache/mounted/f v cache/unused/f v
+    mount_kvfs "$KV_STORE" "$M"
+    mount_kvfs "$(tcp_address)/cache/mounted" "$T/sub"
+    wait_until has_reports
+    write_megabytes 12
+    fails kv stat cache/unused
+    is "" ls "$T/sub"
+    echo new >"$T/sub/g"
+    is new kv get cache/mounted/g
+}

@@ -1,0 +1,90 @@
+#!/usr/bin/env bats
+# .kvfs/watch: a file that grows by a line for each change, for tail -f.
+
+load ../../lib/common
+load ../../lib/expect
+
+# One mount of a server, one with the store embedded: their kernels keep pages by different rules.
+setup() {
+    setup_kvfs
+    start_server
+    mount_kvfs "$KV_STORE" "$T/shared"
+    mkdir "$T/data"
+    mount_kvfs "$T/data" "$T/embedded"
+}
+
+# follow MOUNT NAME OUTPUT: tail -f as a script would use it, once it is there. Sets TAIL.
+follow() {
+    tail -n +1 -s 0.05 -f "$1/.kvfs/watch/$2" >"$3" 2>"$3.log" 3>&- &
+    TAIL=$!
+    wait_until watchers_are 1
+}
+
+watchers_are() { kv info watch | grep -qx "waiting:$1"; }
+
+@test "tail -f prints what changes below a key, as kv watch does" {
+    local mnt store now first
+    for mnt in shared embedded; do
+        [ $mnt = shared ] || export KV_STORE=$T/data
+        mkdir "$T/$mnt/jobs"
+        now=$(kv watch --index)
+        follow "$T/$mnt" jobs "$T/out"
+        echo x >"$T/$mnt/jobs/1"
+        kv set jobs/2 y
+        kv set other z
+        mv "$T/$mnt/jobs/2" "$T/$mnt/jobs/two words"
+        kv bench -q -t set -c 2 -P 20 -n 3000 -r 500 -k jobs/ >/dev/null
+        kv set jobs/last z
+        wait_until grep -q ' jobs/last$' "$T/out"
+        kill $TAIL
+        kv watch --since "$now" --count "$(wc -l <"$T/out")" jobs | cmp - "$T/out"
+        grep -q " rename jobs/2 -> 'jobs/two words'$" "$T/out"
+
+        # Nobody has it open any more, so nobody asks.
+        wait_until watchers_are 0
+        (wait_until watchers_are 1 && kv set a%b/c/d x) >/dev/null 3>&- &
+        first=$(timeout 20 head -n 1 <(exec tail -n +1 -s 0.05 -f "$T/$mnt/.kvfs/watch/a%25b%2fc" 3>&-))
+        [[ $first == *' create a%b/c' ]]
+        wait_until watchers_are 0
+    done
+}
+
+@test "what changes in a directory is no news for who may not list it" {
+    local mnt what
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to be another"
+    for mnt in shared embedded; do
+        cd "$T/$mnt"
+        mkdir -m 700 private
+        for what in "ls .kvfs/watch" "cat .kvfs/watch/private" "cat .kvfs/watch/%2F"; do
+            # shellcheck disable=SC2086 # a command and its argument
+            run setpriv --reuid=65534 --regid=65534 --clear-groups $what
+            [[ $output == *"Permission denied"* ]]
+        done
+        setpriv --reuid=65534 --regid=65534 --clear-groups cat .kvfs/stats .kvfs/config
+        cat .kvfs/watch/private
+    done
+}
+
+@test "a reader that is left behind is told so, and the file stays bounded" {
+    local name
+    name=$(printf '%0200d' 1)
+    follow "$T/shared" %2F "$T/out"
+    kill -STOP $TAIL
+    kv bench -q -t set -c 2 -P 50 -n 8000 -r 1000000 -k "dir/$name" >/dev/null
+    kv set last x
+    kill -CONT $TAIL
+    wait_until grep -q ' last$' "$T/out"
+    [ "$(stat -c %s "$T/shared/.kvfs/watch/%2F")" -lt 1050000 ]
+    kill $TAIL
+    grep -q ' gone /$' "$T/out"
+    is 'config
+stats
+watch' ls "$T/shared/.kvfs"
+    fails cat "$T/shared/.kvfs/watch/a%2F%2Fb"
+    fails touch "$T/shared/.kvfs/watch/dir"
+
+    # Without the server there is nothing to follow, and nobody hangs.
+    stop_server
+    wait_until grep -q '^connected: no$' "$T/shared/.kvfs/stats"
+    says 1 'timed out' cat "$T/shared/.kvfs/watch/dir"
+}

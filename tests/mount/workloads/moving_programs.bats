@@ -1,0 +1,77 @@
+#!/usr/bin/env bats
+# Real programs on a mount of a cluster whose slots move and whose primaries fail: they notice pauses, and nothing else.
+# KV_MOVING_ROUNDS=n makes it longer.
+
+load ../../lib/common
+load ../../lib/expect
+load ../../lib/shard
+load ../../lib/cluster
+load ../../lib/workers
+
+setup() {
+    setup_nodes
+    setup_workers
+}
+
+teardown() {
+    local status=0
+    teardown_workers || status=1
+    teardown_nodes && return $status
+}
+
+# Into the root, where rsync's temporary names and their files mostly lie on different shards.
+mirror() {
+    mkdir -p "$T/source/copied"
+    seq "$1" >"$T/source/copy-$(($1 % 9))"
+    seq "$1" 9999 >"$T/source/copied/$(($1 % 5))"
+    rsync -rc "$T/source/" "$M/"
+}
+
+# A database in the root, whose journal is another shard's.
+tally() {
+    sqlite3 -bail "$M/tally.db" "CREATE TABLE IF NOT EXISTS t(step INTEGER); INSERT INTO t VALUES ($1);"
+}
+
+is_healthy() { [ "$(cluster_status '[.shards[].state, .sentinels[].state] | unique | join(" ")')" = 'ok up' ]; }
+
+# move_all ROUND: every name that the workers use goes to the next shard.
+move_all() {
+    local slots
+    mapfile -t slots < <(kv cluster locate commit insert compile copied tally.db copy-{0..4} | cut -d ' ' -f 2)
+    kv cluster move --quiet --to $(($1 % 3 + 1)) "${slots[@]}"
+}
+
+@test "git, rsync, sqlite3 and a compiler work while their slots move and primaries fail, and their results are right" {
+    local name round primary mover
+    command -v rsync >/dev/null || skip "there is no rsync: run scripts/install"
+    start_cluster 3 1
+    mount_kvfs "$KV_STORE" "$M"
+    for name in commit insert compile mirror tally; do begin_work $name; done
+    all_get_on
+    for ((round = 1; round <= ${KV_MOVING_ROUNDS:-2}; round++)); do
+        wait_until is_healthy
+        primary=$(primary_of $((RANDOM % 3 + 1)))
+        move_all $round 3>&- &
+        mover=$!
+        case $((round % 4)) in
+        0) kill -STOP "${NODE_PID[$primary]}" ;;
+        2 | 3) kill_node "$primary" ;;
+        esac
+        wait $mover
+        all_get_on
+        case $((round % 4)) in
+        0) kill -CONT "${NODE_PID[$primary]}" ;;
+        2 | 3) start_node "$primary" ;;
+        esac
+    done
+    end_work
+
+    # A new mount has nothing cached.
+    umount_kvfs "$M"
+    mount_kvfs "$KV_STORE" "$M"
+    results_are_right
+    is '' rsync -rcni "$T/source/" "$M/"
+    is '' find "$M" -name '.copy-*'
+    sqlite3 "$M/tally.db" 'SELECT step FROM t' | cmp - "$T/tally"
+    wait_until cluster_is_sound
+}

@@ -1,0 +1,176 @@
+#!/usr/bin/env bats
+# A mount of a server as the lower layer of an overlay, while the mount has to invalidate all that its kernel has cached.
+
+load ../../lib/common
+load ../../lib/expect
+
+setup() {
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
+    grep -qw overlay /proc/filesystems || skip "this kernel has no overlay file system"
+    setup_kvfs
+    M=$T/mnt
+}
+
+stop_renamer() {
+    touch "$T/stop"
+    wait "$RENAMER"
+    RENAMER=
+}
+
+teardown() {
+    [ -z "${RENAMER:-}" ] || stop_renamer || true
+    [ -z "${MERGED:-}" ] || umount "$MERGED" || true
+    [ -z "${BOUND:-}" ] || umount "$BOUND" || true
+    teardown_kvfs
+}
+
+# mount_image [ARGUMENT...]: the arguments are the server's.
+mount_image() {
+    start_server --dir "$T/data" "$@"
+    mount_kvfs "$KV_STORE" "$M"
+    mkdir -p "$M/image/etc" "$T/upper" "$T/work"
+    echo lower >"$M/image/etc/file"
+}
+
+# mount_overlay DIRECTORY
+mount_overlay() {
+    mkdir "$1"
+    mount -t overlay overlay -o "lowerdir=$M/image,upperdir=$T/upper,workdir=$T/work" "$1"
+    MERGED=$1
+    is lower cat "$MERGED/etc/file"
+}
+
+restart_server() {
+    stop_server
+    start_server --dir "$T/data"
+}
+
+expect_usable_overlay() {
+    is lower cat "$MERGED/etc/file"
+    is file ls "$MERGED/etc"
+    echo upper >>"$MERGED/etc/file"
+    is $'lower\nupper' cat "$MERGED/etc/file"
+}
+
+# The kernel caches a name and a negative dentry, which expect_fresh_names changes when their leases are lost.
+cache_names() {
+    echo old >"$M/name"
+    for _ in 1 2 3; do [ ! -e "$M/image/missing" ]; done
+}
+
+expect_fresh_names() {
+    kv mv name image/missing
+    is old cat "$M/image/missing"
+    fails stat "$M/name"
+}
+
+@test "an overlay stays usable after a restart of the server, also if its mount point is in the mount" {
+    mount_image
+    cache_names
+    mount_overlay "$M/merged"
+    restart_server
+    expect_usable_overlay
+    expect_fresh_names
+}
+
+@test "an overlay stays usable after kvfs was stopped for longer than its lease" {
+    is_long
+    mount_image --lease 1s
+    local daemon
+    mount_overlay "$T/merged"
+    cache_names
+    daemon=$(daemon_of "$M")
+    kill -STOP "$daemon"
+    kv set name new # returns when the lease has ended
+    kill -CONT "$daemon"
+    expect_usable_overlay
+}
+
+# look_up_missing_names COUNT: each twice, since the kernel may cache only the second reply.
+look_up_missing_names() {
+    python3 -c 'import os, sys
+for number in range(int(sys.argv[2]) * 2):
+    os.path.exists(f"{sys.argv[1]}/{number // 2}")' "$M/image" "$1"
+}
+
+mount_inside() {
+    mkdir "$M/bound" "$T/source"
+    echo bound >"$T/source/file"
+    mount --bind "$T/source" "$M/bound"
+    BOUND=$M/bound
+}
+
+@test "an overlay unmounts nothing and shows no stale name after more misses than the mount records" {
+    is_long
+    mount_image
+    mount_inside
+    cache_names
+    look_up_missing_names 90000
+    mount_overlay "$M/merged"
+    is bound cat "$BOUND/file"
+    restart_server
+    expect_usable_overlay
+    expect_fresh_names
+    for name in 0 70000 89999; do
+        kv set "image/$name" new
+        is new cat "$M/image/$name"
+    done
+    is bound cat "$BOUND/file"
+}
+
+@test "an overlay unmounts nothing and shows no stale name while a program renames among many cached names" {
+    is_long
+    mount_image
+    mount_inside
+    mkdir "$M/many"
+    python3 -c 'import os, sys
+for number in range(70000):
+    os.mknod(f"{sys.argv[1]}/{number}")' "$M/many"
+    python3 -c 'import os, sys
+for number in range(70000):
+    os.rename(f"{sys.argv[1]}/{number}", f"{sys.argv[1]}/renamed-{number}")
+    if os.path.exists(sys.argv[2]):
+        break' "$M/many" "$T/stop" 3>&- &
+    RENAMER=$!
+    wait_until test -e "$M/many/renamed-0"
+    mount_overlay "$M/merged"
+    stop_renamer
+    is bound cat "$BOUND/file"
+    kv ls many | grep -o 'renamed-[0-9]*' >"$T/renamed"
+    restart_server
+    sed 's|^|many/|' "$T/renamed" | xargs "$KV_BIN/kv" rm
+    is 0 python3 -c 'import os, sys
+print(sum(os.path.exists(f"{sys.argv[1]}/{name}") for name in sys.stdin.read().split()))' "$M/many" <"$T/renamed"
+    expect_usable_overlay
+}
+
+# A file mounted over the caller's entry in /proc makes the caller appear to be waiting for a processor.
+@test "the event loop does not sleep while the caller of a statfs is still running" {
+    command -v strace >/dev/null || skip "needs strace"
+    mount_image
+    echo running >"$T/running"
+    strace -o "$T/trace" -e trace=openat,nanosleep,clock_nanosleep -p "$(daemon_of "$M")" 2>"$T/strace.log" 3>&- &
+    local tracer=$!
+    wait_until grep -q attached "$T/strace.log"
+    is 255 python3 -c 'import os, subprocess, sys
+entry = f"/proc/{os.getpid()}/syscall"
+subprocess.run(["mount", "--bind", sys.argv[2], entry], check=True)
+try:
+    print(os.statvfs(sys.argv[1]).f_namemax)
+finally:
+    subprocess.run(["umount", entry], check=True)' "$M" "$T/running"
+    kill "$tracer"
+    wait "$tracer" || true
+    grep -q '/syscall' "$T/trace"
+    fails grep nanosleep "$T/trace"
+}
+
+@test "df and a bind mount leave the kernel's cache of names alone" {
+    mount_image
+    local before
+    before=$(grep cache.timeout "$M/.kvfs/stats")
+    df "$M"
+    mount --bind "$M/image" "$T/upper"
+    umount "$T/upper"
+    is "$before" grep cache.timeout "$M/.kvfs/stats"
+}

@@ -1,0 +1,30 @@
+#!/usr/bin/env bats
+# Random calls of three users on the mount and on a tmpfs, and random reads, writes and mappings of one file: see
+# random_calls.py and random_file.py. `make differ SECONDS=n SEED=n` runs each for longer. (kind.bash: over which mounts.)
+
+load ../../lib/common
+load ../../lib/kind
+
+setup_file() { share_both; }
+
+@test "random calls of several users give the same as on a local file system" {
+    local much=(--rounds 2)
+    [ -z "${KV_DIFFER_SECONDS:-}" ] || much=(--seconds "$KV_DIFFER_SECONDS")
+    PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_calls.py" "$M" "$LOCAL" "${much[@]}" \
+        >"$T/said" 2>&1 || {
+        cat "$T/said"
+        false
+    }
+    sed 's/^/# /' "$T/said" >&3
+}
+
+@test "a file that is written, cut, copied and mapped at random, with and without O_DIRECT, holds what a local one does" {
+    PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_file.py" "$M/file" "$LOCAL/file" 1000 \
+        ${KV_DIFFER_SECONDS:+"$KV_DIFFER_SECONDS"} >"$T/said" 2>&1 || {
+        tail -n 30 "$T/said"
+        false
+    }
+    cmp "$LOCAL/file" "$M/file"
+    kv --timeout 60s get file | cmp - "$LOCAL/file"
+    tail -n 1 "$T/said" | sed 's/^/# /' >&3
+}

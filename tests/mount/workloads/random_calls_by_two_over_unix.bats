@@ -1,0 +1,19 @@
+#!/usr/bin/env bats
+# Random calls of three users on a tmpfs and on two mounts of a server, each call by one of the two: every change by one
+# mount must show on the other at once. See random_calls.py. (kind.bash: the first mount is of a server.)
+
+load ../../lib/common
+load ../../lib/kind
+
+setup_file() { share_both; }
+
+@test "random calls by two mounts in turn give the same as on a local file system" {
+    mount_kvfs "$KV_STORE" "$T/other" -o allow_other,suid,dev
+    open_the_way "$T/other"
+    PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_calls.py" "$M" "$LOCAL" --by "$T/other" \
+        --seconds "${KV_DIFFER_SECONDS:-5}" --steps 1000 >"$T/said" 2>&1 || {
+        cat "$T/said"
+        false
+    }
+    sed 's/^/# /' "$T/said" >&3
+}

@@ -1,0 +1,33 @@
+#!/usr/bin/env bats
+# What a call on the mount costs a server: one request for each change, and nothing else.
+
+load ../../lib/common
+
+# requests OPERATION: how many the server has had.
+requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
+
+@test "to create, write, rename and unlink a file costs the server one request each" {
+    local i operation
+    start_server
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M"
+    grep -q '^cache.timeout: leased' "$M/.kvfs/stats" || skip "this server's leases are not for this kernel"
+    mkdir "$M/dir"
+    /usr/bin/python3 - "$M/dir" <<'PY'
+import os, sys
+os.chdir(sys.argv[1])
+for i in range(50):
+    with open(f"file{i}", "xb", buffering=0) as file:
+        file.write(b"value")
+for i in range(50):
+    os.rename(f"file{i}", f"moved{i}")
+for i in range(50):
+    os.unlink(f"moved{i}")
+PY
+    for operation in create write rename unlink; do
+        [ "$(requests $operation)" -eq 50 ]
+    done
+    # A few for the way there.
+    [ "$(requests stat)" -le 10 ]
+    [ "$(requests getxattr)" -eq 0 ]
+}

@@ -1,0 +1,288 @@
+#!/usr/bin/env bats
+# Clones, old disk images, file copies and empty disks, started as members of a shard.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/cluster
+
+setup() { setup_sentinels; }
+
+teardown() { teardown_sentinels; }
+
+# image FROM TO: like a snapshot of the disk, it keeps the birth time of node.conf, by which kvcored detects a file copy.
+image() {
+    cp -a "$T/$1" "$T/$2"
+    ln -f "$T/$1/node.conf" "$T/$2/node.conf"
+}
+
+restore() {
+    rm -r "${T:?}/$2"
+    mv "$T/$1" "$T/$2"
+}
+
+start_pair() {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+}
+
+is_out_of_sync() { [ "$(member a b IN_SYNC)" = no ]; }
+
+# Leaves both nodes stopped. `a` is alone in the in-sync set, and has an image without the key `today`.
+shut_down_with_old_image() {
+    on a set key yesterday
+    stop_node b
+    wait_until is_out_of_sync
+    stop_node a
+    image a old
+    start_node a
+    start_node b
+    wait_until in_sync a b
+    on a set today value
+    wait_until has b today value
+    stop_node b
+    wait_until is_out_of_sync
+    stop_node a
+    restore old a
+}
+
+is_refused_as_clone() {
+    says 1 "copy of the member that is running at $(address_of "$1")" timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
+}
+
+@test "a clone of a primary or a replica exits, and the shard does not change" {
+    start_pair
+    on a set key value
+    for original in a b; do
+        for copy in image 'cp -a'; do
+            if [ "$copy" = image ]; then image $original clone; else cp -a "$T/$original" "$T/clone"; fi
+            is_refused_as_clone $original
+            is_refused_as_clone $original
+            rm -r "$T/clone"
+        done
+    done
+    fails grep 'not in sync' "$T/a.log"
+    on a failover
+    is value on b get key
+}
+
+@test "a clone of a cluster's node exits, and the cluster stays sound" {
+    is_long
+    start_cluster 3 1
+    for original in n1a n2b; do
+        image $original clone
+        says 1 'copy' timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
+        rm -r "$T/clone"
+    done
+    wait_until cluster_is_sound
+}
+
+@test "a file copy at another address serves no client, unless it is declared restored" {
+    start_pair
+    on a set key value
+    wait_until has b key value
+    stop_node b
+    cp -a "$T/b" "$T/copy"
+    start_node copy
+    wait_until grep -q 'replaces it only at that address' "$T/copy.log"
+    fails on copy --timeout 200ms --replica get key
+    says 4 'is a copy' on copy replicaof none
+    says 4 'is a copy' on copy promote --force
+    stop_node copy
+    start_node copy --restored=yes
+    on copy set key other
+    is value on a get key
+}
+
+@test "members that are moved with cp -a are the same shard" {
+    is_long
+    start_pair
+    on a set key value
+    before=$(on a replicas --json | jq -c '[.[].node]')
+    for name in b a; do stop_node $name && cp -a "$T/$name" "$T/moved" && restore moved $name; done
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    is value on b get key
+    wait_until in_sync a b
+    [ "$(on a replicas --json | jq -c '[.[].node]')" = "$before" ]
+}
+
+@test "an old image that starts first under sentinels waits for the newer member, and follows it" {
+    is_long
+    start_pair
+    start_sentinels
+    wait_until is_well 2 s1 s2 s3
+    shut_down_with_old_image
+    start_node a
+    wait_until grep -q 'outdated copy' "$T/a.log"
+    says 3 'outdated' on a --timeout 2 get key
+    start_node b
+    wait_until in_sync b a
+    is value kv -s "$WATCHED" get today
+}
+
+@test "an old image of a replica in sync is not elected" {
+    is_long
+    start_pair
+    start_sentinels
+    wait_until is_well 2 s1 s2 s3
+    stop_node b
+    wait_until is_out_of_sync
+    image b old
+    start_node b
+    wait_until in_sync a b
+    on a set today value
+    kill -STOP "${NODE_PID[a]}" "${NODE_PID[b]}"
+    kill_node a
+    kill_node b
+    restore old b
+    start_node b
+    wait_until grep -q 'outdated copy' "$T/b.log"
+    fails kv -s "$WATCHED" --timeout 2 ping
+    start_node a
+    is value kv -s "$WATCHED" get today
+}
+
+@test "an old image without sentinels steps down for the newer member" {
+    is_long
+    start_pair
+    shut_down_with_old_image
+    start_node a
+    wait_until leads a
+    stop_node a
+    start_node a
+    wait_until leads a
+    start_node b
+    wait_until in_sync b a
+    is value on a get today
+}
+
+# diverge [COMMAND...]: each node gets an acknowledged key that the other lacks; the command runs before they meet.
+# Which one stays the primary depends on their epochs.
+diverge() {
+    start_pair
+    shut_down_with_old_image
+    start_node a
+    on a set fork value
+    "$@"
+    start_node b
+    wait_until grep -q 'has committed records that the primary lacks' "$T/a.log" "$T/b.log"
+    PRIMARY=a PRIMARY_KEY=fork REPLICA=b REPLICA_KEY=today
+    leads a || PRIMARY=b PRIMARY_KEY=today REPLICA=a REPLICA_KEY=fork
+    is value on $PRIMARY get $PRIMARY_KEY
+}
+
+@test "a replica keeps committed records that the primary lacks, and can be promoted" {
+    is_long
+    diverge
+    stop_node $PRIMARY
+    on $REPLICA promote --force
+    is value on $REPLICA get $REPLICA_KEY
+    start_node $PRIMARY
+    wait_until in_sync $REPLICA $PRIMARY
+    kv check "$T/$PRIMARY"/cut-*.aof | grep $PRIMARY_KEY
+}
+
+replace_log_by_snapshots() {
+    for _ in 1 2 3; do
+        stop_node a
+        start_node a
+        on a set fork value
+        on a snapshot --wait
+    done
+}
+
+@test "a replica keeps committed records when the primary could only send it a full sync" {
+    is_long
+    diverge replace_log_by_snapshots
+    stop_node $PRIMARY
+    on $REPLICA promote --force
+    is value on $REPLICA get $REPLICA_KEY
+}
+
+@test "a clone waits for an original that is stalled" {
+    is_long
+    start_pair
+    image a clone
+    kill -STOP "${NODE_PID[a]}"
+    start_node clone
+    sleep 1 # the stall
+    kill -CONT "${NODE_PID[a]}"
+    wait_until grep -q 'copy of the member that is running' "$T/clone.log"
+    on a set key value
+}
+
+@test "a replica's old image is not promoted without force" {
+    is_long
+    start_node a --min-in-sync 2
+    for name in b c; do start_node $name --min-in-sync 2 --replica-of "$(address_of a)"; done
+    wait_until in_sync a b c
+    stop_node b
+    wait_until is_out_of_sync
+    image b old
+    start_node b --min-in-sync 2
+    wait_until in_sync a b c
+    on a set key value
+    for name in c a b; do kill_node $name; done
+    restore old b
+    for name in c b; do start_node $name --min-in-sync 2; done
+    wait_until grep -q 'outdated copy' "$T/b.log"
+    fails on b promote
+}
+
+@test "two emptied members do not serve beside their shard" {
+    is_long
+    start_pair
+    start_node c --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    kill -STOP "${NODE_PID[a]}" # so that its first call comes late
+    for name in b c; do kill_node $name && rm -r "${T:?}/$name"; done
+    start_node b
+    start_node c --replica-of "$(address_of b)"
+    wait_until in_sync b c
+    kill -CONT "${NODE_PID[a]}"
+    wait_until says 4 'started without data' on b get key
+}
+
+@test "a replica discards committed records when it is forced to" {
+    is_long
+    diverge
+    on $REPLICA replicaof --force "$(address_of $PRIMARY)"
+    wait_until in_sync $PRIMARY $REPLICA
+    wait_until has $REPLICA $PRIMARY_KEY value
+    kv check "$T/$REPLICA"/cut-*.aof | grep $REPLICA_KEY
+}
+
+@test "an emptied member that the primary calls does not found a second shard with another one" {
+    is_long
+    start_pair
+    kill_node b
+    rm -r "$T/b"
+    start_node b
+    wait_until grep -q 'started without data' "$T/b.log"
+    start_node c --replica-of "$(address_of b)"
+    wait_until grep -q 'started without data' "$T/c.log"
+    on b replicaof "$(address_of a)"
+    wait_until in_sync a b c
+}
+
+@test "an emptied member serves no keys while its shard calls it, and can join or leave" {
+    is_long
+    start_pair
+    on a set key value
+    for command in none "$(address_of a)"; do
+        kill_node b
+        rm -r "$T/b"
+        start_node b
+        wait_until says 4 'started without data' on b get key
+        stop_node b
+        start_node b
+        says 4 'started without data' on b set --nx key other
+        on b replicaof "$command"
+        [ "$command" != none ] || on b set key other
+    done
+    wait_until in_sync a b
+    is value on a get key
+}

@@ -1,0 +1,55 @@
+#!/usr/bin/env bats
+# A primary that went on alone comes back to a shard that has another one: what only it has is given up, and kept.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+    start_node replica 0
+    REPLICA=$ADDRESS REPLICA_PID=$SERVER_PID
+    start_node primary 0
+    PRIMARY=$ADDRESS
+    kv -s "$PRIMARY" set both 1
+    kv -s "$REPLICA" replicaof "${PRIMARY#kv://}"
+    wait_until has_replica_in_sync "$PRIMARY"
+    wait_until has_replica_in_sync "$REPLICA"
+}
+
+teardown() {
+    end_server TERM
+    SERVER_PID=$REPLICA_PID
+    teardown_kvfs
+}
+
+# start_node NAME PORT: sets ADDRESS and SERVER_PID.
+start_node() {
+    rm -f "$T/s.sock"
+    start_server --listen "127.0.0.1:$2" --dir "$T/$1"
+    ADDRESS=$(tcp_address)
+}
+
+has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
+
+@test "changes that nobody else has are kept in a file, which kv check shows" {
+    local primary_pid=$SERVER_PID
+    SERVER_PID=$REPLICA_PID
+    end_server KILL
+    kv -s "$PRIMARY" set alone 1
+    kv -s "$PRIMARY" append both 2
+    SERVER_PID=$primary_pid
+    end_server KILL
+    start_node replica "${REPLICA##*:}"
+    REPLICA_PID=$SERVER_PID
+    kv -s "$REPLICA" promote --force
+    kv -s "$REPLICA" set later 1
+    start_node primary "${PRIMARY##*:}"
+    wait_until has_replica_in_sync "$REPLICA"
+    says 0 '^1$' kv -s "$PRIMARY" --replica get later
+    says 1 '' kv -s "$PRIMARY" --replica get alone
+    end_server TERM
+    says 0 '^cut-[0-9]*.aof: cut off the log, records' kv check "$T/primary"
+    says 0 '^  made +alone$' kv check "$T/primary"
+    says 0 '^  written +both$' kv check "$T/primary"
+    grep 'are given up' "$T/server.log"
+}

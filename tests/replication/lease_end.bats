@@ -1,0 +1,39 @@
+#!/usr/bin/env bats
+# A primary whose lease has ended executes no request and logs nothing, until the lease is back.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+
+setup() { setup_sentinels; }
+
+teardown() { teardown_sentinels; }
+
+check() { /usr/bin/python3 -B "$BATS_TEST_DIRNAME/lease_end.py" "$1" "kv://$(address_of a)" "${@:2}"; }
+
+start_pair() {
+    start_node a --min-in-sync 2
+    start_node b --min-in-sync 2 --replica-of "$(address_of a)"
+    wait_until in_sync a b
+}
+
+@test "requests, expiry and the ends of sessions wait for the lease" {
+    start_pair
+    check postponed "${NODE_PID[b]}"
+}
+
+@test "a long pipeline waits for the lease in bounded memory, and later writes are rejected" {
+    is_long
+    start_pair
+    check flood "${NODE_PID[b]}"
+}
+
+@test "a primary that was replaced while it was paused follows without reloading its store" {
+    is_long
+    start_watched
+    check deposed "${NODE_PID[a]}" kv --timeout 0.3 -s "$WATCHED" set other x
+    wait_until has a other x
+    fails grep 'loaded up to index' "$T/a.log"
+    says 1 ENOENT kv -s "$WATCHED" get late
+}

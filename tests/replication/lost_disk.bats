@@ -1,0 +1,78 @@
+#!/usr/bin/env bats
+# A member of a shard comes back with an empty disk, or with data of its own.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
+
+@test "a member that has joined again with an empty disk counts once" {
+    start_node a --min-in-sync 2
+    start_node b --min-in-sync 2 --replica-of "$(address_of a)"
+    start_node c --min-in-sync 2 --replica-of "$(address_of a)"
+    wait_until in_sync a b c
+    on a set key value
+    kill_node c
+    rm -r "$T/c"
+    start_node c --min-in-sync 2 --replica-of "$(address_of a)"
+    WAIT_S=4 wait_until in_sync a b c
+    wait_until counts_members b 3
+    kill_node a
+    says 0 'has everything' on b promote
+}
+
+@test "a node that is not let in tells clients why, and nobody is told to promote" {
+    start_node a
+    start_node b
+    on b set own value
+    kill_node b
+    start_node b --replica-of "$(address_of a)"
+    WAIT_S=3 wait_until says 4 'data of its own' on b replicas
+    run on b --timeout 500ms get own
+    [[ $output == *'was not let in'*'data of its own'* && $output != *promote* ]]
+}
+
+@test "a replica whose primary is dead has clients told to promote" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    kill_node a
+    run on b --timeout 500ms get key
+    [[ $output == *'no primary answers'*promote* ]]
+}
+
+@test "a watcher from before the first replica refuses the emptied node, and finds the new primary" {
+    start_node a
+    on a set early 1
+    on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
+    NODE_PID[watcher]=$!
+    wait_until grep -q early "$T/watch.out"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    sleep 3.3 # CLIENT_MEMBERS_MS; nothing shows from outside that the watcher has asked
+    kill_node a
+    rm -r "$T/a"
+    start_node a
+    sleep 1.2 # CLIENT_BACKOFF_LAST_MS: it has tried the node by now
+    fails grep 'connected again' "$T/watch.out"
+    on b promote --force
+    wait_until grep -q 'connected again' "$T/watch.out"
+}
+
+@test "a watcher from before the first replica goes on after a hand-over" {
+    start_node a
+    on a set early 1
+    on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
+    NODE_PID[watcher]=$!
+    wait_until grep -q early "$T/watch.out"
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a failover
+    on b set late 1
+    WAIT_S=5 wait_until grep -q late "$T/watch.out"
+}

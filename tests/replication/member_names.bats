@@ -1,0 +1,118 @@
+#!/usr/bin/env bats
+# A member is found by any address that leads to it, and one `replica-of` works for all members.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+name_of() { echo "localhost:${NODE_PORT[$1]}"; }
+
+# reserve_ports NAME...: start_node will use these.
+reserve_ports() {
+    local name
+    for name; do
+        start_node "$name"
+        stop_node "$name"
+        rm -r "${T:?}/$name"
+    done
+}
+
+@test "failover, replicaof and forget take a name for a member that is listed by IP address" {
+    start_node a
+    says 4 'is this node itself' on a replicaof "$(name_of a)"
+    start_node b --replica-of "$(name_of a)"
+    wait_until in_sync a b
+    says 0 'belongs to that shard already' on b replicaof "$(name_of a)"
+    says 1 'is the primary already' on a failover "$(name_of a)"
+    says 1 'is no member' on a failover localhost:1
+    is "$(address_of b)" on a failover "$(name_of b)"
+    wait_until in_sync b a
+    kill_node a
+    wait_until on b forget "$(name_of a)"
+}
+
+@test "a replica warns about replica-of only if that leads to no member" {
+    is_long
+    start_node a
+    start_node b --replica-of "$(name_of a)"
+    start_node other
+    wait_until in_sync a b
+    stop_node b
+    start_node b --replica-of "$(name_of other),$(name_of a)"
+    wait_until in_sync a b
+    says 0 'belongs to that shard already' on b replicaof "$(name_of a)"
+    stop_node b
+    start_node b --replica-of "$(name_of other)"
+    wait_until grep -q "shard without $(name_of other):" "$T/b.log"
+    is 1 grep -c 'shard without' "$T/b.log"
+}
+
+@test "a replica is known by the address on which it listens, not by the one from which it connects" {
+    start_node a
+    kvcored --dir "$T/b" --listen 127.0.0.2:0 --replica-of "$(address_of a)" >"$T/b.out" 2>"$T/b.log" </dev/null 3>&- &
+    NODE_PID[b]=$!
+    wait_until node_is_ready b
+    grep -oE '127\.0\.0\.2:[0-9]+' "$T/b.out" >"$T/b.address"
+    wait_until in_sync a b
+    is "$(address_of b)" on a failover
+    on a set key value
+}
+
+@test "a switchover skips a replica that announces the address of another node, or of none" {
+    is_long
+    start_node a
+    start_node other
+    start_node b --replica-of "$(address_of a)" --announce "$(address_of other)"
+    start_node c --replica-of "$(address_of a)" --announce 127.0.0.1:1
+    has_notes() { [ "$(on a replicas | grep -cE ' yes |another node replies at|unreachable at that address')" = 5 ]; }
+    wait_until has_notes
+    says 1 'cannot take over' on a failover
+    leads a
+}
+
+@test "with one replica-of for all, the first node bootstraps the shard, and rejoins it after losing its disk" {
+    is_long
+    reserve_ports a b c
+    all=$(name_of a),$(name_of b),$(name_of c)
+    start_node c --replica-of "$all"
+    start_node b --replica-of "$all"
+    start_node a --replica-of "$all"
+    wait_until in_sync a b c
+    on a set key value
+    on a failover "$(name_of c)"
+    kill_node a
+    rm -r "$T/a"
+    start_node a --replica-of "$all"
+    is value on a get key
+    wait_until in_sync c a b
+    is 1 grep -c 'it is the first primary' "$T/a.log"
+}
+
+@test "a node whose replica-of names only itself serves, also after a restart" {
+    is_long
+    reserve_ports a
+    start_node a --replica-of "$(name_of a)"
+    on a set key value
+    stop_node a
+    start_node a --replica-of "$(name_of a)"
+    is value on a get key
+    start_node b --replica-of "$(name_of a)"
+    wait_until in_sync a b
+}
+
+@test "kv cluster add --force finds a lost shard by a name for its address" {
+    is_long
+    start_node a
+    start_node b
+    start_node c
+    kv cluster create --quiet "$(address_of a)" "$(address_of b)" "$(address_of c)"
+    kill_node b
+    rm -r "$T/b"
+    start_node b
+    on a cluster add --quiet --force "$(name_of b)"
+    [ "$(on a cluster status --json | jq -c '[.shards[].shard]')" = '[1,3,4]' ]
+}

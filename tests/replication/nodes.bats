@@ -1,0 +1,35 @@
+#!/usr/bin/env bats
+# Stores whose address names several nodes, and reading from a replica.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+    start_server --listen 127.0.0.1:0
+    NODE=$(tcp_address)
+    NODE=${NODE#kv://}
+    # Ports of the same number, at which nobody listens.
+    DEAD=127.0.0.2:${NODE#*:} GONE=127.0.0.3:${NODE#*:}
+}
+
+@test "the node that serves is found wherever it stands in the list" {
+    says 0 OK kv -s "kv://$DEAD,$NODE" set key v
+    is v kv -s "kv://$NODE,$DEAD" get key
+    is v env KV_STORE="kv://$DEAD,$GONE,$NODE" kv get key
+    says 0 '"test": "set"' kv --json -s "kv://$DEAD,$NODE" bench -n 10 -t set
+}
+
+@test "where no node answers, all are named with the reason" {
+    says 3 "^kv: kv://$DEAD,$GONE: $DEAD, $GONE: connection refused$" kv -s "kv://$DEAD,$GONE" get key
+    says 2 'a comma stands between two nodes' kv -s "kv://$NODE," get key
+}
+
+@test "--replica reads, and refuses changes at once" {
+    kv set key v
+    is v kv --replica -s "kv://$NODE" get key
+    is key kv --replica -s "kv://$DEAD,$NODE" ls
+    says 4 'leave out --replica' kv --replica -s "kv://$NODE" set key w
+    says 4 READONLY kv --replica -s "kv://$DEAD,$GONE" rm key
+    is v kv get key
+}

@@ -1,0 +1,57 @@
+#!/usr/bin/env bats
+# Replicas of replicas: they are read from, and take no part in the shard.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+
+setup() { setup_nodes; }
+
+teardown() { teardown_nodes; }
+
+@test "a sub-replica follows the very replica that it names, and no change waits for it" {
+    start_node a
+    on a set key 1
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_node c --replica-of "$(address_of b)" --sub-replica yes
+    wait_until has c key 1
+    [ "$(member b c ROLE)" = sub-replica ]
+    kill -STOP "${NODE_PID[c]}"
+    on a set key 2
+    kill -CONT "${NODE_PID[c]}"
+    wait_until has c key 2
+}
+
+@test "a sub-replica that began with a copy sends clients to the primary" {
+    start_node a
+    on a set key 1
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_node c --replica-of "$(address_of b)" --sub-replica yes
+    wait_until has c key 1
+    on c --timeout 5s set key 2
+    is 2 on a get key
+}
+
+@test "a sub-replica goes on behind a new primary, and never becomes one" {
+    start_node a
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    start_node c
+    on c replicaof --sub "$(address_of b)"
+    on a set key 1
+    wait_until has c key 1
+    on a failover
+    on a set key 2
+    wait_until has c key 2
+    kill_node c
+    start_node c
+    on a set key 3
+    wait_until has c key 3
+    kill_node a
+    kill_node b
+    fails on c promote --force
+    on c replicaof none
+    is 3 on c get key
+}

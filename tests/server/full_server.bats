@@ -1,0 +1,100 @@
+#!/usr/bin/env bats
+# A server that is full of clients still serves members, sentinels and the operator, and can still use its disk.
+
+load ../lib/common
+load ../lib/expect
+load ../lib/shard
+load ../lib/sentinel
+load ../lib/proxy
+
+setup() {
+    setup_sentinels
+    FILLERS=()
+}
+
+teardown() {
+    kill "${FILLERS[@]}" 2>/dev/null || true
+    wait "${FILLERS[@]}" 2>/dev/null || true
+    teardown_sentinels
+}
+
+# fill NAME KIND COUNT: see full_server.py. The error of the rejected client is in $T/NAME.rejected.
+fill() {
+    /usr/bin/python3 -B "$BATS_TEST_DIRNAME/full_server.py" "$(address_of "$1")" "$T/$1.full" "$2" "$3" \
+        >"$T/$1.rejected" 3>&- &
+    FILLERS+=($!)
+    wait_until test -e "$T/$1.full"
+}
+
+limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
+
+@test "a node without spare file descriptors takes a replica and writes its snapshot" {
+    start_node a
+    on a set key value
+    limit_files a
+    fill a idle 200
+    grep -q 'limit of open files (128' "$T/a.rejected"
+    says 4 'too many connections' on a get key
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    on a snapshot --wait
+    is 1 grep -c 'connections refused.*ulimit -n' "$T/a.log"
+    fails grep 'Too many open files' "$T/a.log"
+}
+
+@test "at max-connections the operator lists and kills clients, and leaked admin connections lock no member out" {
+    is_long
+    start_node a --max-connections 10
+    start_node b --replica-of "$(address_of a)"
+    wait_until in_sync a b
+    kill_node b
+    limit_files a
+    fill a info 50
+    grep -q 'max-connections (10)' "$T/a.rejected"
+    says 4 'max-connections' on a set key value
+    start_node b
+    wait_until in_sync a b
+    session=$(kv -s "$T/a" --json clients | jq 'map(select(.client == "" and .state == "connected"))[0].session')
+    on a clients --kill "$session"
+    wait_until on a set key value
+    on a failover
+    wait_until leads b
+}
+
+@test "an idle connection leaves the reserve after a few seconds" {
+    is_long
+    start_node a --max-connections 2
+    fill a idle 5
+    figure_is a clients reserved 6
+    wait_until figure_is a clients reserved 1
+}
+
+@test "full sentinels fail over to a full replica" {
+    is_long
+    start_watched
+    for name in s1 s2 s3 b c; do
+        limit_files $name
+        fill $name idle 50
+    done
+    grep -q 'this sentinel has too many connections' "$T/s1.rejected"
+    grep -q 'connections refused' "$T/s1.log"
+    kill_node s3
+    start_sentinel s3
+    kill_node s2
+    kill_node a
+    wait_until eval 'in_sync b c || in_sync c b'
+    wait_until eval 'leads b || leads c'
+}
+
+@test "a proxy without spare file descriptors reconnects to its node" {
+    is_long
+    start_node a
+    start_proxy p "kv://$(address_of a)"
+    limit_files p
+    fill p idle 200
+    grep -q 'this proxy has too many connections' "$T/p.rejected"
+    kill_node a
+    start_node a
+    wait_until eval 'on a clients | grep -q kvproxy'
+    [ "$(figure p clients refused)" -gt 0 ]
+}

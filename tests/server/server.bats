@@ -1,0 +1,495 @@
+#!/usr/bin/env bats
+# kvcored as an operator meets it: starting, stopping, its configuration, and what it refuses to start with.
+
+load ../lib/common
+load ../lib/expect
+
+setup() {
+    setup_kvfs
+}
+
+
+@test "it says where it is ready, on stdout, and listens there" {
+    start_server --listen 127.0.0.1:0 --listen '[::1]:0' || {
+        # Without IPv6 there is nothing to test of it.
+        [ ! -e /proc/net/if_inet6 ] || grep -q '::1' "$T/server.log"
+        start_server --listen 127.0.0.1:0
+    }
+    for address in $(grep -oE 'kv(\+unix)?://[^ ]+' "$T/server.out"); do
+        is PONG kv -s "$address" ping
+    done
+    [ "$(wc -l <"$T/server.out")" -eq 1 ]
+}
+
+@test "SIGTERM, SIGINT and SIGHUP stop it with status 0, and its socket is gone" {
+    local signal
+    for signal in TERM INT HUP; do
+        : >"$T/server.out"
+        env --default-signal="$signal" "$KV_BIN/kvcored" --unix "$T/s.sock" >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
+        SERVER_PID=$!
+        wait_until grep -q ready "$T/server.out"
+        [ -S "$T/s.sock" ]
+        kill -"$signal" "$SERVER_PID"
+        wait_until process_ended "$SERVER_PID"
+        wait "$SERVER_PID"
+        unset SERVER_PID
+        [ ! -e "$T/s.sock" ]
+    done
+}
+
+@test "a signal that was ignored at the start, as by nohup, stays ignored" {
+    local signal
+    for signal in TERM INT HUP; do
+        : >"$T/server.out"
+        env --default-signal --ignore-signal="$signal" "$KV_BIN/kvcored" --unix "$T/s.sock" \
+            >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
+        SERVER_PID=$!
+        wait_until grep -q ready "$T/server.out"
+        ignores "$SERVER_PID" "$signal"
+        kill -"$signal" "$SERVER_PID"
+        is PONG kv -s "kv+unix://$T/s.sock" ping
+        [ $signal = HUP ] || ! ignores "$SERVER_PID" HUP
+        kill_server
+    done
+}
+
+@test "SIGTERM stops it while clients are connected and one is in the middle of a request" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    /usr/bin/python3 -c 'import socket, sys
+s = socket.socket(socket.AF_UNIX)
+s.connect(sys.argv[1])
+s.sendall(b"\x94\x00\x01\xa3set\x92\xa3key\xc6\x00\x10\x00\x00half")
+print("sent", flush=True)
+s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
+    client=$!
+    wait_until grep -q sent "$T/out"
+    kill -TERM "$SERVER_PID"
+    wait_until process_ended "$SERVER_PID"
+    wait "$SERVER_PID"
+    unset SERVER_PID
+    wait "$client"
+    timeout 5 fusermount3 -u "$T/mnt"
+}
+
+@test "after kill -9 it starts again on the same socket and directory" {
+    start_server --dir "$T/data"
+    kill_server
+    [ -S "$T/s.sock" ]
+    start_server --dir "$T/data"
+    is PONG kv ping
+    is PONG kv -s "$T/data" ping
+}
+
+@test "a socket on which another server listens is refused, and left to it" {
+    start_server
+    says 1 "s.sock.*another process listens" kvcored --unix "$T/s.sock"
+    is PONG kv ping
+}
+
+@test "a file that is no socket is never removed" {
+    echo precious >"$T/s.sock"
+    says 1 'not a socket' kvcored --unix "$T/s.sock"
+    is precious cat "$T/s.sock"
+}
+
+@test "a port in use is refused, and the message names it" {
+    start_server --listen 127.0.0.1:0
+    address=$(tcp_address)
+    says 1 "cannot listen on 127.0.0.1:${address##*:}: address already in use" kvcored --listen "127.0.0.1:${address##*:}"
+    is PONG kv -s "$address" ping
+}
+
+@test "a start that fails leaves no socket behind" {
+    start_server --dir "$T/data"
+    kv set key v
+    stop_server
+    rm "$T"/data/log-*
+    says 1 'log is missing' kvcored --unix "$T/s.sock" --dir "$T/data"
+    [ ! -e "$T/s.sock" ]
+    [ ! -e "$T/data/kvfs.sock" ]
+}
+
+@test "a data directory that holds other files is taken, with a warning at the first start" {
+    mkdir "$T/data"
+    touch "$T/data/report.txt"
+    start_server --dir "$T/data"
+    grep -q "warning: '$T/data' was no store, and holds other files ('report.txt')" "$T/server.log"
+    stop_server
+    : >"$T/server.log"
+    start_server --dir "$T/data"
+    [ -z "$(grep warning "$T/server.log")" ]
+}
+
+@test "a data directory without room for a socket is served all the same, and who looks for it there is told" {
+    mkdir -p "$T/data/kvfs.sock"
+    start_server --dir "$T/data"
+    is PONG kv ping
+    grep -q "warning: .kv -s $T/data. does not work.*kvfs.sock" "$T/server.log"
+    says 3 "a process has $T/data, but no socket there" kv -s "$T/data" ping
+}
+
+@test "a data directory may lie as deep as it likes, and so may a socket" {
+    local deep
+    deep=$T/$(printf 'directory/%.0s' {1..20})
+    mkdir -p "$deep"
+    start_server --dir "$deep/data"
+    is PONG kv -s "$deep/data" ping
+    is PONG kv -s "kv+unix://$deep/data/kvfs.sock" ping
+    says 0 '^set: ' kv -s "$deep/data" bench -q -t set -n 10
+    stop_server
+    [ ! -e "$deep/data/kvfs.sock" ]
+    says 3 'no kvfs or kvcored serves' kv -s "$deep/data" ping
+    mount_kvfs "$deep/data" "$T/mnt"
+    echo hello >"$T/mnt/greeting"
+    is hello kv -s "$deep/data" get greeting
+    umount_kvfs "$T/mnt"
+    timeout 20 kvcored --unix "$deep/s.sock" >"$T/deep.out" 2>&1 3>&- &
+    SERVER_PID=$!
+    wait_until grep -q "kv+unix://$deep/s.sock" "$T/deep.out"
+    says 1 'another process listens' kvcored --unix "$deep/s.sock"
+    mount_kvfs "kv+unix://$deep/s.sock" "$T/mnt"
+    echo hello >"$T/mnt/greeting"
+    is hello kv -s "kv+unix://$deep/s.sock" get greeting
+}
+
+@test "beyond loopback it refuses to listen without a password, and says so" {
+    says 1 'refuses to listen on 0.0.0.0:0 without a password' kvcored --listen 0.0.0.0:0
+    says 1 'without a password' kvcored --listen '[::]:0'
+    says 1 'without a password' kvcored --listen 127.0.0.1:0 --listen 192.0.2.1:7400
+    echo 'listen = {"0.0.0.0:0"}' >"$T/conf"
+    says 1 'without a password' kvcored --config "$T/conf"
+}
+
+@test "with a password it listens anywhere, and lets in who knows it" {
+    echo secret >"$T/password"
+    echo wrong >"$T/wrong"
+    start_server --listen 0.0.0.0:0 --password-file "$T/password"
+    address=$(tcp_address)
+    address=kv://127.0.0.1:${address##*:}
+    says 4 NOAUTH kv -s "$address" get key
+    says 4 'NOAUTH' kv -s "$address" --password-file "$T/wrong" get key
+    says 0 OK kv -s "$address" --password-file "$T/password" set key v
+    is v env KV_PASSWORD=secret kv -s "$address" get key
+    is v kv -s "kv://:secret@${address#kv://}" get key
+    is v kv -s "kv://:s%65cret@${address#kv://}/" get key
+    is v kv -s "KV://:secret@LocalHost:${address##*:}/" get key
+    says 2 "leave 'dir' out" kv -s "kv://:secret@${address#kv://}/dir" get key
+    # No message repeats a password.
+    fails grep -r secret "$T/server.log" "$T/server.out"
+    says 4 NOAUTH kv -s "kv://:wrongsecret@${address#kv://}" get key
+    fails grep wrongsecret "$T/said"
+}
+
+@test "what root alone may read, a node under systemd reads from the unit's credentials" {
+    [ "$(id -u)" -eq 0 ] || skip "only root can start a node as another user"
+    mkdir "$T/kvfs" "$T/credentials"
+    echo sesame >"$T/kvfs/password"
+    echo "password-file = \"$T/kvfs/password\"" >"$T/kvfs/kvcored.conf"
+    chmod 600 "$T"/kvfs/*
+    chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"
+    local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env CREDENTIALS_DIRECTORY="$T/credentials")
+    says 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf"
+
+    # What LoadCredential=kvfs:DIR/kvfs does.
+    for file in password kvcored.conf; do
+        install -o 65534 -m 400 "$T/kvfs/$file" "$T/credentials/kvfs_$file"
+    done
+    : >"$T/server.out"
+    "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf" --listen 127.0.0.1:0 >"$T/server.out" 3>&- &
+    SERVER_PID=$!
+    wait_until server_is_ready
+    says 4 NOAUTH kv -s "$(tcp_address)" get key
+    is PONG env KV_PASSWORD=sesame kv -s "$(tcp_address)" ping
+    stop_server
+}
+
+@test "a password file may come from Windows, or be a pipe" {
+    printf '\xef\xbb\xbfsesame\r\n' >"$T/password"
+    start_server --password-file "$T/password"
+    is PONG env KV_PASSWORD=sesame kv ping
+    is PONG kv --password-file "$T/password" ping
+    is PONG kv --password-file <(echo sesame) ping
+    stop_server
+    start_server --password-file <(echo sesame)
+    is PONG env KV_PASSWORD=sesame kv ping
+    printf '\xff\xfes\0\n\0' >"$T/password"
+    says 4 'UTF-16' kv --password-file "$T/password" ping
+    printf '%300s\n' x >"$T/password"
+    says 4 'longer than 255 bytes' kv --password-file "$T/password" ping
+    says 1 'longer than 255 bytes' kvcored --password-file "$T/password"
+}
+
+@test "a password file that is missing or empty stops the start" {
+    says 1 "nowhere" kvcored --listen 0.0.0.0:0 --password-file "$T/nowhere"
+    : >"$T/empty"
+    says 1 'empty|no password' kvcored --listen 0.0.0.0:0 --password-file "$T/empty"
+}
+
+# installed PREFIX: what make puts there, below $T/root.
+installed() {
+    make -s -C "$KV_TOP" install PREFIX="$1" DESTDIR="$T/root" SAN="${SAN:-}" >"$T/install.log" 2>&1 3>&- || {
+        cat "$T/install.log"
+        return 1
+    }
+}
+
+@test "the installed configuration keeps what is stored, in the directory that systemd makes for it" {
+    installed /usr
+    grep -qx 'dir = "/var/lib/kvfs"' "$T/root/etc/kvfs/kvcored.conf"
+    grep -qx 'StateDirectory=kvfs' "$T/root/usr/lib/systemd/system/kvcored.service"
+}
+
+@test "an installed sentinel or proxy says what to configure, and uninstall leaves nothing" {
+    installed /usr
+    grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
+    grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
+    says 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
+    says 2 'which store' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
+    make -s -C "$KV_TOP" uninstall PREFIX=/usr DESTDIR="$T/root" SAN="${SAN:-}" 3>&-
+    is '' find "$T/root" ! -type d
+}
+
+@test "below a private prefix the installed configuration keeps what is stored there too" {
+    installed "$T/own"
+    start_server --listen 127.0.0.1:0 --config "$T/root$T/own/etc/kvfs/kvcored.conf"
+    kv set a b
+    stop_server
+    start_server --listen 127.0.0.1:0 --config "$T/root$T/own/etc/kvfs/kvcored.conf"
+    is b kv get a
+    [ -e "$T/own/var/lib/kvfs/LOCK" ]
+    fails grep 'in memory only' "$T/server.log"
+}
+
+@test "without a data directory the log says that all is in memory only" {
+    start_server
+    is 1 grep -c 'in memory only' "$T/server.log"
+}
+
+@test "a configuration file is read, and the command line overrides it" {
+    cat >"$T/conf" <<CONF
+# A comment.
+listen = {"127.0.0.1:0"}
+unix = "$T/from-file.sock"
+password = "secret"
+maxmemory = "64mb"
+max-connections = "7"
+log-level = "warning"
+CONF
+    start_server --config "$T/conf"
+    export KV_PASSWORD=secret
+    says 0 '^connections_max:7$' kv info clients
+    says 0 '^max_bytes:67108864$' kv info memory
+    is PONG kv -s "$(tcp_address)" ping
+    # --unix won.
+    [ ! -e "$T/from-file.sock" ]
+    stop_server
+    start_server --config "$T/conf" --max-connections 9 --maxmemory 1gb
+    says 0 '^connections_max:9$' kv info clients
+    says 0 '^max_bytes:1073741824$' kv info memory
+}
+
+@test "a configuration comes from a file of Windows, from a pipe and from standard input" {
+    printf '\xef\xbb\xbfmax-connections = 7\r\n' >"$T/conf"
+    start_server --config "$T/conf"
+    says 0 '^connections_max:7$' kv info clients
+    stop_server
+    start_server --config <(echo 'max-connections = 8')
+    says 0 '^connections_max:8$' kv info clients
+    says 1 '/dev/stdin:1: max-connections' bash -c 'echo max-connections = many | kvcored --config /dev/stdin'
+    says 1 'it is a directory' kvcored --config "$T"
+    says 1 'File too large' kvcored --config /dev/zero
+}
+
+@test "what the configuration shows behind a # counts without it, as it stands" {
+    sed -E 's/^# ([a-z-]+ = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
+        grep -vE '^(listen|unix|dir|[a-z-]*-file|sentinel) = ' >"$T/conf"
+    grep -q '^persistence = log+snapshots$' "$T/conf"
+    start_server --config "$T/conf"
+    export KV_PASSWORD='a secret'
+    says 0 '^max_bytes:4294967296$' kv info memory
+}
+
+@test "a configuration file with an unknown word is refused by file, line and word" {
+    printf 'unix = "%s"\nfrobnicate = "yes"\n' "$T/s.sock" >"$T/conf"
+    says 1 "$T/conf:2: .*frobnicate" kvcored --config "$T/conf"
+    printf '# one\n/* two\n three */\nfrobnicate = "yes"\n' >"$T/conf"
+    says 1 "$T/conf:4: .*frobnicate" kvcored --config "$T/conf"
+    printf '# one\nmaxmemory = "much"\n' >"$T/conf"
+    says 1 "$T/conf:2: maxmemory.*much" kvcored --config "$T/conf"
+    printf 'listen = {"127.0.0.1:99999"}\n' >"$T/conf"
+    says 1 '99999' kvcored --config "$T/conf"
+    printf 'unix = "no end\n' >"$T/conf"
+    says 1 "$T/conf" kvcored --config "$T/conf"
+    says 1 "nowhere.*No such file" kvcored --config "$T/nowhere"
+}
+
+@test "a command line that makes no sense is refused with status 2" {
+    says 2 'bogus' kvcored --bogus
+    says 2 'unexpected argument' kvcored something
+    says 2 'maxmemory' kvcored --maxmemory lots
+    says 2 'max-connections' kvcored --max-connections 0
+    says 2 'log-level|level' kvcored --log-level loud
+    says 2 'port' kvcored --listen 127.0.0.1:http
+    says 2 'unix.*empty' kvcored --unix ''
+    says 2 'dir.*empty' kvcored --dir ''
+    says 2 'listen.*empty' kvcored --listen ''
+    local long
+    long=$(printf '%05000d' 0)
+    says 2 'unix is longer than' kvcored --unix "$long"
+    says 2 'dir is longer than' kvcored --dir "$long"
+}
+
+@test "a relative socket is told from the root" {
+    cd "$T"
+    "$KV_BIN/kvcored" --unix ./rel.sock >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
+    SERVER_PID=$!
+    wait_until grep -q ready "$T/server.out"
+    cd /
+    is PONG kv -s "$(grep -oE 'kv\+unix://[^ ]+' "$T/server.out")" ping
+}
+
+@test "a socket whose listener is stopped, its queue full, is refused and does not hang the start" {
+    /usr/bin/python3 -c 'import socket, sys, time
+s = socket.socket(socket.AF_UNIX)
+s.bind(sys.argv[1])
+s.listen(0)
+waiting = [socket.socket(socket.AF_UNIX) for _ in range(2)]
+for w in waiting:
+    w.setblocking(False)
+    w.connect_ex(sys.argv[1])
+print("full", flush=True)
+time.sleep(60)' "$T/s.sock" >"$T/out" 3>&- &
+    wait_until grep -q full "$T/out"
+    says 1 'another process listens' kvcored --unix "$T/s.sock"
+    kill %1
+}
+
+@test "clients past max-connections are told of in one line" {
+    start_server --max-connections 1
+    /usr/bin/python3 -c 'import socket, sys, time
+held = [socket.socket(socket.AF_UNIX) for _ in range(20)]
+for s in held:
+    s.connect(sys.argv[1])
+    s.send(b"\x94\x00\x01\xa4ping\x90")
+assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held[1:])' "$T/s.sock"
+    is 1 grep -c 'max-connections (1).*: 1 since' "$T/server.log"
+    is 1 grep -c 'max-connections' "$T/server.log"
+}
+
+@test "a data directory is used by one server at a time" {
+    start_server --dir "$T/data"
+    [ "$(stat -c %a "$T/data")" = 700 ]
+    says 1 "in use by process $SERVER_PID" kvcored --unix "$T/other.sock" --dir "$T/data"
+    is PONG kv -s "$T/data" ping
+}
+
+@test "a data directory that cannot be made is an error" {
+    : >"$T/file"
+    says 1 "$T/file/data" kvcored --unix "$T/s.sock" --dir "$T/file/data"
+}
+
+@test "the Unix socket is for its owner alone" {
+    start_server
+    is 600 stat -c %a "$T/s.sock"
+    if [ "$(id -u)" -eq 0 ] && command -v setpriv >/dev/null; then
+        chmod a+rx "$T"
+        says 3 'ermission denied|refused' setpriv --reuid 65534 --regid 65534 --clear-groups "$KV_BIN/kv" ping
+    fi
+}
+
+@test "--help and --version answer on stdout" {
+    says 0 'listen' kvcored --help
+    says 0 '^kvcored [0-9]' kvcored --version
+    kvcored --help >"$T/help"
+    kvcored -h | cmp - "$T/help"
+}
+
+@test "a value may be as long as memory allows, and no longer" {
+    start_server --maxmemory 32mb
+    head -c 20000000 /dev/zero | kv set large
+    says 4 ENOSPC bash -c 'head -c 20000000 /dev/zero | kv set second'
+    says 1 ENOENT kv get second
+    [ "$(kv get large | wc -c)" -eq 20000000 ]
+    mount_kvfs "$KV_STORE" "$T/mnt"
+    says 1 'No space left' dd if=/dev/zero of="$T/mnt/third" bs=1M count=20
+    rm "$T/mnt/large" "$T/mnt/third"
+    head -c 20000000 /dev/zero | kv set second
+}
+
+resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")" -lt "$1" ]; }
+
+@test "past half of maxmemory what was freed goes back to the system at once" {
+    [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
+    start_server --maxmemory 100mb
+    head -c 1000000 /dev/zero | tr '\0' x >"$T/value"
+    for i in {1..80}; do kv set "$i" <"$T/value"; done
+    if resident_below 75000; then false; fi
+    kv del {1..35}
+    wait_until resident_below 60000
+}
+
+@test "the log tells that a full store refuses changes, and how many" {
+    start_server --maxmemory 1mb
+    says 4 ENOSPC bash -c 'head -c 2000000 /dev/zero | kv set large'
+    wait_until grep -q 'warning: the store is full and refuses changes (1): ' "$T/server.log"
+    says 0 '^refused:1$' kv info keyspace
+}
+
+@test "a full cache gives up what was not used, and the mount sees it gone" {
+    start_server --maxmemory 16mb --maxmemory-policy allkeys-lru
+    kv set kept "in use"
+    kv set gone "not in use"
+    mount_kvfs "$KV_STORE" "$T/mnt" # what it has cached would count as used
+    filler=$(head -c 4000 /dev/zero | tr '\0' x)
+    for part in $(seq 8); do
+        seq -f "d/$part-%g $filler" 400 | xargs -n 50 "$KV_BIN/kv" mset >/dev/null
+        is "in use" kv get kept
+    done
+    head -c 12000000 /dev/zero | kv set large
+    says 0 '^evicted:[1-9]' kv info keyspace
+    says 0 '^policy:allkeys-lru$' kv info memory
+    says 1 ENOENT kv get gone
+    says 1 'No such file' cat "$T/mnt/gone"
+    says 2 'noeviction, allkeys-lru, allkeys-lfu, volatile-ttl' kvcored --maxmemory-policy lru
+}
+
+@test "hundreds of kv, one after the other and many at once, leave nothing behind in the server" {
+    start_server
+    seq 300 | xargs -P 8 -I{} kv set "dir/{}" v >/dev/null
+    is 300 bash -c 'kv ls dir | wc -l'
+    says 0 '^connections:1$' kv info clients
+    says 0 '^nodes:302$' kv info keyspace
+}
+
+@test "kv clients shows them all, however many pages that takes" {
+    start_server --max-connections 12000
+    # shellcheck disable=SC2016
+    /usr/bin/python3 -c 'import resource, socket, subprocess, sys
+resource.setrlimit(resource.RLIMIT_NOFILE, (12100, 12100))
+strangers = [socket.socket(socket.AF_UNIX) for i in range(10500)]
+for stranger in strangers:
+    stranger.connect(sys.argv[1])
+print(subprocess.check_output(["kv", "clients"]).count(b"connected"))' "${KV_STORE#kv+unix://}" >"$T/count"
+    [ "$(cat "$T/count")" -eq 10501 ]
+}
+
+# serve_endless [ERROR]: endless.py is the store.
+serve_endless() {
+    rm -f "$T/endless"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/endless.py" "$T/endless" "$@" 3>&- &
+    SERVER_PID=$!
+    export KV_STORE=kv+unix://$T/endless
+    wait_until test -S "$T/endless"
+}
+
+@test "kv clients ends though others connect all the time, and shows nothing where a page fails" {
+    serve_endless
+    is 10002 bash -c 'timeout 20 kv clients | wc -l'
+    kill_server
+    serve_endless EIO
+    says 4 'no second page' kv --json clients
+    is '' bash -c 'kv clients 2>/dev/null || true'
+    is '' bash -c 'kv --json clients 2>/dev/null || true'
+    kill_server
+}

@@ -1,0 +1,178 @@
+#!/usr/bin/env bats
+# TLS and logins as people meet them, with the certificates and the clients of docs/operating/security.md. What each side says of
+# each kind of certificate is in tests/unit/net/test_tls.c, the guards are in tests/unit/net/test_door.c.
+
+bats_require_minimum_version 1.5.0
+load ../lib/common
+load ../lib/shard
+load ../lib/proxy
+
+# example LANGUAGE N: the Nth block in that language, for the server's port.
+example() {
+    awk -v fence="\`\`\`$1" -v wanted="$2" '/^```$/ { on = 0 } on; $0 == fence { on = ++seen == wanted }' \
+        "$KV_TOP/docs/operating/security.md" | sed "s/7400/${PORT:-7400}/"
+}
+
+setup() {
+    setup_nodes
+    cd "$T"
+    example sh 1 | sh -e 2>/dev/null
+    echo secret >password
+    export KV_PASSWORD=secret KV_TLS_CA_CERT_FILE=$T/ca.pem KV_TLS_CERT_FILE=$T/client.pem KV_TLS_KEY_FILE=$T/client.key
+    SERVER=(--password-file password --tls-cert-file node.pem --tls-key-file node.key --tls-ca-cert-file ca.pem)
+}
+
+teardown() {
+    cd /
+    teardown_nodes
+}
+
+start_secure() {
+    start_server --listen 127.0.0.1:0 "${SERVER[@]}" "$@"
+    KV_STORE=$(tcp_address)
+    PORT=${KV_STORE##*:}
+}
+
+# A hash that is quick to check.
+user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}"; }
+
+@test "openssl s_client and Python connect as the manual says" {
+    start_secure
+    kv set greeting hello
+    run bash -c "$(example sh 2)"
+    [[ $status -eq 0 && $output == *'Protocol version: TLSv1.3'* && $output == *'Verification: OK'* ]]
+    [ "$(example python 1 | /usr/bin/python3 -)" = "[1, 2, None, b'hello']" ]
+}
+
+@test "Node.js connects as the manual says" {
+    [ "${KV_WITH_NPM:-}" = yes ] || skip "it fetches a package by npm: set KV_WITH_NPM=yes"
+    start_secure
+    kv set greeting hello
+    npm install --silent --prefix "$T" @msgpack/msgpack
+    example js 1 >client.mjs
+    [ "$(node client.mjs)" = hello ]
+}
+
+@test "kv and kvfs say who has refused which certificate, and the node's log does" {
+    start_secure
+    KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' run -4 kv ping
+    [[ $output == *'the server refuses a client without a certificate'* ]]
+    wait_until grep -q 'client 127.0.0.1:[0-9]*: this server refuses a client without a certificate' server.log
+    run -4 kv --tls-ca-cert-file client.pem ping
+    [[ $output == *"this client refuses the server's certificate 'node': unknown authority 'test-ca'"* ]]
+    mkdir mnt
+    run -1 kvfs "kv://127.0.0.1:$PORT" mnt -o tls-ca-cert-file=client.pem
+    [[ $output == "kvfs: kvs://127.0.0.1:$PORT: this client refuses the server's certificate 'node'"* ]]
+    run -2 kv -s "kv+unix://$T/s.sock" --tls ping
+}
+
+@test "loopback and the socket take plaintext, unless told otherwise; a node without TLS says that it has none" {
+    start_secure
+    kv -s "kv://127.0.0.1:$PORT" set a 1
+    stop_server
+    start_secure --tls-plaintext nowhere
+    kv -s "kv+unix://$T/s.sock" set a 1
+    run -4 kv -s "kv://127.0.0.1:$PORT" get a
+    [[ $output == *'write kvs:// for kv://'* ]]
+    stop_server
+    start_server --listen 127.0.0.1:0
+    run -4 kv -s "$(tcp_address)" --tls ping
+    [[ $output == *'the server does not speak TLS'* ]]
+}
+
+@test "a mount and a node go on with renewed certificates, without a restart" {
+    start_secure
+    mount_kvfs "$KV_STORE" "$T/mnt" -o tls-ca-cert-file=ca.pem,tls-cert-file=client.pem,tls-key-file=client.key
+    echo before >mnt/file
+    cp ca.pem old-ca.pem
+    example sh 1 | sh -e 2>/dev/null
+    run -4 kv --tls-ca-cert-file old-ca.pem ping
+    kv clients --kill "$(kv clients | awk '$2 == "kvfs" { print $1 }')"
+    echo after >mnt/other
+    [ "$(kv get other)" = after ]
+}
+
+@test "a password from a pipe reaches the program that kv becomes" {
+    start_secure
+    unset KV_PASSWORD
+    kv --password-file <(echo secret) set a 1
+    kv -s "kv://127.0.0.1:$PORT" --password-file <(echo secret) export "" copy
+    [ "$(cat copy/a)" = 1 ]
+}
+
+@test "kv passwd adds and changes a line, and leaves the others as they are" {
+    printf '# ours\r\n%s\r\n%s' "$(user_line al x read=a)" "$(user_line alice old read=config '# since May')" >users
+    chmod 640 users
+    echo new | kv passwd -f users alice
+    echo bees | kv passwd -f users bob write=jobs 'read=session:*'
+    [ "$(stat -c %a users)" = 640 ]
+    [ "$(sed -E 's/\$[^ ]+/H/' users)" = $'# ours\r\nal H read=a\r\nalice H read=config # since May\nbob H write=jobs read=session:*' ]
+    start_secure --users-file users
+    [ "$(KV_PASSWORD=new kv --user alice whoami | tr -s ' ')" = $'USER RIGHT PREFIX\nalice read config' ]
+    [ "$(kv -s "kvs://bob:bees@localhost:$PORT" --json whoami | jq -r '.[1].prefix')" = 'session:*' ]
+    KV_PASSWORD=old KV_USER=alice run -4 kv whoami
+    [[ $output == *'the user or the password is wrong'* ]]
+    [[ $(kv whoami) == 'no user'* ]]
+    cp users before
+    run -2 kv passwd -f users bob wirte=jobs <<<x
+    run -4 kv passwd -f users bob </dev/null
+    run -4 kv passwd -f users -D carol
+    cmp users before
+    [ "$(kv passwd -f users -k alice write=jobs)" = 'changed alice' ]
+    [ "$(kv passwd -f users -D bob)" = 'removed bob' ]
+    [ "$(sed -E 's/\$[^ ]+/H/' users)" = $'# ours\r\nal H read=a\r\nalice H write=jobs' ]
+    [ "$(KV_PASSWORD=new kv --user alice --json whoami | jq -r '.[0].right')" = write ]
+    [[ $(kv passwd <<<x) == '$y$'* ]]
+}
+
+@test "through a proxy each user is itself, and a removed one is out at once" {
+    user_line alice apple write=a >users
+    user_line bob birch write=b >>users
+    start_secure --users-file users
+    cp users proxied
+    start_proxy p "${SERVER[@]}" --users-file proxied "$KV_STORE"
+    KV_STORE=kvs://$(address_of p)
+    for _ in 1 2; do
+        [ "$(KV_PASSWORD=apple kv --user alice --json whoami | jq -r '.[0].user')" = alice ]
+        [ "$(KV_PASSWORD=birch kv --user bob --json whoami | jq -r '.[0].user')" = bob ]
+        [ "$(kv --json whoami | jq -r '.[0].user')" = "" ]
+    done
+    KV_PASSWORD=apple mount_kvfs "$KV_STORE" "$T/mnt" -o user=alice
+    head -c 5000000 /dev/urandom >long
+    mkdir mnt/a
+    cp long mnt/a/long
+    kv get a/long | cmp - long
+    [ "$(kv --json clients | jq -r '.[] | select(.client == "kvfs") | .user')" = alice ]
+    kv passwd -f proxied -D alice
+    run -1 cp long mnt/a/more
+    [[ $output == *'Permission denied'* ]]
+    KV_PASSWORD=birch kv --user bob set b/c 1
+}
+
+@test "settings that would leave a server open are refused" {
+    : >users
+    run -1 kvcored --unix s.sock --users-file users
+    [[ $output == *'users-file needs a password'* ]]
+    run -1 kvcored --listen 0.0.0.0:0 --tls-cert-file node.pem --tls-key-file node.key
+    [[ $output == *'refuses to listen on 0.0.0.0:0 without a password'* ]]
+    start_server --password-file password
+    run -4 kv --user alice ping
+    [[ $output == *'this node has no users'* ]]
+}
+
+@test "kv cluster check finds a node with other users, and is not for a restricted one" {
+    user_line alice apple read=/ >users
+    cp users other
+    start_node a --password-file password --users-file users
+    start_node b --password-file password --users-file other
+    on a cluster create -q "$(address_of a)" "$(address_of b)"
+    on a cluster check
+    KV_USER=alice KV_PASSWORD=apple run -4 on a cluster check
+    [[ $output == *'that needs admin=/ (EACCES)' && ${#lines[@]} -eq 1 ]]
+    kv passwd -f other -k alice write=/
+    run -1 on a cluster check
+    [[ $output == *'differ in their users (1 and 1) or their rights'* ]]
+    echo 'a slip' >>other
+    run -1 on a cluster check
+    [[ $output == *"$(address_of b) goes on with its former users: users file other: line 2"* ]]
+}

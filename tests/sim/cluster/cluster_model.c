@@ -1,0 +1,367 @@
+/* A depth-first search, which remembers each pair of a state and a set of calls that has led nowhere. */
+#include "tests/sim/cluster/cluster_model.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <xxhash.h>
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/hash_set.h"
+
+/* Each name of a file has a copy. It has no padding. */
+struct file {
+    uint64_t names; /* a bit for each place; 0: there is no file */
+    uint64_t cells[CELLS], size, mode, xattr, expiry;
+    uint64_t id, times; /* 0: not seen yet */
+    uint64_t version;   /* the least that it can have; exact while `times` is known */
+};
+
+struct state {
+    struct file files[PLACES];
+    uint64_t counters[COUNTERS];
+    uint64_t dirs; /* a bit for each place */
+};
+
+const char *call_name(enum call_kind kind)
+{
+#define X(symbol, weight) #symbol,
+    static const char *const names[] = {CALL_LIST(X)};
+#undef X
+    return names[kind];
+}
+
+/* --- the naive store ---------------------------------------------------------------------------------------------- */
+
+static void put(struct state *state, struct file file)
+{
+    for (unsigned place = 0; place < PLACES; place++)
+        if (file.names >> place & 1)
+            state->files[place] = file;
+}
+
+static void change(struct state *state, struct file file)
+{
+    file.times = 0;
+    file.version++;
+    put(state, file);
+}
+
+/* Takes the names `from` and gives the names `to`, which are free. */
+static void rename_file(struct state *state, struct file file, uint64_t from, uint64_t to)
+{
+    for (unsigned place = 0; place < PLACES; place++)
+        if (from >> place & 1)
+            state->files[place] = (struct file){0};
+    file.names = (file.names & ~from) | to;
+    file.times = 0;
+    put(state, file);
+}
+
+static void unlink_place(struct state *state, unsigned place)
+{
+    rename_file(state, state->files[place], 1u << place, 0);
+}
+
+static uint64_t end_of(unsigned cell) { return cells[cell].offset + cells[cell].length; }
+
+static void write_cell(struct state *state, struct file file, unsigned cell, uint64_t number)
+{
+    file.cells[cell] = number;
+    file.size = file.size > end_of(cell) ? file.size : end_of(cell);
+    change(state, file);
+}
+
+static uint64_t swapped(uint64_t bits, unsigned one, unsigned other)
+{
+    return (bits >> one ^ bits >> other) & 1 ? bits ^ (1u << one | 1u << other) : bits;
+}
+
+static void exchange(struct state *state, unsigned one, unsigned other)
+{
+    struct file file = state->files[one];
+    state->files[one] = state->files[other];
+    state->files[other] = file;
+    for (unsigned place = 0; place < PLACES; place++)
+        state->files[place].names = swapped(state->files[place].names, one, other);
+    state->dirs = swapped(state->dirs, one, other);
+}
+
+static bool see(struct state *state, struct file file, const struct sight *sight)
+{
+    if (sight->size != file.size || sight->mode != file.mode || sight->expires != (file.expiry != 0) ||
+        sight->nlink != (unsigned)__builtin_popcountll(file.names) || (file.id && sight->id != file.id))
+        return false;
+    if (file.times ? sight->times != file.times || sight->version != file.version : sight->version < file.version)
+        return false;
+    file.id = sight->id;
+    file.times = sight->times;
+    file.version = sight->version;
+    put(state, file);
+    return true;
+}
+
+static struct file file_of(const struct state *state, const struct call *call)
+{
+    if (call->kind != CALL_FIND && call->kind != CALL_LAPSE)
+        return state->files[call->place];
+    for (const struct file *file = state->files; file < state->files + PLACES; file++)
+        if (call->kind == CALL_FIND ? file->id == call->id : file->expiry == call->number)
+            return *file;
+    return (struct file){0};
+}
+
+/* A file with several names has the best right among them, by each name that the user can see. */
+static bool may_change(const struct call *call, unsigned place, const struct file *file)
+{
+    return !(call->hidden >> place & 1) && (file->names | 1u << place) & ~(call->hidden | call->read_only);
+}
+
+static bool is_permitted(const struct state *state, const struct call *call, const struct file *file)
+{
+    unsigned barred = call->hidden | call->read_only, here = 1u << call->place, there = 1u << call->other;
+    switch (call->kind) {
+    case CALL_LAPSE:
+    case CALL_FIND:
+    case CALL_INCR:
+        return true;
+    case CALL_READ:
+    case CALL_GETXATTR:
+    case CALL_STAT:
+    case CALL_EXISTS:
+        return !(call->hidden & here);
+    case CALL_COPY:
+        return !(call->hidden & here) && may_change(call, call->other, &state->files[call->other]);
+    case CALL_EXPIRE:
+        return !(barred & (here | file->names));
+    case CALL_UNLINK:
+    case CALL_PUBLISH:
+    case CALL_MKDIR:
+    case CALL_RMDIR:
+        return !(barred & here);
+    case CALL_RENAME:
+    case CALL_NOREPLACE:
+    case CALL_EXCHANGE:
+        return !(barred & (here | there));
+    case CALL_LINK:
+        return may_change(call, call->place, file) && !(barred & there);
+    default:
+        return may_change(call, call->place, file);
+    }
+}
+
+static bool succeeds(const struct state *state, const struct call *call, const struct file *file)
+{
+    bool is_free = !state->files[call->other].names;
+    switch (call->kind) {
+    case CALL_SET:
+    case CALL_INCR:
+    case CALL_LAPSE:
+    case CALL_EXCHANGE:
+        return true;
+    case CALL_PUBLISH:
+        return !file->names;
+    case CALL_MKDIR:
+    case CALL_RMDIR:
+        return (state->dirs >> call->place & 1) == (call->kind == CALL_RMDIR);
+    case CALL_FIND:
+        return file->names & ~call->hidden;
+    case CALL_GETXATTR:
+        return file->xattr;
+    case CALL_COPY:
+        return file->names && !is_free && !(file->names >> call->other & 1 && file->size >= end_of(call->cell));
+    case CALL_LINK:
+    case CALL_NOREPLACE:
+        return file->names && is_free;
+    default:
+        return file->names;
+    }
+}
+
+/* Does what a call that succeeds does. False: it would have had another answer. */
+static bool apply(struct state *state, const struct call *call, struct file file)
+{
+    switch (call->kind) {
+    case CALL_SET:
+        if (call->answer <= file.version && file.times)
+            return false;
+        if (!file.names)
+            file = (struct file){.names = 1u << call->place, .mode = 0644};
+        memset(file.cells, 0, sizeof file.cells);
+        file.size = file.expiry = 0;
+        file.version = call->answer - 1;
+        write_cell(state, file, 0, call->number);
+        return true;
+    case CALL_WRITE:
+        write_cell(state, file, call->cell, call->number);
+        return true;
+    case CALL_READ:
+        return call->answer == (file.size < end_of(call->cell) ? UINT64_MAX : file.cells[call->cell]);
+    case CALL_TRUNCATE:
+        for (unsigned cell = call->cell + 1; cell < CELLS; cell++)
+            file.cells[cell] = 0;
+        file.size = end_of(call->cell);
+        change(state, file);
+        return true;
+    case CALL_COPY:
+        if (file.size >= end_of(call->cell))
+            write_cell(state, state->files[call->other], call->cell, file.cells[call->cell]);
+        return true;
+    case CALL_CHMOD:
+    case CALL_SETXATTR:
+    case CALL_EXPIRE:
+        *(call->kind == CALL_CHMOD    ? &file.mode
+          : call->kind == CALL_EXPIRE ? &file.expiry
+                                      : &file.xattr) = call->number;
+        change(state, file);
+        return true;
+    case CALL_GETXATTR:
+        return call->answer == file.xattr;
+    case CALL_LAPSE:
+        rename_file(state, file, file.names, 0);
+        return true;
+    case CALL_UNLINK:
+        unlink_place(state, call->place);
+        return true;
+    case CALL_RENAME:
+    case CALL_NOREPLACE:
+        if (file.names >> call->other & 1)
+            return true;
+        unlink_place(state, call->other);
+        rename_file(state, file, 1u << call->place, 1u << call->other);
+        return true;
+    case CALL_LINK:
+        rename_file(state, file, 0, 1u << call->other);
+        return true;
+    case CALL_PUBLISH:
+        put(state, (struct file){.names = 1u << call->place, .mode = 0644, .id = call->id});
+        return true;
+    case CALL_EXCHANGE:
+        exchange(state, call->place, call->other);
+        return true;
+    case CALL_MKDIR:
+    case CALL_RMDIR:
+        state->dirs ^= 1u << call->place;
+        return true;
+    case CALL_INCR:
+        return call->answer == ++state->counters[call->place];
+    case CALL_STAT:
+    case CALL_FIND:
+        return see(state, file, &call->sight);
+    default:
+        return true;
+    }
+}
+
+static bool step(struct state *state, const struct call *call)
+{
+    struct file file = file_of(state, call);
+    bool must_work = call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_PUBLISH;
+    /* The shard of the source may meet another error before that of the target is asked. */
+    bool has_two_ends = call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
+    bool fails_early = has_two_ends && (call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV);
+    if (!fails_early && is_permitted(state, call, &file) == (call->outcome == CALL_REFUSED))
+        return false;
+    if (call->outcome == CALL_REFUSED)
+        return true;
+    if (call->outcome == CALL_EXDEV)
+        return !must_work || call->meets_move || __builtin_popcountll(file.names) > 1;
+    if (call->outcome == CALL_UNCERTAIN) {
+        struct call done = *call;
+        done.answer = 1 + (call->kind == CALL_INCR ? state->counters[call->place] : file.version);
+        return succeeds(state, call, &file) && apply(state, &done, file);
+    }
+    if (succeeds(state, call, &file) != (call->outcome == CALL_DONE))
+        return false;
+    return call->outcome == CALL_FAILED || apply(state, call, file);
+}
+
+/* --- the search --------------------------------------------------------------------------------------------------- */
+
+struct order {
+    const struct call *calls;
+    size_t count;
+    bool *is_placed;
+    struct hash_set *tried;
+    const struct call *furthest; /* the latest call that had to be placed next */
+};
+
+/* Such a call can be placed as soon as it fits. */
+static bool changes_nothing(const struct state *state, const struct call *call)
+{
+    if (call->outcome == CALL_DONE && (call->kind == CALL_STAT || call->kind == CALL_FIND))
+        return file_of(state, call).times;
+    return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->outcome == CALL_REFUSED ||
+           call->kind == CALL_READ || call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
+}
+
+static bool go_on(struct order *order, const struct state *state, size_t first, uint64_t placed);
+
+/* 1: the order is complete; 0: the call fits here, but that leads nowhere; -1: it does not fit. */
+static int try_next(struct order *order, const struct state *state, size_t first, uint64_t placed, size_t next)
+{
+    const struct call *call = &order->calls[next];
+    struct state *after = order->is_placed[next] ? NULL : malloc(sizeof *after); /* the stack would not hold them all */
+    int rc = -1;
+    if (!after)
+        return rc;
+    *after = *state;
+    placed ^= XXH3_64bits(&next, sizeof next);
+    order->is_placed[next] = true;
+    if (step(after, call))
+        rc = go_on(order, after, first, placed);
+    if (rc != 1 && call->outcome == CALL_UNCERTAIN)
+        rc = go_on(order, state, first, placed);
+    order->is_placed[next] = false;
+    free(after);
+    return rc;
+}
+
+/* `placed`: a hash of the calls that have led to this state, among which are all before `first`. */
+static bool go_on(struct order *order, const struct state *state, size_t first, uint64_t placed)
+{
+    const struct call *calls = order->calls;
+    while (first < order->count && order->is_placed[first])
+        first++;
+    if (first == order->count)
+        return true;
+    uint64_t hash = (XXH3_64bits(state, sizeof *state) ^ placed) | 1;
+    if (hash_set_has(order->tried, hash))
+        return false;
+    CHECK(hash_set_add(&order->tried, hash));
+    size_t due = first, end = first;
+    for (; end < order->count && calls[end].begun_ms <= calls[due].ended_ms; end++)
+        if (!order->is_placed[end] && calls[end].ended_ms < calls[due].ended_ms)
+            due = end;
+    if (!order->furthest || calls[due].ended_ms > order->furthest->ended_ms ||
+        (calls[due].ended_ms == order->furthest->ended_ms && &calls[due] > order->furthest))
+        order->furthest = &calls[due];
+    for (size_t i = first; i < end; i++) {
+        int rc = changes_nothing(state, &calls[i]) ? try_next(order, state, first, placed, i) : -1;
+        if (rc >= 0)
+            return rc;
+    }
+    if (try_next(order, state, first, placed, due) == 1)
+        return true;
+    for (size_t i = first; i < end; i++)
+        if (i != due && try_next(order, state, first, placed, i) == 1)
+            return true;
+    return false;
+}
+
+static int by_beginning(const void *one, const void *other)
+{
+    int64_t one_ms = ((const struct call *)one)->begun_ms, other_ms = ((const struct call *)other)->begun_ms;
+    return (one_ms > other_ms) - (one_ms < other_ms);
+}
+
+const struct call *cluster_model_check(struct call *calls, size_t count)
+{
+    struct order order = {.calls = calls, .count = count, .is_placed = calloc(count + 1, sizeof(bool))};
+    CHECK(order.is_placed);
+    if (count)
+        qsort(calls, count, sizeof *calls, by_beginning);
+    bool is_complete = go_on(&order, &(struct state){0}, 0, 0);
+    hash_set_free(&order.tried);
+    free(order.is_placed);
+    return is_complete ? NULL : order.furthest;
+}

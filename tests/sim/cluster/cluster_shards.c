@@ -1,0 +1,300 @@
+/* A shard is its committed records, and a primary that adds to them. A failover commits some of the records that were
+ * not committed yet, and makes a new store of all of them. */
+#include "kvcore/engine/apply.h"
+#include "kvcore/persist/aof/epoch.h"
+#include "tests/sim/cluster/cluster_parts.h"
+
+static const int64_t YEAR_2026_MS = 1767225600000;
+
+static int64_t mono_ms(struct clock *clock)
+{
+    (void)clock;
+    return universe.now_ms;
+}
+
+static int64_t real_ns(struct clock *clock)
+{
+    return (YEAR_2026_MS + universe.now_ms + OWNER_OF(clock, struct sim_shard, clock)->skew_ms) * 1000000;
+}
+
+/* --- the log ------------------------------------------------------------------------------------------------------ */
+
+static struct record record_at(const struct buf *log, size_t at)
+{
+    struct record record;
+    CHECK(record_read(bytes_make(log->data + at, log->len - at), &record) == 0);
+    return record;
+}
+
+static void commit(struct primary *primary, uint64_t index)
+{
+    struct log_end place;
+    size_t end = 0;
+    for (size_t length; end < primary->log.len; end += length) {
+        CHECK(record_peek(bytes_make(primary->log.data + end, primary->log.len - end), &place, &length) == 0);
+        if (place.index > index)
+            break;
+    }
+    if (!end)
+        return;
+    CHECK(buf_append(&primary->shard->log, primary->log.data, end) == 0);
+    buf_consume(&primary->log, end);
+}
+
+static void commit_soon(struct primary *primary);
+
+static void on_committed(void *subject, uint64_t index, struct bytes bytes)
+{
+    struct primary *primary = subject;
+    (void)bytes;
+    primary->is_committing = false;
+    if (primary->is_deposed || primary->is_dead)
+        return;
+    if (universe.now_ms >= primary->shard->stalled_until_ms) {
+        commit(primary, index);
+        primary->store.committed = index;
+    }
+    if (primary->log.len) {
+        commit_soon(primary);
+    } else if (primary->probed != primary->store.state.placement.changes) {
+        primary->probed = primary->store.state.placement.changes;
+        checks_probe(false);
+    }
+    primary_settle(primary);
+}
+
+static void commit_up_to(struct primary *primary, uint64_t index)
+{
+    int64_t stall_ms = primary->shard->stalled_until_ms - universe.now_ms;
+    if (primary->is_committing)
+        return;
+    primary->is_committing = true;
+    sim_after((stall_ms > 0 ? stall_ms : 0) + 1 + sim_below(universe.commit_ms), on_committed, primary, index,
+              (struct bytes){0});
+}
+
+static void commit_soon(struct primary *primary) { commit_up_to(primary, primary->store.state.index); }
+
+static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
+{
+    struct primary *primary = OWNER_OF(recorder, struct primary, recorder);
+    CHECK(record.len && buf_append(&primary->log, record.data, record.len) == 0);
+    commit_up_to(primary, index);
+}
+
+static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+{
+    (void)backing, (void)need, (void)reply;
+    return 0;
+}
+
+static uint64_t room(struct store_backing *backing)
+{
+    (void)backing;
+    return UINT64_MAX;
+}
+
+/* --- what the mover asks for -------------------------------------------------------------------------------------- */
+
+static void on_carried(void *user, uint64_t tag, const struct kv_reply *reply)
+{
+    struct primary *primary = user;
+    if (primary->is_dead)
+        return;
+    universe_say("  shard %u hears of carry %" PRIu64 ": %s", primary->shard->number, tag,
+                 reply->error ? reply->text : "ok");
+    mover_carried(primary->mover, tag, reply, universe.now_ms);
+    primary->is_mover_due = true;
+    primary_settle(primary);
+}
+
+static int carry(void *user, const struct map_shard *entry, struct bytes message, bool syncs, uint64_t tag)
+{
+    struct primary *primary = user;
+    const struct sim_shard *target = universe.shards[entry->number];
+    const struct kv_request request = {.op = KV_OP_CARRY,
+                                       .value = message,
+                                       .options = syncs ? KV_OPT_DURABILITY : 0,
+                                       .durability = bytes_of("synced")};
+    bool is_misled = target->former && !target->former->is_dead && sim_below(2);
+    universe_say("  shard %u%s sends carry %" PRIu64 " to shard %u, %zu bytes", primary->shard->number,
+                 primary->is_deposed ? " (deposed)" : "", tag, entry->number, message.len);
+    line_ask(&primary->shard->host, is_misled ? target->former : target->primary, &request, on_carried, primary, tag);
+    return 0;
+}
+
+static int consult(void *user, uint64_t expected, const struct register_value *value)
+{
+    return operator_consult(user, expected, value);
+}
+
+static bool is_safe(void *user, uint64_t index)
+{
+    return index <= ((struct primary *)user)->store.committed || universe.flaw == CLUSTER_ALWAYS_SAFE;
+}
+
+/* --- primaries ---------------------------------------------------------------------------------------------------- */
+
+void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
+{
+    const struct store_options options = {.memory_bytes_max = UINT64_MAX / 2,
+                                          .hash_seed = shard->hash_seed,
+                                          .root_mode = 0755,
+                                          .clock = &shard->clock,
+                                          .mode = "server",
+                                          .durability = DURABILITY_REPLICATED};
+    int64_t now_ms = universe.now_ms;
+    universe.now_ms = shard->born_ms; /* the root has this time on every member */
+    CHECK(store_init(ret_store, &options) == 0);
+    universe.now_ms = now_ms;
+    tree_begin_ids(ret_store->state.tree, shard->first_sequence);
+    ret_store->follows = true;
+    for (size_t at = 0; at < shard->log.len;) {
+        struct record record = record_at(&shard->log, at);
+        int rc = apply_record(&ret_store->state, &record, NULL);
+        if (rc < 0) {
+            universe_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.head.index, shard->number,
+                          error_text(rc));
+            return;
+        }
+        at += record.length;
+    }
+}
+
+static void lead(struct primary *primary, bool is_first)
+{
+    struct store *store = &primary->store;
+    struct store_state *state = &store->state;
+    struct buf first = {0};
+    primary->recorder.epoch = ++primary->shard->epoch;
+    CHECK(epoch_record(&first, primary->recorder.epoch, state->index + 1, state->last_time_ns, state->index,
+                       state->tree->first_sequence, EPOCH_TAKEN_OVER | EPOCH_COVERS) == 0);
+    struct record record = record_at(&first, 0);
+    CHECK(apply_record(state, &record, NULL) == 0);
+    on_record(&primary->recorder, state->index, buf_bytes(&first));
+    buf_close(&first);
+    store_lead(store);
+    primary->is_mover_due = true;
+    primary_start_timers(primary, is_first);
+}
+
+static void on_elected(void *subject, uint64_t number, struct bytes bytes)
+{
+    struct sim_shard *shard = subject;
+    struct primary *primary = shard->primary = sim_alloc(sizeof *primary);
+    struct store *store = &primary->store;
+    (void)number, (void)bytes;
+    primary->shard = shard;
+    primary->backing = (struct store_backing){.admit = admit, .room = room};
+    primary->io = (struct mover_io){carry, consult, is_safe, primary};
+    STAILQ_INIT(&primary->answers);
+    STAILQ_INIT(&primary->parked);
+    sim_shard_load(shard, store);
+    CHECK(coherence_init(&primary->coherence, SIM_TERM_MS, shard->hash_seed, &shard->clock) == 0);
+    store->coherence = &primary->coherence;
+    store->backing = &primary->backing;
+    store->shared = true;
+    store_use_users(store, universe.table);
+    recorder_open(&primary->recorder, store, 0, on_record);
+    CHECK((primary->mover = mover_new(store, &primary->io, chance_next(&universe.chance))));
+    universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
+    lead(primary, true);
+}
+
+static void step_down(struct primary *primary)
+{
+    store_follow(&primary->store, "");
+    while (!LIST_EMPTY(&primary->lines))
+        primary_hang_up(LIST_FIRST(&primary->lines));
+    mover_step(primary->mover, universe.now_ms);
+}
+
+static void on_death(void *subject, uint64_t number, struct bytes bytes)
+{
+    struct primary *primary = subject;
+    (void)number, (void)bytes;
+    if (!primary || primary->is_dead)
+        return;
+    step_down(primary);
+    primary->is_dead = true;
+    primary_settle(primary);
+    for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits));)
+        wait_free(wait);
+    taking_drop(primary);
+    mover_free(primary->mover);
+    recorder_close(&primary->recorder);
+    store_close(&primary->store);
+    coherence_close(&primary->coherence);
+    buf_close(&primary->log);
+}
+
+static void lose_last_record(struct sim_shard *shard)
+{
+    size_t last = 0;
+    for (size_t at = 0; at < shard->log.len; at += record_at(&shard->log, at).length)
+        last = at;
+    shard->log.len = last;
+}
+
+void sim_shard_fail_over(struct sim_shard *shard)
+{
+    struct primary *primary = shard->primary;
+    uint64_t committed = primary->store.committed, end = primary->store.state.index;
+    on_death(shard->former, 0, (struct bytes){0});
+    uint64_t kept = sim_below(2) || !committed ? committed : committed + sim_below(end - committed + 1);
+    universe_say("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
+                 committed, kept, end);
+    commit(primary, kept);
+    if (!primary->log.len && sim_below(4) == 0)
+        checks_replay(shard);
+    if (universe.flaw == CLUSTER_LOSES_RECORD)
+        lose_last_record(shard);
+    primary->is_deposed = true;
+    shard->former = primary;
+    shard->primary = NULL;
+    universe.result.counts.failovers++;
+    lines_break(primary);
+    sim_later(sim_below(2) ? 0 : sim_below(1200), on_death, primary);
+    sim_later(1 + sim_below(sim_below(2) ? 10 : 400), on_elected, shard);
+}
+
+void sim_shard_resume(struct sim_shard *shard)
+{
+    universe_say("the primary of shard %u steps down, and leads again", shard->number);
+    universe.result.counts.failovers++;
+    step_down(shard->primary);
+    lead(shard->primary, false);
+}
+
+struct store_outcome primary_execute(struct primary *primary, const struct kv_request *request, struct kv_reply *reply)
+{
+    struct session session;
+    store_session_begin(&primary->store, &session);
+    struct store_outcome outcome = store_execute(&primary->store, &session, request, reply);
+    store_session_end(&primary->store, &session);
+    return outcome;
+}
+
+/* --- shards ------------------------------------------------------------------------------------------------------- */
+
+struct sim_shard *sim_shard_new(uint32_t number)
+{
+    struct sim_shard *shard = universe.shards[number] = sim_alloc(sizeof *shard);
+    *shard = (struct sim_shard){.number = number,
+                                .clock = {real_ns, mono_ms},
+                                .born_ms = universe.now_ms,
+                                .skew_ms = sim_below(universe.skew_ms + 1),
+                                .hash_seed = chance_next(&universe.chance),
+                                .first_sequence = 1000 + sim_below(3)}; /* so that ids meet if they can */
+    if (universe.is_measuring) /* these shards get slots without a move, which would align them */
+        shard->hash_seed = shard->first_sequence = 1000;
+    on_elected(shard, 0, (struct bytes){0});
+    return shard;
+}
+
+void sim_shard_close(struct sim_shard *shard)
+{
+    on_death(shard->primary, 0, (struct bytes){0});
+    on_death(shard->former, 0, (struct bytes){0});
+    buf_close(&shard->log);
+}

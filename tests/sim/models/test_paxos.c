@@ -1,0 +1,648 @@
+/* The built-in registers, one story at a time: founding, calls, changes of the members, and what people are told. */
+#include "tests/sim/models/paxos_world.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+enum { A, B, C, D, E, SOON_MS = 20 };
+
+#define assert_contains(text, part)                                                                                    \
+    do {                                                                                                               \
+        if (!strstr(text, part))                                                                                       \
+            fail_msg("\"%s\" is not in \"%s\"", part, text);                                                           \
+    } while (0)
+
+struct outcome {
+    bool has_come;
+    int rc;
+    uint64_t version, request;
+    size_t len;
+    int64_t took_ms;
+    char text[ERROR_TEXT_BYTES];
+};
+
+static struct paxos_world world;
+
+static struct registers *at(unsigned machine) { return world.machines[machine].registers; }
+
+static void start(unsigned machine) { assert_int_equal(paxos_machine_start(&world.machines[machine]), 0); }
+
+static void stop(unsigned machine) { paxos_machine_stop(&world.machines[machine]); }
+
+static void found(unsigned count)
+{
+    paxos_world_init(&world, 1, count);
+    for (unsigned i = 0; i < count; i++)
+        start(i);
+    paxos_world_run(&world, SOON_MS);
+}
+
+static int end(void **state)
+{
+    (void)state;
+    paxos_world_close(&world);
+    return 0;
+}
+
+static void on_done(void *user, int rc, const char *text)
+{
+    struct outcome *outcome = user;
+    assert_false(outcome->has_come);
+    outcome->has_come = true;
+    outcome->rc = rc;
+    snprintf(outcome->text, sizeof outcome->text, "%s", text);
+}
+
+static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+{
+    struct outcome *outcome = user;
+    on_done(user, rc, why);
+    outcome->version = value->version;
+    outcome->request = value->request;
+    outcome->len = value->bytes.len;
+}
+
+static struct outcome await(int rc, struct outcome *outcome, int64_t patience_ms)
+{
+    assert_int_equal(rc, 0);
+    assert_false(outcome->has_come);
+    for (; !outcome->has_come && outcome->took_ms < patience_ms; outcome->took_ms++)
+        paxos_world_run(&world, 1);
+    assert_true(outcome->has_come);
+    return *outcome;
+}
+
+static struct outcome get(unsigned machine, const char *name)
+{
+    struct outcome outcome = {0};
+    return await(at(machine)->ops->get(at(machine), name, on_value, &outcome), &outcome, REGISTER_PATIENCE_MS);
+}
+
+static struct outcome swap_bytes(unsigned machine, const char *name, uint64_t expected, struct bytes bytes)
+{
+    struct outcome outcome = {0};
+    const struct register_value value = {expected + 1, 100 + machine, bytes};
+    return await(at(machine)->ops->swap(at(machine), name, expected, &value, on_value, &outcome), &outcome,
+                 REGISTER_PATIENCE_MS);
+}
+
+static struct outcome swap(unsigned machine, const char *name, uint64_t expected)
+{
+    return swap_bytes(machine, name, expected, bytes_of("value"));
+}
+
+static struct outcome add(unsigned machine, const char *address)
+{
+    struct outcome outcome = {0};
+    return await(at(machine)->ops->add(at(machine), address, on_done, &outcome), &outcome, REGISTER_CHANGE_MS);
+}
+
+static struct outcome dismiss(unsigned machine, const char *address)
+{
+    struct outcome outcome = {0};
+    return await(at(machine)->ops->remove(at(machine), address, on_done, &outcome), &outcome, REGISTER_CHANGE_MS);
+}
+
+static uint64_t writes(void)
+{
+    uint64_t count = 0;
+    for (unsigned i = 0; i < PAXOS_MACHINES; i++)
+        count += disk_sim_calls(world.machines[i].disk, DISK_SIM_RENAME);
+    return count;
+}
+
+static void assert_same_list(unsigned one, unsigned other, unsigned count)
+{
+    assert_true(at(one)->id && at(one)->id == at(other)->id);
+    assert_true(at(one)->sentinels.count == count && at(other)->sentinels.count == count);
+    for (unsigned i = 0; i < count; i++)
+        assert_string_equal(at(one)->sentinels.addresses[i], at(other)->sentinels.addresses[i]);
+}
+
+/* --- founding --- */
+
+static void the_founding_waits_for_all_and_names_who_is_missing(void **state)
+{
+    (void)state;
+    paxos_world_init(&world, 1, 3);
+    start(A);
+    start(B);
+    assert_contains(get(A, "r").text, "not founded yet: the first start needs all sentinels: start c:1");
+    assert_contains(at(B)->trouble, "start c:1");
+    assert_int_equal(at(A)->id, 0);
+    start(C);
+    paxos_world_run(&world, SOON_MS);
+    assert_same_list(A, B, 3);
+    assert_same_list(A, C, 3);
+    assert_string_equal(at(A)->trouble, "");
+}
+
+static void a_wrong_configuration_founds_nothing(void **state)
+{
+    (void)state;
+    paxos_world_init(&world, 1, 2);
+    world.machines[B].configured = (struct sentinel_list){2, {"a.example:1", "b:1"}};
+    world.machines[C].configured = (struct sentinel_list){2, {"c:1", "c.example:1"}};
+    world.machines[D].configured = world.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
+    for (unsigned i = A; i <= E; i++)
+        start(i);
+    world.cut[E][E] = true; /* or it would found registers alone, which D would join */
+    paxos_world_run(&world, 5000);
+    assert_contains(at(A)->trouble, "spelt alike, and differs at b:1");
+    assert_contains(at(C)->trouble, "c:1 and c.example:1 are the same sentinel");
+    assert_contains(at(D)->trouble, "no address in `sentinels` leads to this sentinel");
+}
+
+static void a_stored_list_outranks_the_configuration(void **state)
+{
+    (void)state;
+    found(3);
+    stop(A);
+    paxos_machine_configure(&world.machines[A], 1);
+    start(A);
+    assert_same_list(A, B, 3);
+}
+
+static void an_idle_member_only_greets(void **state)
+{
+    (void)state;
+    enum { GREETINGS = 100 };
+    found(3);
+    uint64_t ticks = world.ticks, requests = world.requests, written = writes();
+    paxos_world_run(&world, GREETINGS * PAXOS_GREETING_MS);
+    assert_int_equal(world.ticks - ticks, 3 * GREETINGS);
+    assert_int_equal(world.requests - requests, 3 * 2 * GREETINGS);
+    assert_int_equal(writes(), written);
+}
+
+/* --- calls --- */
+
+static void one_sentinel_is_enough_for_the_longest_value(void **state)
+{
+    (void)state;
+    static char longest[REGISTER_VALUE_BYTES_MAX];
+    found(1);
+    assert_int_equal(swap_bytes(A, "r", 0, bytes_make(longest, sizeof longest)).version, 1);
+    stop(A);
+    start(A);
+    assert_int_equal(get(A, "r").len, sizeof longest);
+}
+
+static void a_silent_member_costs_no_time_and_a_get_no_write(void **state)
+{
+    (void)state;
+    found(3);
+    stop(C);
+    assert_in_range(swap(A, "r", 0).took_ms, 4, 5);
+    assert_int_equal(swap(B, "r", 0).request, 100 + A);
+    uint64_t written = writes();
+    struct outcome got = get(B, "r");
+    assert_true(got.version == 1 && got.took_ms <= 3);
+    assert_int_equal(get(B, "other").version, 0);
+    assert_int_equal(writes(), written);
+}
+
+static void on_value_get_again(void *user, int rc, const struct register_value *value, const char *why)
+{
+    struct registers *registers = user;
+    (void)value, (void)why;
+    if (rc == 0)
+        assert_int_equal(registers->ops->get(registers, "r", on_value_get_again, registers), 0);
+}
+
+static void gets_do_not_disturb_swaps(void **state)
+{
+    (void)state;
+    enum { SWAPS = 200 };
+    found(3);
+    world.delay_ms = 4;
+    on_value_get_again(at(B), 0, NULL, "");
+    on_value_get_again(at(C), 0, NULL, "");
+    for (uint64_t version = 0; version < SWAPS; version++)
+        assert_int_equal(swap(A, "r", version).version, version + 1);
+    assert_int_equal(paxos_acceptor_find(&world.machines[A].paxos->acceptor, "r")->promised.counter, SWAPS);
+}
+
+struct rival {
+    struct registers *registers;
+    unsigned answers, failures;
+};
+
+static void on_value_swap_again(void *user, int rc, const struct register_value *value, const char *why)
+{
+    struct rival *rival = user;
+    const struct register_value next = {.version = value->version + 1};
+    (void)why;
+    if (rc == -ECANCELED)
+        return;
+    rival->answers += rc == 0;
+    rival->failures += rc < 0;
+    rival->registers->ops->swap(rival->registers, "r", value->version, &next, on_value_swap_again, rival);
+}
+
+static void rivals_that_never_pause_all_get_their_turns(void **state)
+{
+    (void)state;
+    static struct rival rivals[3];
+    found(3);
+    world.delay_ms = 3;
+    for (unsigned i = 0; i < 3; i++) {
+        rivals[i].registers = at(i);
+        on_value_swap_again(&rivals[i], 0, &(struct register_value){0}, "");
+    }
+    paxos_world_run(&world, 30000);
+    for (unsigned i = 0; i < 3; i++) {
+        print_message("# %u answers, %u failures\n", rivals[i].answers, rivals[i].failures);
+        assert_true(rivals[i].answers > 300 && rivals[i].failures <= rivals[i].answers / 100);
+    }
+}
+
+static void a_failure_names_who_is_missing_and_why(void **state)
+{
+    (void)state;
+    found(3);
+    stop(B);
+    stop(C);
+    struct outcome failed = get(A, "r");
+    assert_int_equal(failed.rc, -ETIMEDOUT);
+    assert_contains(failed.text, "a majority of the sentinels does not answer: start ");
+    assert_true(strstr(failed.text, "b:1 or c:1") || strstr(failed.text, "c:1 or b:1"));
+    paxos_machine_wipe(&world.machines[C]);
+    start(C);
+    assert_contains(get(A, "r").text, "start b:1, or bring back the former directory of c:1");
+    start(B);
+    disk_sim_set_budget(world.machines[B].disk, 1);
+    assert_contains(swap(A, "r", 0).text, "the disk of b:1");
+    assert_contains(at(B)->trouble, "cannot write to its directory");
+    disk_sim_set_budget(world.machines[B].disk, 0);
+    paxos_world_run(&world, PAXOS_GREETING_MS);
+    assert_string_equal(at(B)->trouble, "");
+    assert_int_equal(swap(A, "r", 0).version, 1);
+}
+
+static void count_hint(void *user) { ++*(unsigned *)user; }
+
+static void a_watch_hints_at_new_versions_of_its_register(void **state)
+{
+    (void)state;
+    static unsigned hints;
+    found(3);
+    assert_int_equal(at(C)->ops->watch(at(C), "r", count_hint, &hints), 0);
+    swap(A, "other", 0);
+    assert_int_equal(hints, 0);
+    swap(A, "r", 0);
+    assert_int_equal(hints, 1);
+    paxos_world_split(&world, 1 << C);
+    swap(A, "r", 1);
+    paxos_world_split(&world, 0);
+    get(C, "r");
+    assert_int_equal(hints, 2);
+    get(C, "r");
+    swap(C, "r", 0);
+    assert_int_equal(hints, 2);
+}
+
+static void calls_are_checked_limited_and_cancelled(void **state)
+{
+    (void)state;
+    static struct outcome outcomes[PAXOS_CALLS_MAX + 1];
+    found(3);
+    const struct registers_ops *ops = at(A)->ops;
+    assert_int_equal(ops->get(at(A), PAXOS_MEMBERS_NAME, on_value, NULL), -EINVAL);
+    assert_int_equal(ops->swap(at(A), "r", 1, &(struct register_value){.version = 1}, on_value, NULL), -EINVAL);
+    for (unsigned i = 0; i < PAXOS_CALLS_MAX; i++)
+        assert_int_equal(ops->get(at(A), "r", on_value, &outcomes[i]), 0);
+    assert_int_equal(ops->get(at(A), "r", on_value, NULL), KV_BUSY);
+    assert_int_equal(ops->add(at(A), "d:1", on_done, &outcomes[PAXOS_CALLS_MAX]), 0);
+    assert_int_equal(ops->remove(at(A), "b:1", on_done, NULL), KV_BUSY);
+    stop(A);
+    for (unsigned i = 0; i <= PAXOS_CALLS_MAX; i++)
+        assert_int_equal(outcomes[i].rc, -ECANCELED);
+}
+
+/* The simulated disk has no room for so many files, so the acceptors are told that they have them. */
+static void the_limit_of_names_stops_new_ones_and_no_change(void **state)
+{
+    (void)state;
+    found(3);
+    swap(A, "r", 0);
+    for (unsigned i = A; i <= C; i++)
+        world.machines[i].paxos->acceptor.name_count = REGISTERS_MAX;
+    assert_int_equal(swap(A, "new", 0).rc, -ENOSPC);
+    assert_int_equal(swap(A, "r", 1).version, 2);
+    assert_int_equal(dismiss(A, "c:1").rc, 0);
+}
+
+/* --- members --- */
+
+static void all_members_can_be_exchanged(void **state)
+{
+    (void)state;
+    found(2);
+    swap(A, "r", 0);
+    for (unsigned i = C; i <= D; i++) {
+        paxos_machine_configure(&world.machines[i], 4);
+        start(i);
+    }
+    assert_int_equal(get(C, "r").version, 1);
+    paxos_world_run(&world, SOON_MS);
+    assert_contains(at(C)->trouble, "run `kv sentinel add c:1`");
+    assert_contains(add(C, "c:1").text, "c:1 is a member now");
+    assert_contains(add(A, "c:1").text, "c:1 is a member already");
+    assert_int_equal(add(A, "d:1").rc, 0);
+    assert_int_equal(dismiss(A, "a:1").rc, 0);
+    assert_string_equal(dismiss(D, "b:1").text, "b:1 is no member any more; the sentinels are c:1, d:1");
+    paxos_world_run(&world, PAXOS_GREETING_MS + SOON_MS);
+    assert_same_list(A, C, 2);
+    assert_same_list(B, D, 2);
+    assert_contains(at(B)->trouble, "run `kv sentinel add b:1`");
+    stop(A);
+    stop(B);
+    assert_int_equal(get(D, "r").request, 100 + A);
+}
+
+static void a_lost_disk_is_replaced_by_add(void **state)
+{
+    (void)state;
+    found(3);
+    swap(A, "r", 0);
+    paxos_machine_wipe(&world.machines[C]);
+    start(C);
+    paxos_world_run(&world, SOON_MS);
+    assert_contains(at(C)->trouble, "run `kv sentinel add c:1`");
+    assert_int_equal(add(B, "c:1").rc, 0);
+    assert_same_list(A, C, 3);
+    assert_string_equal(at(C)->trouble, "");
+    stop(A);
+    assert_int_equal(swap(C, "r", 1).version, 2);
+}
+
+static void a_member_that_has_moved_gets_its_new_address(void **state)
+{
+    (void)state;
+    found(2);
+    swap(A, "r", 0);
+    stop(B);
+    struct disk *empty = world.machines[D].disk;
+    world.machines[D].disk = world.machines[B].disk;
+    world.machines[B].disk = empty;
+    start(D);
+    assert_int_equal(add(A, "d:1").rc, 0);
+    assert_same_list(A, D, 2);
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "b:1"), -1);
+    assert_int_equal(swap(A, "r", 1).version, 2);
+}
+
+/* Restarts A, B and C with the disk of the next one, so that each has the address of the one before. */
+static void members_that_rotate_their_addresses_correct_the_list(void **state)
+{
+    (void)state;
+    found(3);
+    swap(A, "r", 0);
+    const struct sentinel_list before = at(A)->sentinels;
+    struct disk *first = world.machines[A].disk;
+    for (unsigned i = A; i <= C; i++)
+        stop(i);
+    for (unsigned i = A; i <= C; i++) {
+        world.machines[i].disk = i == C ? first : world.machines[i + 1].disk;
+        start(i);
+    }
+    paxos_world_run(&world, 5000);
+    assert_same_list(A, B, 3);
+    assert_same_list(A, C, 3);
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "a:1"));
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "a:1"), paxos_address_find(&before, "b:1"));
+    stop(B);
+    assert_int_equal(swap(A, "r", 1).version, 2);
+}
+
+static void a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address(void **state)
+{
+    (void)state;
+    found(3);
+    const struct sentinel_list before = at(A)->sentinels;
+    struct disk *of_c = world.machines[C].disk;
+    stop(B);
+    stop(C);
+    world.machines[C].disk = world.machines[B].disk;
+    world.machines[B].disk = of_c;
+    start(C);
+    paxos_world_run(&world, 8000);
+    assert_same_list(A, C, 3);
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "b:1"));
+    assert_int_equal(paxos_address_find(&at(A)->sentinels, "b:1"), paxos_address_find(&before, "c:1"));
+    assert_int_equal(swap(A, "r", 0).version, 1);
+}
+
+static void a_change_rewrites_a_register_that_has_only_promises(void **state)
+{
+    (void)state;
+    found(3);
+    world.cut[B][A] = world.cut[C][A] = true;
+    assert_int_equal(swap(A, "r", 0).rc, -ETIMEDOUT);
+    assert_int_equal(dismiss(B, "a:1").rc, 0);
+    assert_true(paxos_acceptor_find(&world.machines[C].paxos->acceptor, "r")->accepted.counter > 0);
+}
+
+static void a_change_that_loses_its_majority_ends_and_can_be_repeated(void **state)
+{
+    (void)state;
+    found(3);
+    disk_sim_set_budget(world.machines[B].disk, 1);
+    disk_sim_set_budget(world.machines[C].disk, 1);
+    assert_contains(dismiss(A, "c:1").text, "may still take effect");
+    disk_sim_set_budget(world.machines[B].disk, 0);
+    assert_int_equal(dismiss(A, "c:1").rc, 0);
+}
+
+static void a_change_ends_if_the_stored_list_has_vanished(void **state)
+{
+    (void)state;
+    found(2);
+    assert_int_equal(dismiss(A, "b:1").rc, 0);
+    stop(A);
+    assert_int_equal(disk_remove(world.machines[A].disk, "register-" PAXOS_MEMBERS_NAME), 0);
+    start(A);
+    assert_int_equal(add(A, "b:1").rc, -EBADMSG);
+}
+
+static void a_change_that_would_do_harm_is_refused(void **state)
+{
+    (void)state;
+    found(3);
+    world.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
+    start(E);
+    assert_contains(add(A, "d:1").text, "no sentinel answers at d:1");
+    assert_contains(add(A, "e:1").text, "e:1 belongs to other registers");
+    assert_contains(dismiss(E, "e:1").text, "e:1 is the last sentinel");
+    assert_contains(dismiss(A, "d:1").text, "d:1 is no member; the sentinels are ");
+    stop(C);
+    assert_contains(dismiss(A, "b:1").text, "no majority of the sentinels would answer: first start or remove c:1");
+    assert_int_equal(at(A)->sentinels.count, 3);
+    assert_int_equal(dismiss(A, "c:1").rc, 0);
+    stop(B);
+    assert_contains(dismiss(A, "b:1").text, "does not answer: start b:1");
+}
+
+static void there_is_no_room_for_an_eighth_member(void **state)
+{
+    (void)state;
+    found(SENTINELS_MAX);
+    start(SENTINELS_MAX);
+    assert_int_equal(add(A, world.machines[SENTINELS_MAX].address).rc, -ENOSPC);
+}
+
+/* --- failing disks and bad bytes --- */
+
+static void each_disk_call_may_fail(void **state)
+{
+    enum { FAILS, FAILS_FOR_GOOD, LOSES_POWER, WAYS };
+    for (unsigned round = 0, has_happened = true; has_happened; round++) {
+        unsigned way = round % WAYS, nth = 1 + round / WAYS;
+        uint64_t version = 0;
+        paxos_world_init(&world, round, 1);
+        struct paxos_machine *machine = &world.machines[A];
+        if (way == LOSES_POWER)
+            disk_sim_power_off(machine->disk, nth);
+        else
+            disk_sim_fail(machine->disk, DISK_SIM_ALL, nth, -EIO, way == FAILS_FOR_GOOD);
+        for (unsigned run = 0; run < 2; run++, stop(A)) {
+            if (paxos_machine_start(machine) < 0)
+                assert_contains(machine->why, "cannot use");
+            struct outcome swapped = at(A) ? swap(A, "r", version) : (struct outcome){.rc = -EIO};
+            version = swapped.rc == 0 ? swapped.version : version;
+        }
+        has_happened = disk_sim_calls(machine->disk, DISK_SIM_ALL) >= nth;
+        assert_true(has_happened || version == 2);
+        disk_sim_power_off(machine->disk, 0);
+        start(A);
+        struct outcome got = get(A, "r");
+        assert_true(got.rc == 0 && got.version >= version);
+        end(state);
+    }
+}
+
+static void assert_refused(const char *file)
+{
+    assert_true(paxos_machine_start(&world.machines[A]) < 0);
+    assert_contains(world.machines[A].why, file);
+    assert_contains(world.machines[A].why, "empty the directory");
+}
+
+static void a_damaged_file_stops_the_start(void **state)
+{
+    (void)state;
+    static const char *const files[] = {"acceptor", "register-r"};
+    found(1);
+    swap(A, "r", 0);
+    stop(A);
+    struct disk *whole = world.machines[A].disk;
+    for (unsigned i = 0; i < 2; i++) {
+        size_t len;
+        char *bytes = disk_sim_bytes(whole, files[i], &len);
+        for (size_t bit = 0; bit < 8 * len; bit++) {
+            bytes[bit / 8] ^= (char)(1 << bit % 8);
+            assert_refused(files[i]);
+            bytes[bit / 8] ^= (char)(1 << bit % 8);
+        }
+        for (size_t cut = 0; cut < len; cut++) {
+            struct disk_file *file;
+            world.machines[A].disk = disk_sim_clone(whole);
+            assert_int_equal(disk_open(world.machines[A].disk, files[i], DISK_WRITE, &file), 0);
+            assert_int_equal(disk_truncate(file, cut), 0);
+            disk_close(file);
+            assert_refused(files[i]);
+            disk_free(world.machines[A].disk);
+            world.machines[A].disk = whole;
+        }
+    }
+    assert_int_equal(disk_rename(whole, "register-r", "register-s"), 0);
+    assert_refused("'register-s' is damaged");
+    assert_int_equal(disk_remove(whole, "acceptor"), 0);
+    assert_refused("'acceptor' is missing");
+}
+
+static struct buf overheard;
+
+static void overhear(struct paxos_world *in, struct bytes request)
+{
+    (void)in;
+    assert_int_equal(packed_put_bytes(&overheard, request), 0);
+}
+
+/* Hands the bytes to a sentinel of its own as a request and as an answer, in a block that ends where they do. */
+static int offer(struct bytes message, size_t len, size_t flipped_bit)
+{
+    struct buf answer = {0};
+    char *copy = memcpy(malloc(len + !len), message.data, len);
+    if (flipped_bit < 8 * len)
+        copy[flipped_bit / 8] ^= (char)(1 << flipped_bit % 8);
+    int rc = at(E)->ops->serve(at(E), bytes_make(copy, len), &answer);
+    assert_int_equal(paxos_deliver(world.machines[E].paxos, bytes_make(copy, len)), rc);
+    buf_close(&answer);
+    free(copy);
+    return rc;
+}
+
+static void short_messages_are_refused_and_damaged_ones_survived(void **state)
+{
+    (void)state;
+    found(2);
+    world.on_request = overhear;
+    swap(A, "r", 0);
+    get(A, "r");
+    add(A, "a:1");
+    world.on_request = NULL;
+    struct decode messages = {overheard.data, overheard.data + overheard.len, false};
+    while (packed_has_more(&messages)) {
+        struct bytes message = decode_bytes(&messages);
+        for (size_t bit = 0; bit < 8 * message.len; bit++) {
+            stop(E);
+            disk_free(world.machines[E].disk);
+            world.machines[E].disk = disk_sim_clone(world.machines[B].disk);
+            start(E);
+            assert_int_equal(offer(message, bit / 8, SIZE_MAX), -EPROTO);
+            int rc = offer(message, message.len, bit);
+            assert_true(rc == 0 || rc == -EPROTO);
+            stop(E);
+            start(E); /* what it has stored can be read */
+        }
+    }
+    buf_close(&overheard);
+}
+
+#define STORY(test) cmocka_unit_test_teardown(test, end)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        STORY(the_founding_waits_for_all_and_names_who_is_missing),
+        STORY(a_wrong_configuration_founds_nothing),
+        STORY(a_stored_list_outranks_the_configuration),
+        STORY(an_idle_member_only_greets),
+        STORY(one_sentinel_is_enough_for_the_longest_value),
+        STORY(a_silent_member_costs_no_time_and_a_get_no_write),
+        STORY(gets_do_not_disturb_swaps),
+        STORY(rivals_that_never_pause_all_get_their_turns),
+        STORY(a_failure_names_who_is_missing_and_why),
+        STORY(a_watch_hints_at_new_versions_of_its_register),
+        STORY(calls_are_checked_limited_and_cancelled),
+        STORY(the_limit_of_names_stops_new_ones_and_no_change),
+        STORY(all_members_can_be_exchanged),
+        STORY(a_lost_disk_is_replaced_by_add),
+        STORY(a_member_that_has_moved_gets_its_new_address),
+        STORY(members_that_rotate_their_addresses_correct_the_list),
+        STORY(a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address),
+        STORY(a_change_rewrites_a_register_that_has_only_promises),
+        STORY(a_change_that_loses_its_majority_ends_and_can_be_repeated),
+        STORY(a_change_ends_if_the_stored_list_has_vanished),
+        STORY(a_change_that_would_do_harm_is_refused),
+        STORY(there_is_no_room_for_an_eighth_member),
+        cmocka_unit_test(each_disk_call_may_fail),
+        STORY(a_damaged_file_stops_the_start),
+        STORY(short_messages_are_refused_and_damaged_ones_survived),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

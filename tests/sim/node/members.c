@@ -1,0 +1,470 @@
+#include "tests/sim/node/members.h"
+
+#include "kvcore/persist/aof/segment.h"
+#include "kvcore/persist/recovery/copy.h"
+#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/feed.h"
+#include "tests/sim/node/send_copy.h"
+#include "tests/support/loop_sim.h"
+#include "tests/support/tree_dump.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+enum { HISTORY_BYTES = 1 << 19, SEGMENTS_MAX = 64, PIECE_BYTES = 10000 };
+
+struct engine *members_engine(struct members *members, unsigned nth) { return &members->nodes[nth].engine; }
+
+struct node_sim *members_primary(struct members *members) { return &members->nodes[members->primary]; }
+
+static const struct answered *answer_of(const struct lasting *lasting, unsigned slot)
+{
+    const struct answered *answered = slot < lasting->slot_count ? lasting->slots[slot] : NULL;
+    return answered && answered->message ? answered : NULL;
+}
+
+/* --- records from log to log -------------------------------------------------------------------------------------- */
+
+struct names {
+    uint64_t first[SEGMENTS_MAX];
+    size_t count;
+};
+
+static void note_segment(const char *name, void *user)
+{
+    struct names *names = user;
+    assert_true(names->count < SEGMENTS_MAX);
+    names->count += segment_index_of(name, &names->first[names->count]);
+}
+
+static int compare(const void *left, const void *right)
+{
+    uint64_t a = *(const uint64_t *)left, b = *(const uint64_t *)right;
+    return (a > b) - (a < b);
+}
+
+static void read_segment(struct disk *disk, uint64_t first_index, uint64_t after, struct buf *out)
+{
+    char name[LOG_NAME_BYTES];
+    size_t len, at = SEGMENT_HEADER_BYTES;
+    struct segment_frame frame;
+    segment_name(first_index, name);
+    char *bytes = disk_sim_bytes(disk, name, &len);
+    for (; at < len && segment_frame_read(bytes_make(bytes + at, len - at), at, &frame) == 0; at += frame.length)
+        if (frame.kind == FRAME_RECORD && frame.record.head.index > after)
+            assert_int_equal(buf_append(out, bytes + at, frame.length), 0);
+}
+
+void members_read_log(struct disk *disk, uint64_t after, struct buf *out)
+{
+    struct names names = {0};
+    assert_int_equal(disk_list(disk, note_segment, &names), 0);
+    qsort(names.first, names.count, sizeof *names.first, compare);
+    for (size_t i = 0; i < names.count; i++)
+        read_segment(disk, names.first[i], after, out);
+}
+
+void members_feed(struct members *members, unsigned nth)
+{
+    struct engine *engine = members_engine(members, nth);
+    struct buf records = {0};
+    struct record record;
+    node_sim_turn(members_primary(members)); /* it writes its log */
+    members_read_log(members_primary(members)->disk, engine_log_end(engine).index, &records);
+    for (size_t at = 0, from = 0; at < records.len;) {
+        assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
+        at += record.length;
+        if (at < records.len && chance_below(&members->chance, 4))
+            continue;
+        assert_int_equal(engine_append(engine, bytes_make(records.data + from, at - from)), 0);
+        from = at;
+    }
+    assert_true(log_end_equal(engine_log_end(engine), engine_log_end(members_engine(members, members->primary))));
+    buf_close(&records);
+}
+
+void members_catch_up(struct members *members, unsigned nth)
+{
+    members_feed(members, nth);
+    assert_int_equal(engine_apply(members_engine(members, nth), UINT64_MAX), 0);
+}
+
+/* --- life --------------------------------------------------------------------------------------------------------- */
+
+void members_start(struct members *members, unsigned nth)
+{
+    node_sim_start(&members->nodes[nth]);
+    members->runs[nth] = true;
+}
+
+void members_stop(struct members *members, unsigned nth)
+{
+    node_sim_stop(&members->nodes[nth]);
+    members->runs[nth] = false;
+}
+
+static void lead(struct members *members, unsigned nth)
+{
+    uint64_t index = 0;
+    members->primary = nth;
+    assert_int_equal(engine_lead(members_engine(members, nth), ++members->epoch, false, &index), 0);
+    assert_int_equal(index, members_engine(members, nth)->store.state.index);
+}
+
+void members_begin(struct members *members, uint64_t seed, uint32_t lease_ms)
+{
+    loop_sim_begin();
+    *members = (struct members){.chance = {seed}};
+    for (unsigned i = 0; i < MEMBERS; i++) {
+        node_sim_init(&members->nodes[i], i + 1);
+        members->nodes[i].history_bytes = HISTORY_BYTES;
+        members->nodes[i].lease_ms = lease_ms;
+        members->nodes[i].member = true;
+    }
+    members_start(members, 0);
+    members_stop(members, 0);
+    for (unsigned i = 1; i < MEMBERS; i++) {
+        disk_free(members->nodes[i].disk);
+        members->nodes[i].disk = disk_sim_clone(members->nodes[0].disk);
+    }
+    for (unsigned i = 0; i < MEMBERS; i++)
+        members_start(members, i);
+    lead(members, 0);
+    /* A copied store begins its first epoch far behind the original's. */
+    for (unsigned i = 1; i <= MEMBERS; i++)
+        members_hand_over(members, i % MEMBERS);
+}
+
+void members_end(struct members *members)
+{
+    for (unsigned i = 0; i < MEMBERS; i++) {
+        if (members->runs[i])
+            members_stop(members, i);
+        if (members->nodes[i].disk)
+            node_sim_free(&members->nodes[i]);
+        members->nodes[i].disk = NULL;
+    }
+    for (unsigned i = 0; i < MOUNTS; i++)
+        if (members->mounts[i].connected)
+            client_sim_close(&members->mounts[i].client);
+    *members = (struct members){0};
+}
+
+void members_hand_over(struct members *members, unsigned next)
+{
+    members_feed(members, next);
+    members_take_over(members, next);
+}
+
+/* Forgets the changes of this mount that the new primary does not know. */
+static void lose(struct mount *mount, const struct sessions *sessions)
+{
+    const struct lasting *lasting = sessions_find(sessions, mount->session);
+    for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
+        const struct answered *answered = lasting ? answer_of(lasting, slot) : NULL;
+        if (!answered || answered->message != mount->last[slot])
+            mount->last[slot] = 0;
+    }
+    if (!lasting)
+        mount->session = 0;
+}
+
+void members_take_over(struct members *members, unsigned next)
+{
+    const struct engine *before = members_engine(members, members->primary), *after = members_engine(members, next);
+    bool loses = engine_log_end(before).index > engine_log_end(after).index;
+    engine_follow(members_engine(members, members->primary), "next:1");
+    for (unsigned i = 0; i < MOUNTS; i++)
+        if (members->mounts[i].connected)
+            mount_disconnect(members, &members->mounts[i]);
+    lead(members, next);
+    for (unsigned i = 0; loses && i < MOUNTS; i++)
+        lose(&members->mounts[i], &after->store.state.sessions);
+}
+
+void members_crash(struct members *members, bool power)
+{
+    unsigned before = members->primary, a = (before + 1) % MEMBERS, b = (before + 2) % MEMBERS;
+    struct log_end end_a = engine_log_end(members_engine(members, a)),
+                   end_b = engine_log_end(members_engine(members, b));
+    node_sim_kill(&members->nodes[before], power);
+    members->runs[before] = false;
+    for (unsigned i = 0; i < MOUNTS; i++)
+        if (members->mounts[i].connected) {
+            client_sim_close(&members->mounts[i].client);
+            members->mounts[i].connected = false;
+        }
+    lead(members, end_a.epoch > end_b.epoch || (end_a.epoch == end_b.epoch && end_a.index > end_b.index) ? a : b);
+    for (unsigned i = 0; i < MOUNTS; i++)
+        lose(&members->mounts[i], &members_engine(members, members->primary)->store.state.sessions);
+}
+
+/* --- loading again ------------------------------------------------------------------------------------------------ */
+
+struct reload {
+    int (*prepare)(struct reload *reload, struct disk *disk, char *why, size_t why_bytes);
+    struct log_end end;
+    struct disk *from;
+    bool needs_copy; /* the log could not be cut there */
+    bool done;
+};
+
+static int cut(struct reload *reload, struct disk *disk, char *why, size_t why_bytes)
+{
+    int rc = log_cut(disk, reload->end, why, why_bytes);
+    reload->needs_copy = rc == -ENODATA;
+    return reload->needs_copy ? 0 : rc;
+}
+
+static int copy(struct reload *reload, struct disk *disk, char *why, size_t why_bytes)
+{
+    int rc = send_copy(reload->from, disk, PIECE_BYTES);
+    return rc < 0 ? rc : copy_install(disk, why, why_bytes);
+}
+
+static int prepare(void *user, struct disk *disk, char *why, size_t why_bytes)
+{
+    struct reload *reload = user;
+    return reload->prepare(reload, disk, why, why_bytes);
+}
+
+static void on_loaded(void *user, int rc, const char *why)
+{
+    struct reload *reload = user;
+    reload->done = true;
+    if (rc < 0)
+        fail_msg("%s", why);
+}
+
+static void reload_now(struct members *members, unsigned nth, struct reload *reload)
+{
+    engine_reload(members_engine(members, nth), prepare, on_loaded, reload);
+    assert_false(reload->done);
+    node_sim_settle(&members->nodes[nth]);
+    assert_true(reload->done);
+}
+
+void members_reload_cut(struct members *members, unsigned nth)
+{
+    const struct engine *primary = members_engine(members, members->primary), *engine = members_engine(members, nth);
+    enum feed_start start = FEED_CUTS;
+    struct feed *feed;
+    while (start == FEED_CUTS) {
+        struct reload reload = {.prepare = cut};
+        assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine), engine_log_end(primary),
+                                   NULL, &feed, &start, &reload.end),
+                         0);
+        if (start == FEED_CUTS)
+            reload_now(members, nth, &reload);
+    }
+    assert_int_equal(start, FEED_GOES_ON);
+    feed_close(feed);
+}
+
+void members_reload_copy(struct members *members, unsigned nth, unsigned from)
+{
+    struct reload reload = {.prepare = copy, .from = members->nodes[from].disk};
+    reload_now(members, nth, &reload);
+}
+
+static void copy_now(struct members *members, unsigned nth)
+{
+    struct node_sim *primary = members_primary(members);
+    snapshots_ask(&primary->engine.snapshots);
+    loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
+    node_sim_settle(primary);
+    members_reload_copy(members, nth, members->primary);
+}
+
+void members_rejoin(struct members *members, unsigned nth)
+{
+    const struct engine *engine = members_engine(members, nth);
+    enum feed_start start = FEED_CUTS;
+    while (start != FEED_GOES_ON) {
+        struct reload reload = {.prepare = cut};
+        struct feed *feed;
+        node_sim_turn(members_primary(members));
+        assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine),
+                                   engine_log_end(members_engine(members, members->primary)), NULL, &feed, &start,
+                                   &reload.end),
+                         0);
+        if (start == FEED_GOES_ON)
+            feed_close(feed);
+        if (start == FEED_CUTS)
+            reload_now(members, nth, &reload);
+        if (start == FEED_COPIES || reload.needs_copy)
+            copy_now(members, nth);
+    }
+}
+
+/* --- mounts ------------------------------------------------------------------------------------------------------- */
+
+static uint64_t field(const struct kv_reply *reply, const char *name)
+{
+    for (size_t i = 0; i < reply->count; i++)
+        if (strcmp(reply->fields[i].name, name) == 0)
+            return reply->fields[i].number;
+    return 0;
+}
+
+void mount_connect(struct members *members, struct mount *mount)
+{
+    struct node_sim *primary = members_primary(members);
+    const struct kv_request hello = {.op = KV_OP_HELLO,
+                                     .options = KV_OPT_SESSION | KV_OPT_CLIENT | (primary->lease_ms ? KV_OPT_LEASE : 0),
+                                     .name = bytes_of(chance_below(&members->chance, 2) ? "mount" : "other"),
+                                     .session = mount->session};
+    const struct kv_request claim = {.op = KV_OP_CLAIM};
+    client_sim_open(&mount->client, primary);
+    mount->connected = true;
+    mount->client.id = MOUNT_SLOTS; /* a slot of their own for the first requests */
+    assert_int_equal(client_sim_ask(&mount->client, primary, &hello), 0);
+    assert_int_equal(field(&mount->client.reply, "resumed"), mount->session != 0);
+    mount->session = field(&mount->client.reply, "session");
+    mount->client.id = (++mount->requests << 16 | MOUNT_SLOTS) - 1;
+    if (field(&mount->client.reply, "restarted"))
+        assert_int_equal(client_sim_ask(&mount->client, primary, &claim), 0);
+}
+
+void mount_disconnect(struct members *members, struct mount *mount)
+{
+    client_sim_close(&mount->client);
+    mount->connected = false;
+    for (int i = 0; i < 3; i++)
+        node_sim_turn(members_primary(members));
+}
+
+static struct kv_ref key_of(struct chance *chance, char *text, size_t text_bytes)
+{
+    unsigned long long dir = chance_below(chance, 4), name = chance_below(chance, 12);
+    snprintf(text, text_bytes, dir ? "d%llu/k%llu" : "d%.0llu%llu", dir, name % 4);
+    return kv_ref_key(bytes_of(text));
+}
+
+static void ask(struct members *members, struct mount *mount)
+{
+    static const enum kv_op ops[] = {KV_OP_SET,   KV_OP_SET,     KV_OP_APPEND, KV_OP_INCR,    KV_OP_RENAME,
+                                     KV_OP_LINK,  KV_OP_UNLINK,  KV_OP_UNLINK, KV_OP_EXPIRE,  KV_OP_CREATE,
+                                     KV_OP_MKDIR, KV_OP_SYMLINK, KV_OP_RMDIR,  KV_OP_SETATTR, KV_OP_GET};
+    struct chance *chance = &members->chance;
+    char keys[2][32], value[400];
+    struct kv_request request = {.op = ops[chance_below(chance, sizeof ops / sizeof ops[0])], .delta = 1};
+    unsigned slot = (unsigned)chance_below(chance, MOUNT_SLOTS);
+    memset(value, 'v', sizeof value);
+    request.node = key_of(chance, keys[0], sizeof keys[0]);
+    request.target = key_of(chance, keys[1], sizeof keys[1]);
+    request.value = bytes_make(value, chance_below(chance, sizeof value));
+    if (request.op == KV_OP_EXPIRE)
+        request.ttl_ms = 1 + (int64_t)chance_below(chance, 50);
+    if (request.op == KV_OP_SETATTR) {
+        request.options = KV_OPT_MODE;
+        request.mode = (uint32_t)chance_below(chance, 0777);
+    }
+    if (request.op == KV_OP_UNLINK && chance_below(chance, 2))
+        request.options = KV_OPT_HOLD;
+    mount->client.id = (++mount->requests << 16 | slot) - 1;
+    (void)client_sim_ask(&mount->client, members_primary(members), &request);
+    const struct sessions *sessions = &members_engine(members, members->primary)->store.state.sessions;
+    const struct answered *answered = answer_of(sessions_find(sessions, mount->session), slot);
+    mount->last[slot] = answered ? answered->message : 0;
+}
+
+void members_act(struct members *members)
+{
+    struct mount *mount = &members->mounts[chance_below(&members->chance, MOUNTS)];
+    if (!mount->connected)
+        mount_connect(members, mount);
+    else if (chance_below(&members->chance, 20) == 0)
+        mount_disconnect(members, mount);
+    else
+        ask(members, mount);
+}
+
+/* --- comparing ---------------------------------------------------------------------------------------------------- */
+
+/* An answer may be kept for longer here than there: no record says that a client has had it. */
+static void compare_answers(const struct mount *mount, const struct lasting *expected, const struct lasting *found)
+{
+    for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
+        const struct answered *a = answer_of(expected, slot), *b = answer_of(found, slot);
+        if (mount && mount->last[slot])
+            assert_true(a && b && a->message == mount->last[slot]);
+        if (a && b && a->message == b->message) {
+            assert_int_equal(a->index, b->index);
+            assert_true(bytes_equal(buf_bytes(&a->answer), buf_bytes(&b->answer)));
+        }
+    }
+}
+
+static const struct mount *mount_of(const struct members *members, const struct lasting *lasting)
+{
+    for (unsigned i = 0; i < MOUNTS; i++)
+        if (members->mounts[i].session == lasting->key)
+            return &members->mounts[i];
+    return NULL;
+}
+
+static void compare_sessions(const struct members *members, const struct sessions *expected,
+                             const struct sessions *found)
+{
+    const struct lasting *lasting;
+    uint64_t id;
+    assert_int_equal(found->by_id.count, expected->by_id.count);
+    for (uint64_t from = 0; (lasting = radix_next(&expected->by_id, from, &id)); from = id + 1) {
+        const struct lasting *other = sessions_by_id(found, id);
+        assert_non_null(other);
+        assert_int_equal(other->key, lasting->key);
+        assert_int_equal(other->lapsed, lasting->lapsed);
+        assert_int_equal(other->lease_ms, lasting->lease_ms);
+        assert_string_equal(other->session.client, lasting->session.client);
+        compare_answers(mount_of(members, lasting), lasting, other);
+    }
+}
+
+/* Compares the events that both still have. */
+static void compare_history(struct history *expected, struct history *found)
+{
+    struct history_place here, there;
+    struct history_event a, b;
+    uint64_t since = expected->floor > found->floor ? expected->floor : found->floor;
+    assert_int_equal(found->index, expected->index);
+    if (history_find(expected, since, &here) < 0)
+        return; /* it lies between two epochs */
+    assert_int_equal(history_find(found, since, &there), 0);
+    while (history_next(expected, &here, &a) > 0) {
+        assert_int_equal(history_next(found, &there, &b), 1);
+        assert_true(a.index == b.index && a.time_ns == b.time_ns && a.kind == b.kind && a.dir == b.dir);
+        assert_true(bytes_equal(a.key, b.key) && bytes_equal(a.to, b.to));
+    }
+    assert_int_equal(history_next(found, &there, &b), 0);
+}
+
+void members_compare(struct members *members, const struct store_state *expected, const struct store_state *found)
+{
+    char *here = tree_dump(expected->tree), *there = tree_dump(found->tree);
+    int differs = tree_dump_compare(here, there);
+    free(here);
+    free(there);
+    assert_int_equal(differs, 0);
+    assert_int_equal(found->index, expected->index);
+    assert_int_equal(found->last_time_ns, expected->last_time_ns);
+    compare_sessions(members, &expected->sessions, &found->sessions);
+    compare_history((struct history *)(uintptr_t)&expected->history, (struct history *)(uintptr_t)&found->history);
+}
+
+void members_compare_restart(struct members *members, unsigned nth)
+{
+    struct node_sim again;
+    node_sim_init(&again, 1);
+    disk_free(again.disk);
+    again.disk = disk_sim_clone(members->nodes[nth].disk);
+    again.history_bytes = HISTORY_BYTES;
+    again.member = true;
+    node_sim_start(&again);
+    members_compare(members, &members_engine(members, nth)->store.state, &again.engine.store.state);
+    node_sim_stop(&again);
+    node_sim_free(&again);
+}

@@ -1,0 +1,219 @@
+#include "tests/sim/node/node_sim.h"
+
+#include "kvcore/base/log.h"
+#include "tests/support/loop_sim.h"
+
+#include <errno.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+enum { SETTLED_TURNS = 4, TURNS_MAX = 20000, READ_BYTES = 1 << 16 };
+
+/* --- the node ---------------------------------------------------------------------------------------------------- */
+
+void node_sim_init(struct node_sim *node, uint64_t seed)
+{
+    static unsigned count;
+    *node = (struct node_sim){.disk = disk_sim_new(seed), .number = ++count};
+    keeping_init(&node->keeping);
+    node->keeping.snapshots.rule_count = 0;
+}
+
+void node_sim_free(struct node_sim *node) { disk_free(node->disk); }
+
+static void socket_of(const struct node_sim *node, struct sockaddr_un *address)
+{
+    *address = (struct sockaddr_un){.sun_family = AF_UNIX};
+    snprintf(address->sun_path, sizeof address->sun_path, "/tmp/kvfs-test-node-%ld-%u", (long)getpid(), node->number);
+}
+
+void node_sim_turn(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); }
+
+void node_sim_settle(struct node_sim *node)
+{
+    for (int quiet = 0; quiet < SETTLED_TURNS; quiet++) {
+        uint64_t requests = node->engine.store.requests;
+        node_sim_turn(node);
+        if (loop_sim_work(0) || node->engine.store.requests != requests) /* requests run in time slices */
+            quiet = 0;
+    }
+}
+
+static void on_engine_closed(void *user) { ((struct node_sim *)user)->closed = true; }
+
+static void on_server_closed(void *user)
+{
+    struct node_sim *node = user;
+    engine_close(&node->engine, on_engine_closed, node);
+}
+
+static void finish(struct node_sim *node)
+{
+    for (int turns = 0; !node->closed; turns++) {
+        assert_true(turns < TURNS_MAX);
+        node_sim_turn(node);
+        loop_sim_work(0);
+        loop_sim_advance(50); /* so that no timer is spared */
+    }
+    node_sim_turn(node);
+    assert_int_equal(loop_sim_waiting(), 0);
+    assert_int_equal(uv_loop_close(&node->loop), 0);
+}
+
+void node_sim_stop(struct node_sim *node)
+{
+    server_free(node->server, on_server_closed, node);
+    finish(node);
+}
+
+int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
+{
+    const struct server_options server = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
+    const struct engine_options options = {.disk = node->disk,
+                                           .mode = "server",
+                                           .keeping = node->keeping,
+                                           .lease_ms = node->lease_ms,
+                                           .history_bytes = node->history_bytes,
+                                           .member = node->member};
+    struct sockaddr_un address;
+    socket_of(node, &address);
+    node->closed = false;
+    assert_int_equal(uv_loop_init(&node->loop), 0);
+    assert_int_equal(engine_open(&node->engine, &node->loop, &options, why, why_bytes), 0);
+    int rc = engine_load_now(&node->engine, why, why_bytes);
+    if (rc < 0) {
+        engine_close(&node->engine, on_engine_closed, node);
+        finish(node);
+        return rc;
+    }
+    assert_int_equal(server_new(&node->loop, &node->engine.store, &server, &node->server), 0);
+    server_use_journal(node->server, engine_journal(&node->engine));
+    assert_int_equal(server_listen_unix(node->server, address.sun_path, why, why_bytes), 0);
+    return 0;
+}
+
+void node_sim_start(struct node_sim *node)
+{
+    char why[1024] = "";
+    if (node_sim_try_start(node, why, sizeof why) < 0)
+        fail_msg("the node does not start: %s", why);
+}
+
+void node_sim_kill(struct node_sim *node, bool power)
+{
+    disk_sim_power_off(node->disk, 0);
+    node_sim_stop(node);
+    if (power)
+        disk_sim_power_on(node->disk);
+    else
+        disk_sim_restart(node->disk);
+}
+
+int node_sim_be_quiet(void **state)
+{
+    (void)state;
+    log_open("node", getenv("KV_TEST_LOG") ? LOG_LEVEL_DEBUG : LOG_LEVEL_NONE);
+    return 0;
+}
+
+/* --- its clients ------------------------------------------------------------------------------------------------- */
+
+void client_sim_open(struct client_sim *client, struct node_sim *node)
+{
+    struct sockaddr_un address;
+    socket_of(node, &address);
+    *client = (struct client_sim){.fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0)};
+    client->decoder = decoder_new();
+    assert_non_null(client->decoder);
+    assert_int_equal(connect(client->fd, (struct sockaddr *)&address, sizeof address), 0);
+    node_sim_turn(node);
+}
+
+void client_sim_close(struct client_sim *client)
+{
+    close(client->fd);
+    decoder_free(client->decoder);
+    buf_close(&client->in);
+}
+
+void client_sim_send(struct client_sim *client, const struct kv_request *request)
+{
+    client_sim_send_times(client, request, 1);
+}
+
+void client_sim_send_times(struct client_sim *client, const struct kv_request *request, int times)
+{
+    struct buf out = {0};
+    while (times--)
+        assert_int_equal(encode_request(&out, ++client->id, request), 0);
+    assert_int_equal(send(client->fd, out.data, out.len, MSG_NOSIGNAL), out.len);
+    buf_close(&out);
+    client->waits = true;
+    client->op = request->op;
+}
+
+/* The next whole message, taken off the front. False: there is none yet. */
+static bool next_message(struct client_sim *client, struct message *ret_message)
+{
+    struct frame_scan scan = {0};
+    buf_consume(&client->in, client->used);
+    client->used = 0;
+    while (client->in.len == 0 || frame_scan(&scan, client->in.data, client->in.len) == 0) {
+        assert_int_equal(buf_reserve(&client->in, READ_BYTES), 0);
+        ssize_t got = recv(client->fd, client->in.data + client->in.len, READ_BYTES, 0);
+        if (got <= 0)
+            return false;
+        client->in.len += (size_t)got;
+    }
+    client->used = scan.at;
+    assert_int_equal(message_decode(client->decoder, bytes_make(client->in.data, scan.at), ret_message), 0);
+    return true;
+}
+
+bool client_sim_hears(struct client_sim *client)
+{
+    struct message message;
+    while (next_message(client, &message)) {
+        if (message.is_recall) {
+            client->recall_ticket = message.recall.ticket;
+            continue;
+        }
+        assert_int_equal(message.type, MESSAGE_RESPONSE);
+        assert_int_equal(decode_result(client->decoder, client->op, 0, &client->reply), 0);
+        client->waits = message.id != client->id;
+        return true;
+    }
+    return false;
+}
+
+int client_sim_ask(struct client_sim *client, struct node_sim *node, const struct kv_request *request)
+{
+    client_sim_send(client, request);
+    for (int turns = 0; !client_sim_hears(client); turns++) {
+        assert_true(turns < TURNS_MAX);
+        node_sim_turn(node);
+        loop_sim_work(0);
+    }
+    return client->reply.error;
+}
+
+struct kv_request request_set(const char *key, struct bytes value, const char *durability)
+{
+    return (struct kv_request){.op = KV_OP_SET,
+                               .node = kv_ref_key(bytes_of(key)),
+                               .value = value,
+                               .options = durability ? KV_OPT_DURABILITY : 0,
+                               .durability = durability ? bytes_of(durability) : (struct bytes){0}};
+}
+
+struct kv_request request_get(const char *key)
+{
+    return (struct kv_request){.op = KV_OP_GET, .node = kv_ref_key(bytes_of(key))};
+}

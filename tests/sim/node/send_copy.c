@@ -1,0 +1,30 @@
+#include "tests/sim/node/send_copy.h"
+
+#include "kvcore/persist/recovery/copy.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+int send_copy(struct disk *from, struct disk *to, size_t piece_bytes)
+{
+    static char piece[3 << 20];
+    struct copy_source source;
+    struct copy_target *target = NULL;
+    int rc = copy_source_open(from, &source);
+    assert_int_equal(rc, 0);
+    rc = copy_begin(to, source.end.index, source.bytes, &target);
+    for (uint64_t at = 0; rc == 0 && at < source.bytes;) {
+        int64_t got = copy_source_read(&source, at, piece, piece_bytes);
+        assert_true(got > 0);
+        rc = copy_write(target, bytes_make(piece, (size_t)got));
+        at += (uint64_t)got;
+    }
+    if (rc == 0)
+        rc = copy_end(target);
+    else
+        copy_drop(target);
+    copy_source_close(&source);
+    return rc;
+}

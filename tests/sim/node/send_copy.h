@@ -1,0 +1,10 @@
+/* Sends a whole copy of a store from one disk to another, as a primary and its replica do (kvcore/persist/recovery/copy.h). */
+#ifndef KV_TESTS_SIM_NODE_SEND_COPY_H
+#define KV_TESTS_SIM_NODE_SEND_COPY_H
+
+#include "kvcore/os/disk.h"
+
+/* 0: the copy is complete, and copy_install puts it in place; an error of `to`. */
+int send_copy(struct disk *from, struct disk *to, size_t piece_bytes);
+
+#endif

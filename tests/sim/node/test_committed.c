@@ -1,0 +1,229 @@
+/* Tests that nobody sees what a shard has not committed, whatever the order of commits, syncs, lost leases, closed
+ * connections and step-downs.
+ *
+ * The test plays the shard of a real node: it says how far the members have the log, and whether the lease holds. A
+ * naive model keeps what each key was after each change. Every answer must be the state after some change that is
+ * committed, and not before a change that anybody knew of when the request was sent.
+ */
+#include "kvcore/base/error.h"
+#include "tests/sim/node/node_sim.h"
+#include "tests/support/loop_sim.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+enum { CLIENTS = 5, KEYS = 3, STEPS = 400, INDEXES_MAX = 2 * STEPS * CLIENTS, NOTHING = 0 };
+
+static const char *const names[KEYS] = {"a", "b", "c"};
+
+/* One client with one request at a time. */
+struct actor {
+    struct client_sim client;
+    enum kv_op op;
+    unsigned key;
+    bool synced, retries;
+    uint64_t known;  /* the newest change that anybody knew of when the request was sent */
+    uint64_t leases; /* f.leases at that time */
+};
+
+static struct fixture {
+    struct node_sim node;
+    struct store_sink sink;
+    uint64_t states[INDEXES_MAX][KEYS]; /* after each index: each key's version; NOTHING: there is no such key */
+    uint64_t index;
+    struct actor users[CLIENTS];
+    uint64_t committed, synced; /* what the node was told */
+    uint64_t begun;             /* what it inherited counts as committed when all of that is */
+    uint64_t known;             /* the newest change that an answer has told of */
+    uint64_t leases;            /* how often the lease was given or lost: odd while it holds */
+    uint64_t answers;
+} f;
+
+static void on_end(struct store_sink *sink, uint64_t index)
+{
+    (void)sink;
+    assert_true(index < INDEXES_MAX);
+    while (f.index < index) { /* a new epoch leaves some out */
+        f.index++;
+        memcpy(f.states[f.index], f.states[f.index - 1], sizeof f.states[0]);
+    }
+    for (int key = 0; key < KEYS; key++) {
+        const struct node *node = tree_lookup(f.node.engine.store.state.tree->root, bytes_of(names[key]));
+        f.states[index][key] = node ? node->version : NOTHING;
+    }
+}
+
+static bool holds(void *user)
+{
+    (void)user;
+    return f.leases % 2;
+}
+
+static void lead(void)
+{
+    journal_share(&f.node.engine.journal, true);
+    f.committed = f.synced = 0;
+    f.begun = f.index;
+}
+
+/* The members have more of the log, and more of that on disk. */
+static void commit(struct chance *chance, bool all)
+{
+    struct aof *aof = f.node.engine.journal.aof;
+    uint64_t written = aof_written(aof), synced = aof_synced(aof);
+    uint64_t from = f.committed > f.begun ? f.committed : f.begun;
+    if (written < from)
+        return;
+    f.committed = all ? written : from + chance_below(chance, written - from + 1);
+    synced = synced < f.committed ? synced : f.committed;
+    if (synced > f.synced)
+        f.synced += all ? synced - f.synced : chance_below(chance, synced - f.synced + 1);
+    journal_committed(&f.node.engine.journal, f.committed, f.synced);
+}
+
+static void send_something(struct actor *user, struct chance *chance)
+{
+    static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_DEL, KV_OP_STAT, KV_OP_STAT, KV_OP_STAT};
+    user->op = ops[chance_below(chance, sizeof ops / sizeof ops[0])];
+    user->key = (unsigned)chance_below(chance, KEYS);
+    user->synced = user->op == KV_OP_SET && chance_below(chance, 3) == 0;
+    user->known = f.known;
+    user->leases = f.leases;
+    struct kv_ref node = kv_ref_key(bytes_of(names[user->key]));
+    struct kv_request request = request_set(names[user->key], bytes_of("v"), user->synced ? "synced" : NULL);
+    if (user->op != KV_OP_SET)
+        request = (struct kv_request){.op = user->op, .node = node, .nodes = &node, .node_count = 1};
+    client_sim_send(&user->client, &request);
+}
+
+/* The version of the key that the answer tells of. */
+static uint64_t version_told(const struct actor *user)
+{
+    const struct kv_reply *reply = &user->client.reply;
+    if (user->op == KV_OP_DEL || reply->error == -ENOENT)
+        return NOTHING;
+    return user->op == KV_OP_SET ? reply->uint : reply->attr.version;
+}
+
+static void check_answer(struct actor *user)
+{
+    const struct kv_reply *reply = &user->client.reply;
+    if (reply->error && reply->error != -ENOENT) { /* the log was broken */
+        assert_true(reply->error == -EIO || reply->error == -ENOSPC);
+        return;
+    }
+    uint64_t version = version_told(user), most = user->synced ? f.synced : f.committed, index = user->known;
+    if (user->leases == f.leases && f.leases % 2 == 0)
+        fail_msg("%s was answered without a lease", kv_op_info(user->op)->name);
+    while (index <= most && f.states[index][user->key] != version)
+        index++;
+    if (index > most)
+        fail_msg("%s %s tells of version %llu, but from %llu to %llu it had another", kv_op_info(user->op)->name,
+                 names[user->key], (unsigned long long)version, (unsigned long long)user->known,
+                 (unsigned long long)most);
+    f.known = index > f.known ? index : f.known;
+    f.answers++;
+}
+
+static void hear(struct actor *user)
+{
+    if (client_sim_hears(&user->client))
+        check_answer(user);
+}
+
+static void reopen(struct actor *user)
+{
+    client_sim_close(&user->client);
+    client_sim_open(&user->client, &f.node);
+}
+
+/* Another node leads, and then this one again, with the same log. What had come before is heard first. */
+static void step_down(void)
+{
+    for (int i = 0; i < CLIENTS; i++)
+        hear(&f.users[i]);
+    server_close_clients(f.node.server);
+    lead();
+    for (int i = 0; i < CLIENTS; i++) {
+        assert_false(client_sim_hears(&f.users[i].client));
+        reopen(&f.users[i]);
+    }
+}
+
+static void change_lease(void)
+{
+    f.leases++;
+    if (f.leases % 2)
+        server_lease_back(f.node.server);
+}
+
+static void step(struct chance *chance)
+{
+    struct actor *user = &f.users[chance_below(chance, CLIENTS)];
+    if (!user->client.waits)
+        send_something(user, chance);
+    if (chance_below(chance, 4) == 0)
+        commit(chance, false);
+    if (chance_below(chance, 3) == 0)
+        loop_sim_work(0);
+    if (chance_below(chance, 40) == 0)
+        change_lease();
+    if (chance_below(chance, 60) == 0)
+        reopen(user);
+    if (chance_below(chance, 100) == 0)
+        step_down();
+    if (chance_below(chance, 200) == 0)
+        disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + chance_below(chance, 3), -EIO, false);
+    loop_sim_advance(chance_below(chance, 30) ? chance_below(chance, 20) : SNAPSHOTS_RETRY_MS);
+    node_sim_turn(&f.node);
+    hear(user);
+}
+
+static void nobody_sees_what_is_not_committed(void **state)
+{
+    (void)state;
+    struct chance chance = chance_start(__func__);
+    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 100;
+    uint64_t answers = 0;
+    loop_sim_begin();
+    for (unsigned seed = 0; seed < seeds; seed++) {
+        memset(&f, 0, sizeof f);
+        node_sim_init(&f.node, chance_next(&chance));
+        node_sim_start(&f.node);
+        f.sink.on_end = on_end;
+        store_add_sink(&f.node.engine.store, &f.sink);
+        f.leases = 1;
+        server_use_lease(f.node.server, holds, NULL);
+        lead();
+        for (int i = 0; i < CLIENTS; i++)
+            client_sim_open(&f.users[i].client, &f.node);
+        for (int steps = 0; steps < STEPS; steps++)
+            step(&chance);
+        if (f.leases % 2 == 0)
+            change_lease();
+        for (int i = 0; i < 5; i++) { /* the log is mended if it has to be */
+            loop_sim_advance(SNAPSHOTS_RETRY_MS);
+            node_sim_settle(&f.node);
+            commit(&chance, true);
+        }
+        node_sim_settle(&f.node);
+        for (int i = 0; i < CLIENTS; i++) {
+            hear(&f.users[i]);
+            assert_false(f.users[i].client.waits);
+        }
+        answers += f.answers;
+        node_sim_stop(&f.node);
+        for (int i = 0; i < CLIENTS; i++)
+            client_sim_close(&f.users[i].client);
+        node_sim_free(&f.node);
+    }
+    assert_true(answers > (uint64_t)seeds * STEPS / 8);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(nobody_sees_what_is_not_committed)};
+    return cmocka_run_group_tests_name("committed", tests, node_sim_be_quiet, NULL);
+}

@@ -1,0 +1,361 @@
+/* A whole copy of a store is sent and installed. Whatever fails or is lost on the way, the next start finds the old
+ * store or the new one, whole. */
+#include "kvcore/base/error.h"
+#include "kvcore/engine/anchor.h"
+#include "kvcore/persist/aof/aof.h"
+#include "kvcore/persist/aof/nodeconf.h"
+#include "kvcore/persist/recovery/copy.h"
+#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/persist/snapshot/snapshot.h"
+#include "tests/sim/node/members.h"
+#include "tests/sim/node/send_copy.h"
+#include "tests/support/disk_sim.h"
+#include "tests/support/loop_sim.h"
+#include "tests/support/story.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+/* The old log goes on behind the copy: nothing of it may be taken for the rest of the new store. */
+enum { OLD_INDEX = 350, NEW_INDEX = 300, NODE = 7, PROMISED = 5 };
+
+static struct disk *primary; /* has a snapshot */
+
+static int make_primary(void **state)
+{
+    story_make(state);
+    primary = disk_sim_new(1);
+    return story_snapshot(primary, NEW_INDEX) == 1 ? 0 : -1;
+}
+
+static int drop_primary(void **state)
+{
+    disk_free(primary);
+    return story_drop(state);
+}
+
+/* A store with a snapshot, a log and all else that a node leaves. */
+static struct disk *old_store(void)
+{
+    const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
+    const struct aof_end end = {0};
+    const struct timeline_anchor anchor = {.run = 1};
+    struct disk *disk = disk_sim_new(2);
+    struct aof *aof;
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    for (uint64_t i = 1; i <= OLD_INDEX; i++) {
+        assert_int_equal(aof_append(aof, i, story_record(i)), 0);
+        assert_int_equal(aof_write(aof), 0);
+    }
+    assert_int_equal(aof_close(aof), 0);
+    assert_int_equal(story_snapshot(disk, OLD_INDEX / 2), 1);
+    anchor_save(disk, &anchor);
+    struct disk *synced = disk_sim_clone(disk);
+    disk_free(disk);
+    return synced;
+}
+
+/* Another disk with the same, on which a loss of power takes other parts. */
+static struct disk *another(struct disk *old)
+{
+    disk_sim_power_on(old);
+    return disk_sim_clone(old);
+}
+
+static struct disk *synced_store(struct disk *old)
+{
+    const struct nodeconf conf = {
+        .node_id = NODE, .promised_epoch = PROMISED, .log_index = 1, .sequence_mark = 9, .last_index = 3, .run = 4};
+    struct disk *disk = another(old);
+    assert_int_equal(nodeconf_save(disk, &conf), 0);
+    return disk;
+}
+
+static void note_old(const char *name, void *user)
+{
+    uint64_t index;
+    *(bool *)user |= segment_index_of(name, &index) || strcmp(name, ANCHOR_NAME) == 0 || copy_index_of(name, &index) ||
+                     (snapshot_index_of(name, &index) && index != NEW_INDEX) || strstr(name, ".tmp");
+}
+
+/* Starts as a node does. Returns whether that is the new store. */
+static bool start_store(struct disk *disk)
+{
+    char why[256];
+    struct recovery recovery;
+    struct nodeconf conf;
+    bool has_old = false;
+    assert_int_equal(copy_install(disk, why, sizeof why), 0);
+    leftovers_remove(disk, "");
+    assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+    assert_int_equal(conf.node_id, NODE);
+    assert_int_equal(conf.promised_epoch, PROMISED);
+    bool is_new = conf.installed;
+    story_expect_recovered(disk, is_new ? NEW_INDEX : OLD_INDEX, is_new ? NEW_INDEX : OLD_INDEX, &recovery);
+    assert_int_equal(conf.log_index, is_new ? 0 : 1);
+    assert_int_equal(conf.sequence_mark, is_new ? 0 : 9);
+    assert_int_equal(disk_list(disk, note_old, &has_old), 0);
+    assert_int_equal(has_old, !is_new);
+    return is_new;
+}
+
+static void a_copy_replaces_the_store(void **state)
+{
+    (void)state;
+    static const size_t pieces[] = {1000, 4096, 1 << 20, 3 << 20};
+    struct disk *old = old_store();
+    for (size_t i = 0; i < sizeof pieces / sizeof pieces[0]; i++) {
+        struct disk *disk = synced_store(old);
+        char why[256];
+        assert_int_equal(copy_install(disk, why, sizeof why), 0);
+        assert_int_equal(send_copy(primary, disk, pieces[i]), 0);
+        assert_true(start_store(disk));
+        assert_int_equal(copy_install(disk, why, sizeof why), 0);
+        disk_free(disk);
+    }
+    disk_free(old);
+}
+
+/* Interrupts the copy in each call in turn, and the start after that as well. */
+static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
+{
+    (void)state;
+    struct disk *old = old_store();
+    unsigned was_new = 0, was_old = 0;
+    bool interrupted = true;
+    for (uint64_t nth = 1; interrupted; nth++)
+        for (uint64_t again = 0; again < 30; again += 3) {
+            struct disk *disk = synced_store(old);
+            char why[256];
+            disk_sim_power_off(disk, nth);
+            int rc = send_copy(primary, disk, 1 << 20);
+            if (rc == 0)
+                (void)copy_install(disk, why, sizeof why);
+            interrupted = disk_sim_is_off(disk);
+            disk_sim_power_on(disk);
+            if (again) {
+                disk_sim_power_off(disk, again);
+                (void)copy_install(disk, why, sizeof why);
+                disk_sim_power_on(disk);
+            }
+            bool is_new = start_store(disk);
+            assert_true(is_new || rc < 0);
+            was_new += is_new;
+            was_old += !is_new;
+            disk_free(disk);
+        }
+    assert_true(was_new > 20 && was_old > 20);
+    disk_free(old);
+}
+
+static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
+{
+    (void)state;
+    struct disk *old = old_store();
+    uint64_t calls = 1;
+    for (uint64_t nth = 1; nth <= calls; nth++) {
+        struct disk *disk = synced_store(old);
+        char why[256] = "";
+        disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
+        int rc = send_copy(primary, disk, 1 << 20);
+        if (rc == 0 && copy_install(disk, why, sizeof why) < 0)
+            assert_true(why[0]);
+        calls = disk_sim_calls(disk, DISK_SIM_ALL);
+        disk_sim_fail(disk, 0, 0, 0, false);
+        assert_true(start_store(disk) || rc < 0);
+        disk_free(disk);
+    }
+    disk_free(old);
+}
+
+/* Sends what the source has, with one byte changed, and perhaps fewer or more bytes; `said`: how many were
+ * announced. */
+static int send_changed(struct disk *disk, struct copy_source *source, uint64_t change, int64_t more, uint64_t said)
+{
+    struct copy_target *target;
+    uint64_t length = source->bytes + (uint64_t)more;
+    char bytes[4096] = {0};
+    int rc = copy_begin(disk, source->end.index, said, &target);
+    assert_int_equal(rc, 0);
+    for (uint64_t at = 0; rc == 0 && at < length; at += sizeof bytes) {
+        assert_true(copy_source_read(source, at, bytes, sizeof bytes) >= 0);
+        if (change >= at && change < at + sizeof bytes)
+            bytes[change - at] ^= 1;
+        rc = copy_write(target, bytes_make(bytes, length - at < sizeof bytes ? length - at : sizeof bytes));
+    }
+    if (rc == 0)
+        return copy_end(target);
+    copy_drop(target);
+    return rc;
+}
+
+static void a_copy_that_is_damaged_or_of_another_length_is_refused(void **state)
+{
+    (void)state;
+    struct copy_source source;
+    struct copy_target *target;
+    struct disk *old = old_store(), *disk = synced_store(old);
+    assert_int_equal(copy_source_open(primary, &source), 0);
+    const uint64_t said = source.bytes;
+    for (uint64_t change = 0; change < source.bytes; change += 1 + source.bytes / 500)
+        assert_int_equal(send_changed(disk, &source, change, 0, said), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -1, said - 1), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -5000, said), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said + 1), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said + 1), -EBADMSG);
+    assert_int_equal(copy_begin(disk, source.end.index, 10, &target), 0);
+    assert_int_equal(copy_write(target, bytes_make("KVFSRDB\n...", 11)), -EBADMSG);
+    copy_drop(target);
+    assert_int_equal(copy_begin(disk, source.end.index, source.bytes, &target), 0);
+    assert_int_equal(copy_end(target), -EBADMSG);
+    assert_false(start_store(disk));
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said), 0);
+    copy_source_close(&source);
+    disk_free(disk);
+    disk_free(old);
+}
+
+static void a_copy_without_room_is_refused_at_once(void **state)
+{
+    (void)state;
+    struct copy_target *target;
+    struct disk *old = old_store(), *disk = synced_store(old);
+    disk_sim_set_budget(disk, 1 << 20);
+    assert_int_equal(copy_begin(disk, NEW_INDEX, 1 << 20, &target), -ENOSPC);
+    assert_false(start_store(disk));
+    disk_free(disk);
+    disk_free(old);
+}
+
+/* As when a backup is put back: the original may still be running. */
+static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
+{
+    (void)state;
+    struct disk *old = old_store(), *original = synced_store(old);
+    for (uint64_t nth = 1; nth < 500; nth++) {
+        struct disk *disk = another(original);
+        struct recovery recovery;
+        struct nodeconf conf;
+        char why[256];
+        assert_int_equal(send_copy(primary, disk, 1 << 20), 0);
+        disk_sim_power_off(disk, 1 + nth % 125);
+        (void)copy_install(disk, why, sizeof why);
+        disk_sim_power_on(disk);
+        assert_int_equal(copy_install(disk, why, sizeof why), 0);
+        assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+        assert_true(conf.is_copy);
+        story_expect_recovered(disk, NEW_INDEX, NEW_INDEX, &recovery);
+        assert_int_equal(recovery.records, 0);
+        disk_free(disk);
+    }
+    disk_free(original);
+    disk_free(old);
+}
+
+static void the_source_is_the_newest_good_snapshot(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(3);
+    struct copy_source source;
+    char name[LOG_NAME_BYTES], byte;
+    size_t len;
+    assert_int_equal(copy_source_open(disk, &source), -ENOENT);
+    for (uint64_t index = 10; index <= 30; index += 10)
+        assert_int_equal(story_snapshot(disk, index), 1);
+    snapshot_name(30, name);
+    disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
+    assert_int_equal(copy_source_open(disk, &source), 0);
+    assert_int_equal(source.end.index, 20);
+    assert_int_equal(source.end.epoch, 1);
+    snapshot_name(20, name);
+    assert_int_equal(disk_remove(disk, name), 0);
+    assert_int_equal(copy_source_read(&source, source.bytes - 1, &byte, 1), 1);
+    copy_source_close(&source);
+    disk_free(disk);
+}
+
+/* --- a node that gets one ----------------------------------------------------------------------------------------- */
+
+static struct members f;
+
+static int end_members(void **state)
+{
+    (void)state;
+    members_end(&f);
+    return 0;
+}
+
+static void act(int requests)
+{
+    for (; requests; requests--) {
+        members_act(&f);
+        loop_sim_advance(1);
+    }
+}
+
+/* Feeds a member from the primary's segments. */
+static void feed_member(unsigned nth)
+{
+    struct engine *from = members_engine(&f, f.primary), *to = members_engine(&f, nth);
+    struct feed *feed;
+    enum feed_start start;
+    struct log_end common;
+    struct buf records = {0};
+    uint64_t index = 1;
+    node_sim_settle(&f.nodes[f.primary]);
+    assert_int_equal(
+        feed_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &feed, &start, &common), 0);
+    assert_int_equal(start, FEED_GOES_ON);
+    while (index) {
+        records.len = 0;
+        assert_int_equal(feed_read(feed, engine_log_end(from).index, 5000, &records, &index), 0);
+        assert_int_equal(engine_append(to, buf_bytes(&records)), 0);
+    }
+    assert_int_equal(engine_apply(to, UINT64_MAX), 0);
+    feed_close(feed);
+    buf_close(&records);
+}
+
+static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
+{
+    (void)state;
+    members_begin(&f, chance_start(__func__).state, 0);
+    act(300);
+    snapshots_ask(&members_engine(&f, 0)->snapshots);
+    loop_sim_advance(2000);
+    node_sim_settle(&f.nodes[0]);
+    act(300);
+    assert_int_equal(send_copy(f.nodes[0].disk, f.nodes[1].disk, 10000), 0);
+    members_stop(&f, 1);
+    members_start(&f, 1);
+    assert_false(engine_is_whole(members_engine(&f, 1))); /* it may have acknowledged more than the copy has */
+    feed_member(1);
+    members_compare(&f, &members_engine(&f, 0)->store.state, &members_engine(&f, 1)->store.state);
+    uint64_t index = engine_log_end(members_engine(&f, 0)).index;
+    members_hand_over(&f, 1);
+    assert_int_equal(engine_log_end(members_engine(&f, 1)).index, index + 1); /* nothing is lost, no index left out */
+    act(300);
+    feed_member(0);
+    members_compare(&f, &members_engine(&f, 1)->store.state, &members_engine(&f, 0)->store.state);
+    members_compare_restart(&f, 1);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_copy_replaces_the_store),
+        cmocka_unit_test(a_loss_of_power_leaves_the_old_store_or_the_new_one),
+        cmocka_unit_test(a_call_that_fails_leaves_the_old_store_or_the_new_one),
+        cmocka_unit_test(a_copy_that_is_damaged_or_of_another_length_is_refused),
+        cmocka_unit_test(a_copy_without_room_is_refused_at_once),
+        cmocka_unit_test(a_copied_directory_does_not_keep_the_id_of_its_node),
+        cmocka_unit_test(the_source_is_the_newest_good_snapshot),
+        cmocka_unit_test_teardown(a_member_goes_on_behind_its_copy_and_can_lead, end_members),
+    };
+    node_sim_be_quiet(NULL);
+    return cmocka_run_group_tests(tests, make_primary, drop_primary);
+}

@@ -1,0 +1,313 @@
+/* The log of a replica is cut where the primary has other records. Whatever fails or is lost on the way, the next start
+ * finds the log whole or cut, and no record is gone that is not in a file. */
+#include "kvcore/base/error.h"
+#include "kvcore/persist/aof/aof.h"
+#include "kvcore/persist/aof/nodeconf.h"
+#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/persist/snapshot/snapshot.h"
+#include "tests/sim/node/node_sim.h"
+#include "tests/sim/persist/log_model.h"
+#include "tests/support/disk_sim.h"
+#include "tests/support/story.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+enum { ALL = 150, CUT = 80, NODE = 7 };
+
+static char why[256];
+
+static struct log_end at(uint64_t index) { return (struct log_end){1, index}; }
+
+/* A log up to ALL with snapshots on both sides of CUT. */
+static struct disk *make_store(void)
+{
+    const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
+    const struct aof_end end = {0};
+    struct disk *disk = disk_sim_new(2);
+    struct aof *aof;
+    uint64_t synced;
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    for (uint64_t i = 1; i <= ALL; i++) {
+        assert_int_equal(aof_append(aof, i, story_record(i)), 0);
+        assert_int_equal(aof_write(aof), 0);
+        if (i % 10 == 0)
+            assert_int_equal(aof_sync(aof, &synced), 0);
+    }
+    assert_int_equal(aof_close(aof), 0);
+    assert_int_equal(story_snapshot(disk, CUT / 2), 1);
+    assert_int_equal(story_snapshot(disk, ALL - 10), 1);
+    struct disk *synced_disk = disk_sim_clone(disk);
+    disk_free(disk);
+    return synced_disk;
+}
+
+/* Another disk with the same, on which a loss of power takes other parts. */
+static struct disk *another(struct disk *store)
+{
+    const struct nodeconf conf = {
+        .node_id = NODE, .log_index = 1, .sequence_mark = 9, .last_index = ALL, .ended = true, .run = 4};
+    disk_sim_power_on(store);
+    struct disk *disk = disk_sim_clone(store);
+    assert_int_equal(nodeconf_save(disk, &conf), 0);
+    return disk;
+}
+
+static void note_cut(const char *name, void *user)
+{
+    uint64_t index;
+    assert_null(strstr(name, ".tmp"));
+    if (cut_index_of(name, &index))
+        strcpy(user, name);
+}
+
+/* Expects a file with the story's records from CUT + 1 on. */
+static void expect_kept(struct disk *disk)
+{
+    struct segment_reader reader;
+    struct segment_header header;
+    struct segment_frame frame;
+    char name[LOG_NAME_BYTES] = "";
+    uint64_t index = CUT;
+    assert_int_equal(disk_list(disk, note_cut, name), 0);
+    assert_string_equal(name, "cut-00000000000000000081.aof");
+    assert_int_equal(segment_reader_open(&reader, disk, name), 0);
+    assert_int_equal(segment_reader_header(&reader, &header), 0);
+    assert_int_equal(header.first_index, CUT + 1);
+    while (segment_reader_next(&reader, &frame) > 0)
+        assert_true(bytes_equal(segment_reader_bytes(&reader, &frame), story_record(++index)));
+    assert_int_equal(index, ALL);
+    segment_reader_close(&reader);
+}
+
+/* Starts as a node does. Returns whether the log is cut. */
+static bool start_store(struct disk *disk)
+{
+    struct recovery recovery;
+    struct nodeconf conf;
+    char name[LOG_NAME_BYTES] = "";
+    assert_int_equal(cut_finish(disk, why, sizeof why), 0);
+    leftovers_remove(disk, "");
+    assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+    assert_int_equal(conf.node_id, NODE);
+    assert_true(conf.ended);
+    bool is_cut = conf.last_index == CUT;
+    story_expect_recovered(disk, is_cut ? CUT : ALL, is_cut ? CUT : ALL, &recovery);
+    assert_int_equal(recovery.torn_bytes, 0);
+    if (is_cut) {
+        expect_kept(disk);
+    } else {
+        assert_int_equal(disk_list(disk, note_cut, name), 0);
+        assert_string_equal(name, "");
+    }
+    return is_cut;
+}
+
+static void records_that_are_cut_off_are_in_a_file(void **state)
+{
+    (void)state;
+    struct disk *store = make_store(), *disk = another(store);
+    assert_int_equal(log_cut(disk, at(ALL), why, sizeof why), 0); /* there is nothing to cut */
+    assert_false(start_store(disk));
+    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    assert_true(start_store(disk));
+    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    assert_true(start_store(disk));
+    disk_free(disk);
+    disk_free(store);
+}
+
+/* Interrupts the cut in each call in turn, and the start after that as well. */
+static void a_loss_of_power_leaves_the_log_whole_or_cut(void **state)
+{
+    (void)state;
+    struct disk *store = make_store();
+    unsigned was_cut = 0, was_whole = 0;
+    bool interrupted = true;
+    for (uint64_t nth = 1; interrupted; nth++)
+        for (uint64_t again = 0; again < 60; again += 5) {
+            struct disk *disk = another(store);
+            disk_sim_power_off(disk, nth);
+            int rc = log_cut(disk, at(CUT), why, sizeof why);
+            interrupted = disk_sim_is_off(disk);
+            disk_sim_power_on(disk);
+            if (again) {
+                disk_sim_power_off(disk, again);
+                (void)cut_finish(disk, why, sizeof why);
+                disk_sim_power_on(disk);
+            }
+            bool is_cut = start_store(disk);
+            assert_true(is_cut || rc < 0);
+            was_cut += is_cut;
+            was_whole += !is_cut;
+            disk_free(disk);
+        }
+    assert_true(was_cut > 50 && was_whole > 50);
+    disk_free(store);
+}
+
+static void a_call_that_fails_leaves_the_log_whole_or_cut(void **state)
+{
+    (void)state;
+    struct disk *store = make_store();
+    uint64_t calls = 1;
+    for (uint64_t nth = 1; nth <= calls; nth++) {
+        struct disk *disk = another(store);
+        calls = disk_sim_calls(disk, DISK_SIM_ALL);
+        why[0] = '\0';
+        disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
+        int rc = log_cut(disk, at(CUT), why, sizeof why);
+        assert_true(rc == 0 || why[0]);
+        calls = disk_sim_calls(disk, DISK_SIM_ALL) - calls;
+        disk_sim_fail(disk, 0, 0, 0, false);
+        assert_true(start_store(disk) || rc < 0);
+        disk_free(disk);
+    }
+    disk_free(store);
+}
+
+static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
+{
+    (void)state;
+    const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
+    struct disk *store = make_store(), *disk = another(store);
+    struct aof *aof;
+    uint64_t index;
+    size_t len;
+    for (int i = 0; i < 3; i++) {
+        struct recovery recovery;
+        assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+        story_expect_recovered(disk, CUT, CUT, &recovery);
+        const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.hints};
+        assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+        assert_int_equal(aof_append(aof, CUT + 1, story_record(CUT + 1)), 0);
+        assert_int_equal(aof_close(aof), 0);
+    }
+    assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081.aof", &len));
+    assert_true(len > 2 * story_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
+    assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-2.aof", &len));
+    assert_int_equal(len, story_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
+    assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-3.aof", &len));
+    assert_true(cut_index_of("cut-00000000000000000081-3.aof", &index) && index == CUT + 1);
+    assert_false(cut_index_of("cut-00000000000000000081-1.aof", &index));
+    assert_false(cut_index_of("cut-81.aof", &index));
+    disk_free(disk);
+    disk_free(store);
+}
+
+static void records_without_effects_leave_no_file(void **state)
+{
+    (void)state;
+    const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
+    const struct record_head head = {.epoch = 1, .index = ALL + 1, .session = 1};
+    struct disk *store = make_store(), *disk = another(store);
+    struct recovery recovery;
+    struct buf record = {0};
+    struct aof *aof;
+    char name[LOG_NAME_BYTES] = "";
+    size_t start;
+    story_expect_recovered(disk, ALL, ALL, &recovery);
+    const struct aof_end end = {ALL, recovery.segment, recovery.segment_bytes, recovery.synced, NULL};
+    assert_int_equal(record_begin(&record, &head, &start), 0);
+    assert_int_equal(record_end(&record, start, bytes_of("event")), 0);
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    assert_int_equal(aof_append(aof, ALL + 1, buf_bytes(&record)), 0);
+    assert_int_equal(aof_close(aof), 0);
+
+    assert_int_equal(log_cut(disk, at(ALL), why, sizeof why), 0);
+
+    assert_int_equal(disk_list(disk, note_cut, name), 0);
+    assert_string_equal(name, "");
+    story_expect_recovered(disk, ALL, ALL, &recovery);
+    buf_close(&record);
+    disk_free(disk);
+    disk_free(store);
+}
+
+static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
+{
+    (void)state;
+    struct disk *store = make_store(), *disk = another(store);
+    char name[LOG_NAME_BYTES];
+    size_t len;
+    snapshot_name(CUT / 2, name);
+    disk_sim_bytes(disk, name, &len)[len / 2] ^= 1; /* the log alone leads there, too */
+    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    disk_free(disk);
+    disk = another(store);
+    disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
+    segment_name(1, name);
+    assert_int_equal(disk_remove(disk, name), 0);
+    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), -ENODATA);
+    assert_non_null(strstr(why, "whole copy"));
+    disk_free(disk);
+    disk = another(store);
+    assert_int_equal(log_cut(disk, at(CUT / 2), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(0), why, sizeof why), 0);
+    disk_free(disk);
+    disk_free(store);
+}
+
+/* --- logs that part ----------------------------------------------------------------------------------------------- */
+
+static struct log_end end_on(struct disk *disk)
+{
+    struct recovery recovery;
+    if (story_recover(disk, &recovery) < 0)
+        fail_msg("%s", story_why);
+    tree_free(recovery.tree);
+    return (struct log_end){recovery.last_epoch, recovery.index};
+}
+
+static void a_log_is_cut_until_it_leads_into_the_other(void **state)
+{
+    (void)state;
+    struct chance chance = chance_start(__func__);
+    unsigned cuts = 0;
+    for (int i = 0; i < 1000; i++) {
+        struct log_model nodes[LOG_MODELS] = {0};
+        log_models_live(nodes, &chance);
+        const struct log_model *ours = &nodes[0], *theirs = &nodes[1];
+        size_t common = log_model_common(ours, theirs);
+        if (common == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
+            continue;
+        struct disk *disk = disk_sim_new(chance_next(&chance)), *replica = disk_sim_new(chance_next(&chance));
+        struct feed *feed = NULL;
+        enum feed_start start = FEED_CUTS;
+        log_model_write(disk, ours, &chance);
+        log_model_write(replica, theirs, &chance);
+        while (start == FEED_CUTS) {
+            struct log_end end;
+            assert_int_equal(feed_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
+            if (start == FEED_CUTS && log_cut(replica, end, why, sizeof why) < 0)
+                fail_msg("%s", why);
+            cuts += start == FEED_CUTS;
+        }
+        assert_int_equal(start, FEED_GOES_ON);
+        assert_true(log_end_equal(end_on(replica), ours->places[common - 1]));
+        feed_close(feed);
+        disk_free(disk);
+        disk_free(replica);
+    }
+    assert_true(cuts > 100);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(records_that_are_cut_off_are_in_a_file),
+        cmocka_unit_test(a_loss_of_power_leaves_the_log_whole_or_cut),
+        cmocka_unit_test(a_call_that_fails_leaves_the_log_whole_or_cut),
+        cmocka_unit_test(a_second_file_of_the_same_index_gets_a_name_of_its_own),
+        cmocka_unit_test(records_without_effects_leave_no_file),
+        cmocka_unit_test(what_does_not_lead_up_to_the_place_needs_a_copy),
+        cmocka_unit_test(a_log_is_cut_until_it_leads_into_the_other),
+    };
+    node_sim_be_quiet(NULL);
+    return cmocka_run_group_tests(tests, story_make, story_drop);
+}

@@ -1,0 +1,536 @@
+/* Tests that acknowledged changes survive a failing disk, and a machine that loses its power.
+ *
+ * Each client sets its own keys, with values that count up. Meanwhile calls of the disk fail, snapshots are taken, the
+ * pool works at random times, and time goes on. Then the process or the power ends. After the next start each key must
+ * have a value that is not older than the last one acknowledged as safe, and not newer than the last one sent. The
+ * other tests each cover one way in which this has gone wrong before.
+ */
+#include "kvcore/base/error.h"
+#include "kvcore/persist/aof/segment.h"
+#include "tests/sim/node/node_sim.h"
+#include "tests/support/loop_sim.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+enum { CLIENTS = 3, KEYS = 4 /* of each */, VALUE_BYTES_LIMIT = 20000, STEPS = 250, LIVES = 3 };
+
+/* What must be there of a key: something from `at_least` to `at_most`. */
+struct key_model {
+    uint64_t at_least[DURABILITY_SYNCED + 1]; /* by what is left when the end comes: nothing, the machine, the disk */
+    uint64_t at_most;
+};
+
+struct writer {
+    struct client_sim client;
+    struct key_model keys[KEYS];
+    unsigned key; /* that it writes or reads now */
+    uint64_t number;
+    enum durability level;
+};
+
+static void key_name(const struct writer *writer, const struct writer *writers, unsigned key, char name[16])
+{
+    snprintf(name, 16, "%d/%u", (int)(writer - writers), key);
+}
+
+/* The number, and so many bytes behind it that it can be told when one is missing. */
+static struct bytes value_of(uint64_t number, char *room)
+{
+    int len = snprintf(room, 32, "%llu ", (unsigned long long)number);
+    size_t more = number * 7919 % 5 ? number % 100 : number * 7919 % VALUE_BYTES_LIMIT;
+    memset(room + len, 'a' + (int)(number % 26), more);
+    return bytes_make(room, (size_t)len + more);
+}
+
+static uint64_t number_of(struct bytes value)
+{
+    static char room[VALUE_BYTES_LIMIT + 32];
+    char digits[32] = "";
+    memcpy(digits, value.data, value.len < 31 ? value.len : 31);
+    uint64_t number = strtoull(digits, NULL, 10);
+    assert_true(bytes_equal(value, value_of(number, room)));
+    return number;
+}
+
+static void send_something(struct writer *writer, const struct writer *writers, const struct node_sim *node,
+                           struct chance *chance)
+{
+    static char room[VALUE_BYTES_LIMIT + 32];
+    char name[16];
+    bool synced = chance_below(chance, 4) == 0;
+    writer->key = (unsigned)chance_below(chance, KEYS);
+    writer->number = ++writer->keys[writer->key].at_most;
+    writer->level = synced ? DURABILITY_SYNCED : node->keeping.durability;
+    key_name(writer, writers, writer->key, name);
+    struct kv_request request = request_set(name, value_of(writer->number, room), synced ? "synced" : NULL);
+    client_sim_send(&writer->client, &request);
+}
+
+static void note_answer(struct writer *writer)
+{
+    for (int level = 0; writer->client.reply.error == 0 && level <= (int)writer->level; level++)
+        writer->keys[writer->key].at_least[level] = writer->number;
+}
+
+static void fail_something(struct node_sim *node, struct chance *chance)
+{
+    static const unsigned calls[] = {DISK_SIM_WRITE, DISK_SIM_SYNC,       DISK_SIM_WRITE | DISK_SIM_SYNC,
+                                     DISK_SIM_OPEN,  DISK_SIM_SYNC_NAMES, DISK_SIM_ALL};
+    disk_sim_fail(node->disk, calls[chance_below(chance, 6)], 1 + chance_below(chance, 6),
+                  chance_below(chance, 4) ? -EIO : -ENOSPC, false);
+}
+
+static void live(struct node_sim *node, struct writer *writers, struct chance *chance)
+{
+    for (int i = 0; i < CLIENTS; i++)
+        client_sim_open(&writers[i].client, node);
+    for (uint64_t steps = chance_below(chance, 2 * STEPS); steps; steps--) {
+        struct writer *writer = &writers[chance_below(chance, CLIENTS)];
+        if (client_sim_hears(&writer->client))
+            note_answer(writer);
+        else if (!writer->client.waits)
+            send_something(writer, writers, node, chance);
+        if (chance_below(chance, 40) == 0)
+            fail_something(node, chance);
+        if (chance_below(chance, 30) == 0)
+            snapshots_ask(&node->engine.snapshots);
+        if (chance_below(chance, 3) == 0)
+            loop_sim_work(chance_below(chance, loop_sim_waiting() + 1));
+        loop_sim_advance(chance_below(chance, 50) ? chance_below(chance, 40) : SNAPSHOTS_RETRY_MS);
+        node_sim_turn(node);
+    }
+    for (int i = 0; i < CLIENTS; i++)
+        if (client_sim_hears(&writers[i].client))
+            note_answer(&writers[i]);
+}
+
+static void expect_all(struct node_sim *node, struct writer *writers, enum durability left)
+{
+    struct client_sim reader;
+    client_sim_open(&reader, node);
+    for (struct writer *writer = writers; writer < writers + CLIENTS; writer++)
+        for (unsigned key = 0; key < KEYS; key++) {
+            struct key_model *model = &writer->keys[key];
+            char name[16];
+            key_name(writer, writers, key, name);
+            struct kv_request request = request_get(name);
+            int rc = client_sim_ask(&reader, node, &request);
+            assert_true(rc == 0 || rc == -ENOENT);
+            uint64_t number = rc == 0 ? number_of(kv_reply_bytes(&reader.reply)) : 0;
+            if (number < model->at_least[left] || number > model->at_most)
+                fail_msg("%s is %llu, not %llu to %llu", name, (unsigned long long)number,
+                         (unsigned long long)model->at_least[left], (unsigned long long)model->at_most);
+            *model = (struct key_model){{number, number, number}, number};
+        }
+    client_sim_close(&reader);
+}
+
+static void expect_no_broken_snapshot(const char *name, void *user)
+{
+    (void)user;
+    assert_false(strncmp(name, "snapshot-", 9) == 0 && strstr(name, ".tmp"));
+}
+
+/* The power goes off while it starts, perhaps more than once. False: it did not. */
+static bool start_with_trouble(struct node_sim *node, struct chance *chance)
+{
+    char why[1024];
+    bool went_off = false;
+    while (chance_below(chance, 3) == 0) {
+        disk_sim_power_off(node->disk, 1 + chance_below(chance, 60));
+        if (node_sim_try_start(node, why, sizeof why) == 0)
+            node_sim_kill(node, true);
+        else
+            disk_sim_power_on(node->disk);
+        went_off = true;
+    }
+    node_sim_start(node);
+    return went_off;
+}
+
+static void what_was_acknowledged_survives_failures_and_the_end(void **state)
+{
+    (void)state;
+    struct chance chance = chance_start(__func__);
+    unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 150;
+    uint64_t mended = 0;
+    loop_sim_begin();
+    for (unsigned i = 0; i < seeds; i++) {
+        struct writer writers[CLIENTS] = {0};
+        struct node_sim node;
+        node_sim_init(&node, chance_next(&chance));
+        node.keeping.durability = chance_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
+        node_sim_start(&node);
+        for (int lives = LIVES; lives; lives--) {
+            live(&node, writers, &chance);
+            mended += node.engine.snapshots.taken > 0 && node.engine.journal.errors > 0;
+            bool power = chance_below(&chance, 2);
+            node_sim_kill(&node, power);
+            for (int client = 0; client < CLIENTS; client++)
+                client_sim_close(&writers[client].client);
+            power |= start_with_trouble(&node, &chance);
+            assert_int_equal(disk_list(node.disk, expect_no_broken_snapshot, NULL), 0);
+            expect_all(&node, writers, power ? DURABILITY_SYNCED : DURABILITY_WRITTEN);
+        }
+        node_sim_stop(&node);
+        node_sim_free(&node);
+    }
+    assert_true(mended > seeds / 8);
+}
+
+/* --- one by one --------------------------------------------------------------------------------------------------- */
+
+struct fixture {
+    struct node_sim node;
+    struct client_sim client;
+    struct store_sink sink;
+};
+
+static struct fixture f;
+
+static void begin(uint32_t lease_ms, enum durability durability)
+{
+    loop_sim_begin();
+    node_sim_init(&f.node, 1);
+    f.node.lease_ms = lease_ms;
+    f.node.keeping.durability = durability;
+    node_sim_start(&f.node);
+    client_sim_open(&f.client, &f.node);
+}
+
+/* Also where the test has failed: the next one begins anew. */
+static int end(void **state)
+{
+    (void)state;
+    node_sim_stop(&f.node);
+    client_sim_close(&f.client);
+    node_sim_free(&f.node);
+    return 0;
+}
+
+static int set(const char *key, size_t bytes)
+{
+    static char value[VALUE_BYTES_LIMIT];
+    struct kv_request request = request_set(key, bytes_make(value, bytes), NULL);
+    return client_sim_ask(&f.client, &f.node, &request);
+}
+
+/* The same, and the pool does nothing meanwhile. */
+static int set_without_pool(const char *key, size_t bytes)
+{
+    static char value[VALUE_BYTES_LIMIT];
+    struct kv_request request = request_set(key, bytes_make(value, bytes), NULL);
+    client_sim_send(&f.client, &request);
+    while (!client_sim_hears(&f.client))
+        node_sim_turn(&f.node);
+    return f.client.reply.error;
+}
+
+static int ask(enum kv_op op, const char *key)
+{
+    struct kv_request request = {.op = op, .node = kv_ref_key(bytes_of(key))};
+    return client_sim_ask(&f.client, &f.node, &request);
+}
+
+static void lose_power_and_start(void)
+{
+    node_sim_kill(&f.node, true);
+    client_sim_close(&f.client);
+    node_sim_start(&f.node);
+    client_sim_open(&f.client, &f.node);
+}
+
+static void let_a_snapshot_begin(void)
+{
+    loop_sim_advance(SNAPSHOTS_PERIOD_MS);
+    node_sim_turn(&f.node);
+    assert_non_null(f.node.engine.snapshots.current);
+}
+
+static void a_snapshot_begun_before_the_log_broke_does_not_mend_it(void **state)
+{
+    (void)state;
+    const struct journal *journal = &f.node.engine.journal;
+    begin(0, DURABILITY_WRITTEN);
+    assert_int_equal(set("before", 5), 0);
+    snapshots_ask(&f.node.engine.snapshots);
+    let_a_snapshot_begin();
+    disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
+    assert_int_equal(set_without_pool("during", 5), -EIO);
+    node_sim_settle(&f.node);
+    assert_int_equal(f.node.engine.snapshots.taken, 1);
+    assert_int_equal(journal_error(journal), -EIO);
+    assert_int_equal(set("refused", 5), -EIO);
+    let_a_snapshot_begin();
+    node_sim_settle(&f.node);
+    assert_int_equal(journal_error(journal), 0);
+    assert_int_equal(set("after", 5), 0);
+    assert_int_equal(ask(KV_OP_SYNC, ""), 0);
+    lose_power_and_start();
+    assert_int_equal(ask(KV_OP_GET, "before"), 0);
+    assert_int_equal(ask(KV_OP_GET, "during"), 0); /* an error said that nobody knows; others may have read it */
+    assert_int_equal(ask(KV_OP_GET, "refused"), -ENOENT);
+    assert_int_equal(ask(KV_OP_GET, "after"), 0);
+}
+
+static void a_sync_on_a_broken_log_fails_at_once(void **state)
+{
+    (void)state;
+    begin(0, DURABILITY_WRITTEN);
+    disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_OPEN, 1, -EIO, true);
+    assert_int_equal(set("a", 5), -EIO);
+    assert_int_equal(ask(KV_OP_SYNC, ""), -EIO);
+    assert_int_equal(ask(KV_OP_SYNC, ""), -EIO);
+    assert_int_equal(ask(KV_OP_GET, "a"), 0);
+}
+
+/* Another session has what it was told of `key` in its cache. */
+static void let_cache(struct client_sim *mount, const char *key)
+{
+    struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_LEASE};
+    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(1, bytes_of(key))};
+    client_sim_open(mount, &f.node);
+    assert_int_equal(client_sim_ask(mount, &f.node, &hello), 0);
+    assert_int_equal(client_sim_ask(mount, &f.node, &stat), 0);
+    assert_true(mount->reply.attr.leased);
+}
+
+static void nobody_is_told_of_a_change_before_it_is_written(void **state)
+{
+    (void)state;
+    struct client_sim mount;
+    begin(10000, DURABILITY_WRITTEN);
+    assert_int_equal(set("x", 5), 0);
+    let_cache(&mount, "x");
+    struct kv_request change = request_set("x", bytes_of("new"), NULL), look = request_get("x");
+    client_sim_send(&f.client, &change); /* its answer waits for the mount */
+    client_sim_send(&f.client, &look);
+    while (!client_sim_hears(&f.client))
+        node_sim_turn(&f.node);
+    assert_true(bytes_equal(kv_reply_bytes(&f.client.reply), bytes_of("new")));
+    assert_int_equal(f.node.engine.coherence.waits.count, 1);
+    assert_int_equal(aof_written(f.node.engine.journal.aof), aof_appended(f.node.engine.journal.aof));
+    client_sim_close(&mount);
+}
+
+static void answers_that_wait_for_recalls_are_bounded(void **state)
+{
+    (void)state;
+    enum { MANY = 8000, MOST = 6000 };
+    struct client_sim mount;
+    begin(1000000, DURABILITY_WRITTEN);
+    assert_int_equal(set("x", 5), 0);
+    let_cache(&mount, "x");
+    struct kv_request change = request_set("x", bytes_of("new"), NULL);
+    client_sim_send_times(&f.client, &change, MANY);
+    node_sim_settle(&f.node);
+    assert_in_range(f.node.engine.coherence.waits.count, 100, MOST);
+    int answers = client_sim_hears(&f.client);
+    assert_int_equal(answers, 0);
+    client_sim_hears(&mount);
+    struct kv_request recalled = {.op = KV_OP_RECALLED, .ticket = mount.recall_ticket};
+    assert_int_equal(client_sim_ask(&mount, &f.node, &recalled), 0);
+    for (node_sim_settle(&f.node); client_sim_hears(&f.client); answers++)
+        node_sim_turn(&f.node);
+    assert_int_equal(answers, MANY);
+    client_sim_close(&mount);
+}
+
+static void on_end(struct store_sink *sink, uint64_t index)
+{
+    (void)sink;
+    assert_true(f.node.engine.has_journal); /* else nothing records it */
+    assert_true(index > 0);
+}
+
+static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
+{
+    (void)sink;
+    (void)from;
+    (void)effect;
+}
+
+static void time_changes_nothing_once_the_log_has_ended(void **state)
+{
+    (void)state;
+    begin(0, DURABILITY_WRITTEN);
+    f.sink = (struct store_sink){.on_effect = on_effect, .on_end = on_end};
+    store_add_sink(&f.node.engine.store, &f.sink);
+    for (int i = 1; i <= 30; i++) {
+        char key[16];
+        snprintf(key, sizeof key, "%d", i);
+        struct kv_request request = request_set(key, bytes_of("v"), NULL);
+        request.options |= KV_OPT_TTL;
+        request.ttl_ms = i * 25;
+        assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+    }
+}
+
+static void count_snapshot(const char *name, void *user)
+{
+    uint64_t index;
+    *(unsigned *)user += snapshot_index_of(name, &index);
+}
+
+static unsigned snapshots_on_disk(void)
+{
+    unsigned count = 0;
+    disk_list(f.node.disk, count_snapshot, &count);
+    return count;
+}
+
+static void take_a_snapshot(void)
+{
+    snapshots_ask(&f.node.engine.snapshots);
+    let_a_snapshot_begin();
+    node_sim_settle(&f.node);
+}
+
+static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
+{
+    (void)state;
+    char key[16];
+    int count = 0;
+    begin(0, DURABILITY_WRITTEN);
+    for (; count < 3; count++) {
+        snprintf(key, sizeof key, "%d", count);
+        assert_int_equal(set(key, VALUE_BYTES_LIMIT), 0);
+        take_a_snapshot();
+    }
+    assert_int_equal(snapshots_on_disk(), 2);
+    assert_int_equal(ask(KV_OP_SYNC, ""), 0); /* gives back what the ended segments had taken ahead */
+    disk_sim_set_budget(f.node.disk, (16 << 20) + 4096);
+    int rc = 0;
+    for (; rc == 0; count++) {
+        snprintf(key, sizeof key, "%d", count);
+        rc = set(key, VALUE_BYTES_LIMIT);
+    }
+    assert_int_equal(rc, -ENOSPC);
+    assert_true(count > 20);
+    for (int i = 0; i < count - 1; i++) {
+        struct kv_ref node = kv_ref_key(bytes_of(key));
+        struct kv_request request = {.op = KV_OP_DEL, .nodes = &node, .node_count = 1};
+        snprintf(key, sizeof key, "%d", i);
+        node.name = bytes_of(key);
+        assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+    }
+    for (int i = 0; i < 5; i++) {
+        loop_sim_advance(SNAPSHOTS_RETRY_MS);
+        node_sim_settle(&f.node);
+    }
+    assert_int_equal(snapshots_on_disk(), 1);
+    assert_int_equal(set("again", VALUE_BYTES_LIMIT), 0);
+}
+
+/* Writes keys of so many bytes anew, in no order that a snapshot has, while one is being taken. Returns the most memory
+ * that this has cost beside the data. */
+static uint64_t outrun_the_disk(int keys, size_t bytes)
+{
+    struct snapshots *snapshots = &f.node.engine.snapshots;
+    uint64_t most = 0;
+    char key[16];
+    for (int i = keys - 1; i >= 0 && snapshots->current; i--) {
+        snprintf(key, sizeof key, "%d", i);
+        assert_int_equal(set_without_pool(key, bytes), 0);
+        loop_sim_deliver();
+        uint64_t cost = snapshots->current ? snapshot_cost_bytes(snapshots->current) : 0;
+        most = cost > most ? cost : most;
+    }
+    return most;
+}
+
+static void changes_that_outrun_the_disk_cost_no_more_memory_than_they_may(void **state)
+{
+    (void)state;
+    enum { MANY = 4000 };
+    char key[16];
+    struct snapshots *snapshots = &f.node.engine.snapshots;
+    begin(0, DURABILITY_MEMORY);
+    f.node.engine.memory.given = true;
+    f.node.engine.store.options.memory_bytes_max = 256 << 20;
+    for (int i = 0; i < MANY; i++) {
+        snprintf(key, sizeof key, "%d", i);
+        assert_int_equal(set(key, VALUE_BYTES_LIMIT), 0);
+    }
+    /* Slow: the snapshot is whole all the same. */
+    snapshots_ask(snapshots);
+    let_a_snapshot_begin();
+    loop_sim_set_pool_ms(20);
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_cost_max(snapshots) + (1 << 20));
+    node_sim_settle(&f.node);
+    assert_int_equal(snapshots->taken, 1);
+    /* As good as dead: it is given up, and changes go on. */
+    snapshots_ask(snapshots);
+    let_a_snapshot_begin();
+    loop_sim_set_pool_ms(1 << 30);
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_cost_max(snapshots) + (1 << 20));
+    node_sim_settle(&f.node);
+    assert_int_equal(snapshots->taken, 1);
+    assert_int_equal(snapshots->failed, 1);
+    assert_null(snapshots->current);
+}
+
+static void the_snapshot_at_the_end_has_everything(void **state)
+{
+    (void)state;
+    begin(0, DURABILITY_MEMORY);
+    f.node.keeping.persistence = PERSISTENCE_SNAPSHOTS;
+    f.node.keeping.snapshots.at_exit = true;
+    for (int run = 0; run < 4; run++) {
+        node_sim_stop(&f.node);
+        client_sim_close(&f.client);
+        node_sim_start(&f.node);
+        client_sim_open(&f.client, &f.node);
+        assert_int_equal(ask(KV_OP_GET, "a"), run > 1 ? 0 : -ENOENT);
+        if (run > 0)
+            assert_int_equal(set("a", 5 + (size_t)run), 0);
+    }
+    assert_int_equal(snapshots_on_disk(), 2);
+}
+
+static void remove_file(const char *name) { assert_int_equal(disk_remove(f.node.disk, name), 0); }
+
+static void a_log_that_was_taken_away_is_missed(void **state)
+{
+    (void)state;
+    char first[LOG_NAME_BYTES], why[1024];
+    segment_name(1, first);
+    begin(0, DURABILITY_WRITTEN);
+    assert_int_equal(set("a", 5), 0);
+    take_a_snapshot(); /* behind it, the log goes on in another segment */
+    assert_int_equal(set("b", 5), 0);
+    node_sim_stop(&f.node);
+    client_sim_close(&f.client);
+
+    segment_name(2, first);
+    remove_file(first);
+    assert_int_equal(node_sim_try_start(&f.node, why, sizeof why), -EBADMSG);
+    assert_non_null(strstr(why, "the log is missing"));
+    f.node.keeping.persistence = PERSISTENCE_SNAPSHOTS; /* also where none is to be kept any more */
+    assert_int_equal(node_sim_try_start(&f.node, why, sizeof why), -EBADMSG);
+    remove_file(NODECONF_NAME);
+    node_sim_start(&f.node);
+    client_sim_open(&f.client, &f.node);
+    assert_int_equal(ask(KV_OP_GET, "a"), 0);
+    assert_int_equal(ask(KV_OP_GET, "b"), -ENOENT);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(what_was_acknowledged_survives_failures_and_the_end),
+        cmocka_unit_test_teardown(a_snapshot_begun_before_the_log_broke_does_not_mend_it, end),
+        cmocka_unit_test_teardown(a_sync_on_a_broken_log_fails_at_once, end),
+        cmocka_unit_test_teardown(nobody_is_told_of_a_change_before_it_is_written, end),
+        cmocka_unit_test_teardown(answers_that_wait_for_recalls_are_bounded, end),
+        cmocka_unit_test_teardown(time_changes_nothing_once_the_log_has_ended, end),
+        cmocka_unit_test_teardown(a_full_disk_keeps_only_the_newest_snapshot, end),
+        cmocka_unit_test_teardown(a_log_that_was_taken_away_is_missed, end),
+        cmocka_unit_test_teardown(the_snapshot_at_the_end_has_everything, end),
+        cmocka_unit_test_teardown(changes_that_outrun_the_disk_cost_no_more_memory_than_they_may, end),
+    };
+    return cmocka_run_group_tests_name("durable", tests, node_sim_be_quiet, NULL);
+}

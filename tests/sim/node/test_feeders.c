@@ -1,0 +1,98 @@
+/* What a primary sends to a replica, turn by turn of its loop. The replica is the other end of a socket pair. */
+#include "kvcore/persist/snapshot/snapshot.h"
+#include "replica/sync/feeders.h"
+#include "tests/support/disk_sim.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+enum { TURN_BYTES = 128 << 10 };
+
+static void on_message(struct conn *conn, const struct message *message) { (void)conn, (void)message; }
+static void on_close(struct conn *conn, int error) { (void)conn, (void)error; }
+static void on_nothing(void *user) { (void)user; }
+
+static void drain(int fd)
+{
+    static char bytes[1 << 16];
+    while (read(fd, bytes, sizeof bytes) > 0)
+        ;
+}
+
+/* An empty tree, with notes that make the file long. */
+static void write_snapshot(struct disk *disk)
+{
+    static const char notes[4 * TURN_BYTES];
+    struct tree *tree = tree_new(1, 0, 0, 0755, 1);
+    struct snapshot *snapshot;
+    int rc;
+    assert_int_equal(snapshot_start(tree, disk, &(struct snapshot_info){.epoch = 1, .index = 1}, &snapshot), 0);
+    snapshot_begin_notes(snapshot);
+    assert_true(snapshot_put_notes(snapshot, bytes_make(notes, sizeof notes)) >= 0);
+    snapshot_end_notes(snapshot);
+    do
+        assert_true(snapshot_slice(snapshot, 1 << 20) >= 0);
+    while ((rc = snapshot_write(snapshot)) == 0);
+    assert_int_equal(rc, 1);
+    snapshot_end(snapshot);
+    tree_free(tree);
+}
+
+/* Clients are served between two turns. */
+static void a_copy_is_sent_in_short_pieces(void **state)
+{
+    static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
+    static const struct roster roster;
+    struct disk *disk = disk_sim_new(1);
+    struct feeders feeders;
+    struct conn_hub hub;
+    struct conn conn = {0};
+    uv_loop_t loop;
+    int pair[2];
+    (void)state;
+    write_snapshot(disk);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+    assert_int_equal(uv_loop_init(&loop), 0);
+    assert_int_equal(conn_hub_init(&hub, &loop), 0);
+    assert_int_equal(conn_init(&conn, &hub, true, &handler, NULL), 0);
+    assert_int_equal(uv_pipe_open(&conn.pipe, pair[0]), 0);
+    assert_int_equal(conn_start(&conn), 0);
+    feeders_open(&feeders, &loop, disk, &roster, on_nothing, NULL);
+    assert_int_equal(feeders_add(&feeders, &conn, 1, &(struct joining){.node = 2}, NULL, 0), 0);
+
+    struct feeder *feeder = feeders.first;
+    while (!feeder->sent) {
+        assert_false(conn.closing);
+        uv_run(&loop, UV_RUN_ONCE);
+    }
+    assert_true(feeder->copy_bytes > TURN_BYTES);
+    assert_in_range(feeder->sent, 1, TURN_BYTES);
+    while (feeder->sent < feeder->copy_bytes) {
+        assert_false(conn.closing);
+        drain(pair[1]);
+        feeders_acked(feeder, &(struct ack){.received = feeder->sent},
+                      &(struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS}, 0);
+        uv_run(&loop, UV_RUN_ONCE);
+    }
+    assert_int_equal(feeder->sent, feeder->copy_bytes);
+
+    feeders_gone(feeder);
+    feeders_close(&feeders, on_nothing);
+    close(pair[1]);
+    conn_close(&conn, 0);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    conn_hub_close(&hub);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    assert_int_equal(uv_loop_close(&loop), 0);
+    disk_free(disk);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(a_copy_is_sent_in_short_pieces)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,173 @@
+/* Tests that node.conf is complete after every power loss, and refused if it is damaged. */
+#include "kvcore/base/code.h"
+#include "kvcore/base/crc32c.h"
+#include "kvcore/base/error.h"
+#include "kvcore/persist/aof/nodeconf.h"
+#include "tests/support/disk_sim.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+static char why[256];
+
+static int save(struct disk *disk, uint64_t epoch, uint64_t log_index)
+{
+    const struct nodeconf conf = {.node_id = 77, .promised_epoch = epoch, .log_index = log_index, .sequence_mark = 1};
+    return nodeconf_save(disk, &conf);
+}
+
+static void what_was_saved_is_there_after_every_power_loss(void **state)
+{
+    (void)state;
+    enum { SEEDS = 300 };
+    struct chance chance = chance_start(__func__);
+    for (unsigned i = 0; i < SEEDS; i++) {
+        struct disk *disk = disk_sim_new(chance_next(&chance));
+        struct nodeconf found;
+        uint64_t epoch = 0;
+        assert_int_equal(save(disk, 0, 0), 0);
+        disk_sim_power_off(disk, 1 + i % 24);
+        while (epoch < 20 && save(disk, epoch + 1, 3) == 0)
+            epoch++;
+        disk_sim_power_on(disk);
+        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_int_equal(found.node_id, 77);
+        assert_int_equal(found.log_index, found.promised_epoch ? 3 : 0);
+        assert_true(found.promised_epoch == epoch || found.promised_epoch == epoch + 1);
+        disk_free(disk);
+    }
+}
+
+static void a_call_that_fails_is_told_and_leaves_the_one_before(void **state)
+{
+    (void)state;
+    uint64_t failures = 0;
+    for (uint64_t nth = 1;; nth++) {
+        struct disk *disk = disk_sim_new(nth);
+        struct nodeconf found;
+        assert_int_equal(save(disk, 1, 0), 0);
+        disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
+        int rc = save(disk, 2, 0);
+        disk_sim_fail(disk, 0, 0, 0, false);
+        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_true(found.promised_epoch == 2 || (rc == -EIO && found.promised_epoch == 1));
+        disk_free(disk);
+        if (rc == 0)
+            break;
+        failures++;
+    }
+    assert_int_equal(failures, 5); /* open, write, sync, rename, sync of the names */
+}
+
+static void a_full_disk_has_room_for_the_next_one(void **state)
+{
+    (void)state;
+    for (uint64_t nth = 1; nth <= 3; nth++) { /* open, write, sync */
+        struct disk *disk = disk_sim_new(nth);
+        struct nodeconf found;
+        assert_int_equal(save(disk, 1, 0), 0);
+        disk_sim_fail(disk, DISK_SIM_ALL, nth, -ENOSPC, false);
+        assert_int_equal(save(disk, 2, 0), 0);
+        disk_sim_power_off(disk, 0);
+        disk_sim_power_on(disk);
+        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_int_equal(found.promised_epoch, 2);
+        assert_false(found.is_copy);
+        disk_free(disk);
+    }
+}
+
+static void damage_and_newer_formats_are_refused(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    struct nodeconf found;
+    size_t len;
+    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), -ENOENT);
+    assert_int_equal(save(disk, 1, 0), 0);
+    char *bytes = disk_sim_bytes(disk, NODECONF_NAME, &len);
+    assert_int_equal(len, NODECONF_BYTES);
+    for (size_t bit = 0; bit < 8 * len; bit++) {
+        bytes[bit / 8] ^= (char)(1 << bit % 8);
+        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), -EBADMSG);
+        bytes[bit / 8] ^= (char)(1 << bit % 8);
+    }
+    put_u32(bytes + 8, NODECONF_VERSION + 1);
+    put_u32(bytes + len - 4, crc32c(0, bytes, len - 4));
+    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), KV_VERSION);
+    assert_non_null(strstr(why, "newer"));
+    disk_free(disk);
+}
+
+static void all_that_was_saved_comes_back(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1);
+    const struct nodeconf conf = {.node_id = 1,
+                                  .promised_epoch = 2,
+                                  .log_index = 3,
+                                  .origin = {4, 5, 6, 7, 8, 9},
+                                  .first_sequence = 10,
+                                  .sequence_mark = 11,
+                                  .index_mark = 12,
+                                  .ended = true,
+                                  .last_index = 13,
+                                  .run = 14};
+    struct nodeconf found;
+    memset(&found, 0, sizeof found);
+    assert_int_equal(nodeconf_save(disk, &conf), 0);
+    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_memory_equal(&found, &conf, sizeof conf);
+    disk_free(disk);
+}
+
+static void a_copy_is_known_for_one(void **state)
+{
+    (void)state;
+    struct disk *disk = disk_sim_new(1), *copy;
+    struct nodeconf found;
+    assert_int_equal(save(disk, 1, 0), 0);
+    copy = disk_sim_clone(disk);
+    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_false(found.is_copy);
+    assert_int_equal(nodeconf_load(copy, &found, why, sizeof why), 0);
+    assert_true(found.is_copy);
+    disk_free(copy);
+    disk_free(disk);
+}
+
+static void format_1_has_no_marks(void **state)
+{
+    (void)state;
+    char bytes[48] = "KVFSNODE\1";
+    struct disk *disk = disk_sim_new(1);
+    struct disk_file *file;
+    struct nodeconf found;
+    put_u64(bytes + 16, 77);
+    put_u64(bytes + 24, 5);
+    put_u64(bytes + 32, 6);
+    put_u32(bytes + 44, crc32c(0, bytes, 44));
+    assert_int_equal(disk_open(disk, NODECONF_NAME, DISK_WRITE | DISK_CREATE, &file), 0);
+    assert_int_equal(disk_write(file, 0, bytes, sizeof bytes), 0);
+    disk_close(file);
+    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_true(found.node_id == 77 && found.promised_epoch == 5 && found.log_index == 6);
+    assert_false(nodeconf_has_marks(&found) || found.is_copy || found.ended);
+    disk_free(disk);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(what_was_saved_is_there_after_every_power_loss),
+        cmocka_unit_test(a_call_that_fails_is_told_and_leaves_the_one_before),
+        cmocka_unit_test(a_full_disk_has_room_for_the_next_one),
+        cmocka_unit_test(damage_and_newer_formats_are_refused),
+        cmocka_unit_test(all_that_was_saved_comes_back),
+        cmocka_unit_test(a_copy_is_known_for_one),
+        cmocka_unit_test(format_1_has_no_marks),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

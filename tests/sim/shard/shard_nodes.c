@@ -1,0 +1,377 @@
+/* The nodes. Each runs the product's replica/member/member.h; this is its host, with a simulated log, disk and network. */
+#include "kvcore/base/check.h"
+#include "tests/sim/shard/shard_parts.h"
+
+#include <errno.h>
+#include <stdio.h>
+
+static int place_of(const struct member_host *host) { return (int)((const struct node *)host - sim.nodes); }
+
+bool sim_node_has_begun(int at) { return member_leads(&sim.nodes[at].member) && sim.nodes[at].member.shard.begun; }
+bool sim_node_serves(int at) { return member_serves(&sim.nodes[at].member, sim_clock_ms(at)); }
+
+uint64_t sim_synced_index(int at)
+{
+    const struct disk_image *disk = &sim.nodes[at].disk;
+    return sim_record_at(sim_flawed(SHARD_ALONE_UNSYNCED) ? disk->tail : disk->synced)->index;
+}
+
+/* --- the disk --- */
+
+static void save_committed(struct member_host *host)
+{
+    struct node *node = (struct node *)host;
+    node->disk.file.committed = node->member.file.committed;
+    node->disk.knows_committed = node->knows_committed;
+}
+
+static int save(struct member_host *host)
+{
+    struct node *node = (struct node *)host;
+    uint64_t promised = node->disk.file.promised;
+    if (sim_is_full(place_of(host)))
+        return -ENOSPC;
+    node->disk.file = node->member.file;
+    node->disk.knows_committed = node->knows_committed;
+    node->disk.is_cut = false;
+    if (sim_flawed(SHARD_FORGETS_PROMISE))
+        node->disk.file.promised = promised;
+    const struct roster *roster = &node->disk.file.roster;
+    if (!roster->home.registers_id || roster->config.version == roster->home.since)
+        sim_check_roster(sim_keep(roster), false);
+    return 0;
+}
+
+static int restore_id(struct member_host *host)
+{
+    ((struct node *)host)->disk.is_file_copy = false;
+    return 0;
+}
+
+static void start_sync(struct member_host *host) { ((struct node *)host)->is_syncing = true; }
+
+static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
+{
+    struct node *node = &sim.nodes[at];
+    node->disk.tail = sim_add_record((struct record){.parent = node->disk.tail,
+                                                     .epoch = node->member.shard.epoch,
+                                                     .author = at,
+                                                     .client = client,
+                                                     .op = op,
+                                                     .sessions = sessions});
+    if (client)
+        node->last_write = sim_record_at(node->disk.tail)->index;
+}
+
+static void report_log(int at)
+{
+    struct node *node = &sim.nodes[at];
+    member_log_grew(&node->member, sim_record_at(node->disk.tail)->index, sim_synced_index(at), sim_clock_ms(at));
+}
+
+uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions)
+{
+    add_record(at, client, op, sessions);
+    report_log(at);
+    sim_links_send(at);
+    return sim.nodes[at].disk.tail;
+}
+
+/* --- roles --- */
+
+static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
+{
+    int at = place_of(host);
+    struct node *node = &sim.nodes[at];
+    if (sim_is_full(at))
+        return -ENOSPC;
+    sim_links_leave_primary(at);
+    sim_check_primary(at);
+    add_record(at, 0, 0, sim_leases_begin(at, lost));
+    *ret_index = sim_record_at(node->disk.tail)->index;
+    sim_operator_on_lead(at);
+    return 0;
+}
+
+static void step_down(struct member_host *host)
+{
+    sim_say("n%d does not lead any more", place_of(host));
+    sim_check_step_down(place_of(host));
+    sim_requests_redirect(place_of(host));
+}
+
+static void roster_changed(struct member_host *host)
+{
+    struct node *node = (struct node *)host;
+    node->roster = sim_keep(&node->member.file.roster);
+}
+
+static void pause_clients(struct member_host *host, bool paused) { ((struct node *)host)->is_paused = paused; }
+
+static void stop(struct member_host *host, const char *text)
+{
+    sim_say("n%d stops: %s", place_of(host), text);
+    ((struct node *)host)->must_stop = true;
+}
+
+static void admin_done(struct member_host *host, int error, const char *text)
+{
+    sim_say("n%d: admin command: %s%s", place_of(host), error ? "failed: " : "", text ? text : "promoted");
+}
+
+static void write_log(struct member_host *host, enum log_level level, const char *text)
+{
+    (void)level;
+    sim_say("    n%d: %s", place_of(host), text);
+}
+
+/* --- calls --- */
+
+/* Returns the id of the call; 0: too many are in flight. */
+static uint32_t begin_call(int at, struct call call, uint32_t timeout_ms)
+{
+    struct node *node = &sim.nodes[at];
+    for (struct call *slot = node->calls; slot < node->calls + CALLS_MAX; slot++) {
+        if (slot->id)
+            continue;
+        *slot = call;
+        slot->deadline_ms = sim_clock_ms(at) + timeout_ms;
+        return slot->id = ++node->last_id;
+    }
+    return 0;
+}
+
+static bool send_question(int at, const char *address, const struct question *question, uint32_t timeout_ms,
+                          struct call call)
+{
+    bool is_own_check = !question->roster.shard && call.on_status;
+    uint32_t id = begin_call(at, call, timeout_ms);
+    if (id && !(is_own_check && sim_flawed(SHARD_SKIPS_ADDRESS_CHECK) && at == CLONE))
+        sim_send((struct message){.kind = QUESTION,
+                                  .from = at,
+                                  .to = sim_place_at(address),
+                                  .op = id,
+                                  .reply_run = sim.processes[at].run,
+                                  .epoch = question->epoch,
+                                  .address = call.probed ? sim_address_of(at) : NULL,
+                                  .roster = sim_keep(&question->roster)});
+    return id;
+}
+
+static bool query(struct member_host *host, const char *address, const struct question *question, uint32_t timeout_ms,
+                  member_on_status *on_status)
+{
+    return send_question(place_of(host), address, question, timeout_ms, (struct call){.on_status = on_status});
+}
+
+static void search_for_members(int at)
+{
+    struct node *node = &sim.nodes[at];
+    if (node->member.identity.is_unverified || sim_flawed(SHARD_NO_SEARCH))
+        return;
+    member_find_moved(&node->member, &node->search, sim_clock_ms(at));
+    for (const char *address; (address = peer_search_next_probe(&node->search, sim_clock_ms(at)));)
+        send_question(at, address, &(struct question){0}, LOCATOR_PROBE_MS,
+                      (struct call){.probed = sim_intern_address(address)});
+}
+
+static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected, const struct roster *value)
+{
+    int at = place_of(host);
+    const struct node *node = &sim.nodes[at];
+    uint32_t id =
+        begin_call(at, (struct call){.is_register = true, .sentinel = sentinel, .is_swap = value}, REGISTER_TIMEOUT_MS);
+    if (id && value)
+        sim_faults_on_swap(at, &value->config);
+    if (id)
+        sim_send((struct message){.kind = value ? SWAP : GET,
+                                  .from = at,
+                                  .to = sim_place_at(node->member.file.roster.home.sentinels.addresses[sentinel]),
+                                  .op = id,
+                                  .reply_run = sim.processes[at].run,
+                                  .number = expected,
+                                  .node = node->member.file.node,
+                                  .address = sim_address_of(at),
+                                  .roster = value ? sim_keep(value) : NULL,
+                                  .offer = node->roster});
+    return id;
+}
+
+/* `reply` NULL: the call has timed out. */
+static void end_call(int at, struct call *slot, const struct message *reply)
+{
+    struct member *member = &sim.nodes[at].member;
+    const struct call call = *slot;
+    slot->id = 0;
+    if (call.is_register)
+        member_register_reply(member,
+                              &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
+                              sim_clock_ms(at));
+    else if (call.probed)
+        peer_search_report(&sim.nodes[at].search, member->file.roster.shard, call.probed,
+                           reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
+    else if (call.on_status)
+        call.on_status(member, reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
+}
+
+static void on_reply(int at, const struct message *message)
+{
+    for (struct call *call = sim.nodes[at].calls; call < sim.nodes[at].calls + CALLS_MAX; call++)
+        if (call->id == message->op)
+            end_call(at, call, message);
+}
+
+static void on_question(int at, const struct message *message)
+{
+    struct node *node = &sim.nodes[at];
+    struct question question = {.epoch = message->epoch, .roster = *message->roster};
+    struct standing status;
+    uint64_t promised = node->member.shard.promised;
+    if (message->offer)
+        question.offer = message->offer->home;
+    member_status_request(&node->member, &question, sim_clock_ms(at), &status);
+    if (message->address)
+        peer_search_hint(&node->search, message->address, sim_clock_ms(at));
+    if (status.granted && status.promised > promised) {
+        sim_say("n%d promises epoch %" PRIu64, at, message->epoch);
+        sim_faults_on_promise(at);
+    }
+    sim_send((struct message){.kind = STANDING,
+                              .from = at,
+                              .to = message->from,
+                              .run = message->reply_run,
+                              .op = message->op,
+                              .sent_ms = message->sent_ms,
+                              .epoch = message->epoch,
+                              .target = message->target,
+                              .address = sim_address_of(at),
+                              .yes = status.granted,
+                              .node = status.node,
+                              .number = status.process,
+                              .serves = status.serves,
+                              .misses_register = status.misses_register,
+                              .role = status.role,
+                              .promised = status.promised,
+                              .incarnation = status.incarnation,
+                              .place = sim_flawed(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
+                              .roster = sim_keep(&status.roster)});
+}
+
+const struct standing *sim_status_in(const struct message *message)
+{
+    if (!message->roster)
+        return NULL;
+    struct standing *status = sim_standing_of(message->roster);
+    status->node = message->node;
+    status->process = message->number;
+    status->incarnation = message->incarnation;
+    status->role = message->role;
+    status->serves = message->serves;
+    status->granted = message->yes;
+    status->promised = message->promised;
+    status->tail = message->place;
+    status->priority = sim.nodes[message->from].member.options.priority;
+    status->misses_register = message->misses_register;
+    snprintf(status->address, sizeof status->address, "%s", message->address ? message->address : "");
+    return status;
+}
+
+/* --- queries --- */
+
+static bool is_loading(const struct member_host *host) { return (void)host, false; }
+static bool has_primary(const struct member_host *host) { return ((const struct node *)host)->upstream.is_welcomed; }
+static uint64_t last_write(const struct member_host *host) { return ((const struct node *)host)->last_write; }
+static void heartbeat(struct member_host *host) { sim_links_send(place_of(host)); }
+
+static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
+{
+    return sim_links_find(place_of(host), node, ret_replica);
+}
+
+/* --- events --- */
+
+static void on_tick(int at)
+{
+    struct node *node = &sim.nodes[at];
+    struct shard *shard = &node->member.shard;
+    for (struct call *call = node->calls; call < node->calls + CALLS_MAX; call++)
+        if (call->id && sim_clock_ms(at) >= call->deadline_ms)
+            end_call(at, call, NULL);
+    if (sim_maybe(node->is_syncing ? 700 : 60)) {
+        node->disk.synced = node->disk.tail;
+        node->is_syncing = false;
+    }
+    report_log(at);
+    member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
+    search_for_members(at);
+    sim_links_tick(at);
+    if (sim_node_has_begun(at))
+        sim_leases_tick(at);
+    if (sim_node_has_begun(at) && shard->committed < shard->tail.index)
+        sim_links_send(at); /* in place of TCP's retransmissions */
+}
+
+void sim_node_settle(int at)
+{
+    sim_check_commit(at);
+    sim_requests_release(at);
+    sim_links_settle(at);
+    if (sim.nodes[at].must_stop)
+        sim_operator_on_refusal(at);
+}
+
+void sim_node_start(int at)
+{
+    static const struct member_host host = {.save = save,
+                                            .save_committed = save_committed,
+                                            .restore_id = restore_id,
+                                            .stop = stop,
+                                            .sync = start_sync,
+                                            .lead = lead,
+                                            .step_down = step_down,
+                                            .roster_changed = roster_changed,
+                                            .heartbeat = heartbeat,
+                                            .pause_clients = pause_clients,
+                                            .query = query,
+                                            .call_register = call_register,
+                                            .admin_done = admin_done,
+                                            .log = write_log,
+                                            .is_loading = is_loading,
+                                            .has_primary = has_primary,
+                                            .last_write = last_write,
+                                            .find_replica = find_replica};
+    struct node *node = &sim.nodes[at];
+    const struct disk_image *disk = &node->disk;
+    const struct member_options options = {
+        .announce = sim_address_of(at), .min_in_sync = sim.min_in_sync, .priority = node->priority, .times = sim.times};
+    node->host = host;
+    memset(&node->roster, 0, sizeof *node - offsetof(struct node, roster));
+    node->knows_committed = sim_common(disk->knows_committed, disk->tail);
+    member_init(&node->member, &node->host, &options, chance_next(&sim.chance), WALL_START_MS + sim.now_ms,
+                sim_clock_ms(at));
+    node->member.file = disk->file;
+    peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
+    sim_say("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
+    const struct member_log log = {sim_place_of(disk->tail), sim_synced_index(at),
+                                   !disk->is_cut && !disk->is_file_copy};
+    member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
+    sim_flaws_on_start(&node->member);
+    sim_node_settle(at);
+}
+
+void sim_on_node(int at, const struct message *message)
+{
+    if (message->kind == TICK)
+        on_tick(at);
+    else if (message->kind == QUESTION)
+        on_question(at, message);
+    else if (message->kind == VALUE || message->kind == STANDING)
+        on_reply(at, message);
+    else if (message->kind == REQUEST)
+        sim_on_request(at, message);
+    else if (message->kind == DROPPED)
+        sim_leases_dropped(at, message);
+    else
+        sim_on_link(at, message);
+    sim_node_settle(at);
+}

@@ -1,0 +1,281 @@
+#include "tests/sim/shard/shard_parts.h"
+
+#include "kvcore/base/check.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { EVENTS_MAX = 1 << 16, RECORDS_MAX = 1 << 14, ROSTERS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
+
+struct sim sim;
+
+/* A list of events for each millisecond. Event 0 is the end of a list. */
+static struct {
+    struct message messages[EVENTS_MAX];
+    uint32_t next[EVENTS_MAX];
+    uint32_t first[HORIZON_MS], last[HORIZON_MS];
+    uint32_t used, unused; /* the highest ever, and the list of free ones */
+} calendar;
+
+enum { ADDRESSES = 26 };
+
+static char addresses[ADDRESSES][3];
+static int owners[ADDRESSES]; /* a node's place, NOWHERE or ANOTHER_STORE */
+
+static struct record records[RECORDS_MAX];
+static struct standing standings[ROSTERS_MAX];
+static char kept_bytes[BYTES_MAX];
+static uint32_t record_count, standing_count;
+static size_t kept_len;
+
+void sim_reset(uint64_t seed)
+{
+    sim = (struct sim){.chance = {seed * 0x9E3779B97F4A7C15ull + 77}};
+    for (int i = 0; i < 5; i++)
+        chance_next(&sim.chance);
+    memset(calendar.first, 0, sizeof calendar.first);
+    calendar.used = calendar.unused = standing_count = 0;
+    kept_len = 0;
+    record_count = 1; /* the root */
+    for (int i = 0; i < ADDRESSES; i++) {
+        snprintf(addresses[i], sizeof addresses[i], "a%c", 'a' + i);
+        owners[i] = i < NODES ? i : NOWHERE;
+    }
+}
+
+void sim_say(const char *format, ...)
+{
+    va_list args;
+    if (!sim.tells)
+        return;
+    va_start(args, format);
+    printf("%6lld ", (long long)sim.now_ms);
+    vprintf(format, args);
+    putchar('\n');
+    va_end(args);
+}
+
+void sim_fail(const char *format, ...)
+{
+    va_list args;
+    if (sim.result->violation[0])
+        return;
+    va_start(args, format);
+    vsnprintf(sim.result->violation, sizeof sim.result->violation, format, args);
+    va_end(args);
+    sim_say("VIOLATION: %s", sim.result->violation);
+}
+
+/* --- time and the network --- */
+
+void sim_schedule(int64_t at_ms, const struct message *message)
+{
+    CHECK(at_ms >= sim.now_ms);
+    if (at_ms >= HORIZON_MS)
+        return;
+    if (!calendar.unused && calendar.used == EVENTS_MAX - 1) {
+        sim_fail("%d messages are on their way", EVENTS_MAX);
+        return;
+    }
+    uint32_t event = calendar.unused ? calendar.unused : ++calendar.used;
+    if (calendar.unused)
+        calendar.unused = calendar.next[event];
+    calendar.messages[event] = *message;
+    calendar.next[event] = 0;
+    *(calendar.first[at_ms] ? &calendar.next[calendar.last[at_ms]] : &calendar.first[at_ms]) = event;
+    calendar.last[at_ms] = event;
+}
+
+bool sim_next(struct message *ret_message)
+{
+    uint32_t event = calendar.first[sim.now_ms];
+    if (!event)
+        return false;
+    *ret_message = calendar.messages[event];
+    calendar.first[sim.now_ms] = calendar.next[event];
+    calendar.next[event] = calendar.unused;
+    calendar.unused = event;
+    return true;
+}
+
+static void reply_as_another_store(const struct message *question)
+{
+    static const struct roster roster = {
+        .shard = 2,
+        .config = {.version = 1 << 30, .epoch = 1000, .primary = 99, .count = 1, .members = {{99, 1, true}}},
+        .addresses = {"other"}};
+    sim_send((struct message){.kind = STANDING,
+                              .from = CLONE,
+                              .to = question->from,
+                              .run = question->reply_run,
+                              .op = question->op,
+                              .sent_ms = question->sent_ms,
+                              .target = question->target,
+                              .node = roster.config.primary,
+                              .incarnation = 1,
+                              .role = SHARD_LEADS,
+                              .serves = true,
+                              .place = {roster.config.epoch, 1},
+                              .roster = sim_keep(&roster)});
+}
+
+void sim_send(struct message message)
+{
+    if (message.to == ANOTHER_STORE && message.kind == QUESTION)
+        reply_as_another_store(&message);
+    if (message.to < 0)
+        return;
+    if (sim.cut_until_ms[message.from][message.to] > sim.now_ms)
+        return;
+    if (!message.run && message.to < FIRST_CLIENT)
+        message.run = sim.processes[message.to].run;
+    for (int copies = 1 + sim_maybe(sim.repeats); copies; copies--) {
+        int64_t delay_ms = 1 + sim_below(4) + sim.latency_ms[message.from] + sim.latency_ms[message.to];
+        if (sim_maybe(message.kind == SWAP ? 3 * sim.slow : sim.slow))
+            delay_ms += sim_below(sim.slowest_ms);
+        if (message.kind == SWAP && sim.swaps_held_until_ms > sim.now_ms)
+            delay_ms += sim.swaps_held_until_ms - sim.now_ms;
+        if (!sim_maybe(sim.loss))
+            sim_schedule(sim.now_ms + delay_ms, &message);
+    }
+}
+
+/* --- what messages point to --- */
+
+static bool are_equal(const struct roster *a, const struct roster *b)
+{
+    const struct shard_config *x = &a->config, *y = &b->config;
+    bool equal = x->version == y->version && x->epoch == y->epoch && x->primary == y->primary && x->count == y->count &&
+                 x->cause == y->cause && x->former == y->former && a->shard == b->shard &&
+                 a->home.registers_id == b->home.registers_id && a->home.since == b->home.since &&
+                 a->home.sentinels.count == b->home.sentinels.count;
+    for (uint32_t i = 0; equal && i < x->count; i++)
+        equal = x->members[i].node == y->members[i].node && x->members[i].in_sync == y->members[i].in_sync &&
+                x->members[i].incarnation == y->members[i].incarnation && strcmp(a->addresses[i], b->addresses[i]) == 0;
+    for (uint32_t i = 0; equal && i < a->home.sentinels.count; i++)
+        equal = strcmp(a->home.sentinels.addresses[i], b->home.sentinels.addresses[i]) == 0;
+    return equal;
+}
+
+const struct roster *sim_keep(const struct roster *roster)
+{
+    for (uint32_t i = standing_count; i-- > 0;)
+        if (are_equal(&standings[i].roster, roster))
+            return &standings[i].roster;
+    CHECK(standing_count < ROSTERS_MAX);
+    standings[standing_count].roster = *roster;
+    return &standings[standing_count++].roster;
+}
+
+struct standing *sim_standing_of(const struct roster *kept)
+{
+    return &standings[(size_t)((const char *)kept - (const char *)standings) / sizeof *standings];
+}
+
+struct bytes sim_keep_bytes(struct bytes bytes)
+{
+    CHECK(bytes.len <= BYTES_MAX - kept_len);
+    kept_len += bytes.len;
+    return bytes_make(memcpy(kept_bytes + kept_len - bytes.len, bytes.data, bytes.len), bytes.len);
+}
+
+/* --- addresses --- */
+
+static int *owner_entry(int place)
+{
+    int *owner = owners;
+    while (*owner != place)
+        owner++;
+    return owner;
+}
+
+const char *sim_address_of(int place)
+{
+    static const char *const of_sentinels[SENTINELS] = {"s0", "s1", "s2", "s3", "s4"};
+    return place < NODES ? addresses[owner_entry(place) - owners] : of_sentinels[place - FIRST_SENTINEL];
+}
+
+const char *sim_name_of(int node)
+{
+    static const char *const names[NODES] = {"h0", "h1", "h2", "h3", "h4", "h5"};
+    return names[node];
+}
+
+const char *sim_intern_address(const char *address)
+{
+    return address[0] == 'a'   ? addresses[address[1] - 'a']
+           : address[0] == 'h' ? sim_name_of(address[1] - '0')
+                               : "other";
+}
+
+int sim_place_at(const char *address)
+{
+    if (address[0] == 's' || address[0] == 'h')
+        return (address[0] == 's' ? FIRST_SENTINEL : 0) + address[1] - '0';
+    return address[0] == 'a' ? owners[address[1] - 'a'] : ANOTHER_STORE;
+}
+
+void sim_swap_addresses(int a, int b)
+{
+    int *of_a = owner_entry(a), *of_b = owner_entry(b);
+    *of_a = b;
+    *of_b = a;
+    sim_say("* n%d moves to %s, and n%d to %s", a, sim_address_of(a), b, sim_address_of(b));
+}
+
+void sim_move(int at, bool is_reused)
+{
+    int *old = owner_entry(at), unused = (int)sim_below(ADDRESSES);
+    for (int tries = 0; owners[unused] != NOWHERE; unused = (unused + 1) % ADDRESSES)
+        if (++tries == ADDRESSES)
+            return;
+    owners[unused] = at;
+    *old = is_reused ? ANOTHER_STORE : NOWHERE;
+    sim_say("* n%d moves to %s%s", at, sim_address_of(at), is_reused ? "; another store gets its address" : "");
+}
+
+/* --- logs --- */
+
+const struct record *sim_record_at(uint32_t record) { return &records[record]; }
+
+uint32_t sim_add_record(struct record record)
+{
+    CHECK(record_count < RECORDS_MAX);
+    uint32_t added = record_count++, before = added - 1;
+    record.index = records[record.parent].index + 1;
+    record.last_write = record.client ? added : records[record.parent].last_write;
+    records[added] = record;
+    while (before && records[before].epoch != record.epoch)
+        before--;
+    if (before && records[before].author != record.author)
+        sim_fail("epoch %" PRIu64 " has the primaries n%d and n%d", record.epoch, records[before].author,
+                 record.author);
+    else if (before && before != record.parent)
+        sim_fail("there are two records (%" PRIu64 ", %" PRIu64 ")", record.epoch, record.index);
+    return added;
+}
+
+uint32_t sim_up_to(uint32_t tail, uint64_t index)
+{
+    while (records[tail].index > index)
+        tail = records[tail].parent;
+    return tail;
+}
+
+uint32_t sim_common(uint32_t a, uint32_t b)
+{
+    while (a != b)
+        if (a > b)
+            a = records[a].parent;
+        else
+            b = records[b].parent;
+    return a;
+}
+
+bool sim_holds(uint32_t tail, uint32_t record) { return sim_up_to(tail, records[record].index) == record; }
+
+struct shard_place sim_place_of(uint32_t record)
+{
+    return (struct shard_place){records[record].epoch, records[record].index};
+}

@@ -1,0 +1,192 @@
+/* Runs the mount's operations without a kernel. The test passes messages to libfuse's session and catches the answers.
+ * The store is a stand-in that notes its requests and answers as the test says, at once or later. */
+#ifndef KV_TESTS_SUPPORT_FSD_FIXTURE_H
+#define KV_TESTS_SUPPORT_FSD_FIXTURE_H
+
+#include "fsd/ops/ops.h"
+#include "kvcore/base/error.h"
+
+#include <fcntl.h>
+#include <linux/fuse.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+enum { ASKED_MAX = 16 };
+
+/* The stand-in for a store. */
+struct stand_in {
+    struct backend backend; /* first */
+    struct kv_request asked[ASKED_MAX];
+    char names[ASKED_MAX][256];
+    uint64_t released[64];
+    size_t released_count, count;
+    struct kv_reply replies[ASKED_MAX]; /* in the order of the questions; zeroed: success */
+    bool later;                         /* answers only when the test says so */
+    bool away;
+    struct kv_call *waiting;
+    int cancelled; /* the last code */
+};
+
+static struct stand_in store;
+static struct fs fs;
+static uv_loop_t loop;
+static struct fuse_session *session;
+static uint64_t unique;
+/* The last answer to the kernel. */
+static char answer[1 << 17];
+static size_t answer_len;
+static int answers;
+static int unknown_inodes; /* so many messages to the kernel fail, since it does not know the inode */
+
+/* --- the stand-in --- */
+
+static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
+{
+    struct stand_in *stand_in = (struct stand_in *)backend;
+    assert_in_range(stand_in->count, 0, ASKED_MAX - 1);
+    size_t i = stand_in->count++;
+    stand_in->asked[i] = *request;
+    snprintf(stand_in->names[i], sizeof stand_in->names[i], "%.*s", (int)request->node.name.len,
+             request->node.name.data ? request->node.name.data : "");
+    for (size_t n = 0; n < request->node_count; n++)
+        stand_in->released[stand_in->released_count++] = request->nodes[n].id;
+    if (!stand_in->later)
+        return &stand_in->replies[i];
+    stand_in->waiting = call;
+    return NULL;
+}
+
+static void cancel(struct backend *backend, struct kv_call *call, int code)
+{
+    struct stand_in *stand_in = (struct stand_in *)backend;
+    assert_ptr_equal(call, stand_in->waiting);
+    stand_in->cancelled = code;
+}
+
+static bool connected(struct backend *backend) { return !((struct stand_in *)backend)->away; }
+
+static const struct backend_ops stand_in_ops = {.submit = submit, .cancel = cancel, .connected = connected};
+
+/* The answer that was to come later. */
+static inline void deliver(const struct kv_reply *reply)
+{
+    struct kv_call *call = store.waiting;
+    assert_non_null(call);
+    store.waiting = NULL;
+    call->on_reply(call, reply);
+}
+
+/* --- the kernel's side --- */
+
+static ssize_t on_read(int fd, void *data, size_t len, void *user)
+{
+    (void)fd, (void)data, (void)len, (void)user;
+    return -1;
+}
+
+static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
+{
+    (void)fd, (void)user;
+    if (unknown_inodes > 0) {
+        unknown_inodes--;
+        errno = ENOENT;
+        return -1;
+    }
+    answer_len = 0;
+    for (int i = 0; i < count; i++) {
+        assert_in_range(answer_len + iov[i].iov_len, 0, sizeof answer);
+        memcpy(answer + answer_len, iov[i].iov_base, iov[i].iov_len);
+        answer_len += iov[i].iov_len;
+    }
+    answers++;
+    return (ssize_t)answer_len;
+}
+
+static inline void send_message(uint32_t opcode, uint64_t id, const void *body, size_t body_len, const char *name)
+{
+    static char message[1 << 16];
+    size_t name_len = name ? strlen(name) + 1 : 0;
+    unique++;
+    struct fuse_in_header header = {.len = (uint32_t)(sizeof header + body_len + name_len),
+                                    .opcode = opcode,
+                                    .unique = unique,
+                                    .nodeid = ino_of_id(id),
+                                    .uid = 1000,
+                                    .gid = 1001};
+    memcpy(message, &header, sizeof header);
+    if (body_len)
+        memcpy(message + sizeof header, body, body_len);
+    if (name_len)
+        memcpy(message + sizeof header + body_len, name, name_len);
+    struct fuse_buf buffer = {.mem = message, .size = header.len};
+    fuse_session_process_buf(session, &buffer);
+}
+
+static inline int answered_error(void) { return -((struct fuse_out_header *)answer)->error; }
+
+static inline const void *answered(void) { return answer + sizeof(struct fuse_out_header); }
+
+static inline int begin(void **state)
+{
+    (void)state;
+    static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
+    char *argv[] = {(char *)(uintptr_t) "test", NULL};
+    struct fuse_args args = FUSE_ARGS_INIT(1, argv);
+    store = (struct stand_in){.backend.ops = &stand_in_ops};
+    answers = 0;
+    unique = 0;
+    assert_int_equal(uv_loop_init(&loop), 0);
+    assert_int_equal(fs_init(&fs, &loop, &store.backend, &(struct attr_view){0}), 0);
+    session = fuse_session_new(&args, &fs_ops, sizeof fs_ops, &fs);
+    fuse_opt_free_args(&args);
+    assert_non_null(session);
+    fs.session = session;
+    assert_int_equal(fuse_session_custom_io(session, &io, open("/dev/null", O_RDWR)), 0);
+    struct fuse_init_in init = {.major = 7, .minor = 31, .max_readahead = 131072, .flags = ~0u};
+    send_message(FUSE_INIT, 0, &init, sizeof init, NULL);
+    assert_int_equal(answered_error(), 0);
+    answers = 0;
+    return 0;
+}
+
+static inline int end(void **state)
+{
+    (void)state;
+    fuse_session_destroy(session);
+    fs_close(&fs);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    return uv_loop_close(&loop);
+}
+
+static inline struct kv_reply attr_of(uint64_t id, uint32_t mode)
+{
+    return (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = {.id = id, .mode = mode, .nlink = S_ISDIR(mode) ? 2 : 1}};
+}
+
+static inline struct kv_reply number(uint64_t value) { return (struct kv_reply){.kind = KV_REPLY_UINT, .uint = value}; }
+
+static inline struct kv_reply failure(int code) { return (struct kv_reply){.error = code}; }
+
+static inline void look_up(uint64_t id, const char *name)
+{
+    store.replies[store.count] = attr_of(id, S_IFREG | 0644);
+    send_message(FUSE_LOOKUP, 1, NULL, 0, name);
+    assert_int_equal(answered_error(), 0);
+}
+
+static inline void forget(uint64_t id, uint64_t lookups)
+{
+    send_message(FUSE_FORGET, id, &(struct fuse_forget_in){.nlookup = lookups}, sizeof(struct fuse_forget_in), NULL);
+    fs_turn_end(&fs);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)
+
+#endif

@@ -1,0 +1,86 @@
+/* Tests the interval tree against a scan of all intervals. */
+#include "kvcore/locks/interval_tree.h"
+#include "tests/support/seed.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+enum { INTERVALS = 200, POINTS = 300, RANKS = 12, STEPS = 10000, MANY = 1 << 14 };
+
+static struct interval intervals[MANY];
+static bool is_present[INTERVALS], is_matched[INTERVALS];
+
+static bool note_match(struct interval_query *query, struct interval *interval)
+{
+    (void)query;
+    assert_false(is_matched[interval - intervals]);
+    is_matched[interval - intervals] = true;
+    return false;
+}
+
+static void run_random_query(struct chance *chance, struct interval *root, uint64_t pass, bool *expected)
+{
+    struct interval_query query = {.start = chance_below(chance, POINTS),
+                                   .rank_below = chance_below(chance, RANKS),
+                                   .skipped_rank = chance_below(chance, RANKS),
+                                   .prefers_high = chance_below(chance, 2),
+                                   .pass = pass,
+                                   .accept = note_match};
+    query.last = query.start + chance_below(chance, POINTS / 2);
+    for (size_t i = 0; i < INTERVALS; i++)
+        expected[i] |= is_present[i] && intervals[i].start <= query.last && intervals[i].last >= query.start &&
+                       intervals[i].rank != query.skipped_rank &&
+                       (!query.rank_below || intervals[i].rank < query.rank_below);
+    assert_null(interval_find(root, &query));
+    assert_memory_equal(is_matched, expected, sizeof is_matched);
+}
+
+static void queries_match_what_a_scan_matches_and_a_pass_matches_it_once(void **state)
+{
+    (void)state;
+    struct chance chance = chance_start(__func__);
+    struct interval *root = NULL;
+    for (uint64_t step = 1; step < STEPS; step++) {
+        size_t i = chance_below(&chance, INTERVALS);
+        if (is_present[i]) {
+            interval_remove(&root, &intervals[i]);
+        } else {
+            intervals[i].start = chance_below(&chance, POINTS);
+            intervals[i].last = intervals[i].start + chance_below(&chance, 20);
+            intervals[i].rank = 1 + chance_below(&chance, RANKS);
+            interval_insert(&root, &intervals[i]);
+        }
+        is_present[i] = !is_present[i];
+        bool expected[INTERVALS] = {0};
+        memset(is_matched, 0, sizeof is_matched);
+        for (int queries = step % 2 ? 1 : 4; queries > 0; queries--)
+            run_random_query(&chance, root, step % 2 ? 0 : step, expected);
+    }
+}
+
+static void a_query_takes_logarithmic_steps_after_insertions_in_order(void **state)
+{
+    (void)state;
+    struct interval *root = NULL;
+    for (uint64_t i = 0; i < MANY; i++) {
+        intervals[i] = (struct interval){.start = i, .last = i, .rank = 1 + (i == MANY / 3)};
+        interval_insert(&root, &intervals[i]);
+    }
+    struct interval_query point = {.start = MANY - 1, .last = MANY - 1}, other = {.last = MANY, .skipped_rank = 1};
+    assert_ptr_equal(interval_find(root, &point), &intervals[MANY - 1]);
+    assert_ptr_equal(interval_find(root, &other), &intervals[MANY / 3]);
+    assert_true(point.steps < 30 && other.steps < 30);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(queries_match_what_a_scan_matches_and_a_pass_matches_it_once),
+        cmocka_unit_test(a_query_takes_logarithmic_steps_after_insertions_in_order),
+    };
+    return cmocka_run_group_tests_name("interval_tree", tests, NULL, NULL);
+}

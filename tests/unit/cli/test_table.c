@@ -1,0 +1,259 @@
+/* Tests tables of keys and values as text: valid text is understood, invalid text is refused with its line, and writing
+ * and reading a table gives the same table. */
+#include "kvcore/base/error.h"
+#include "kvcore/cli/copy/table.h"
+#include "tests/support/seed.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+static char why[320];
+
+static int read_text(struct table *table, enum table_format format, struct bytes text)
+{
+    *table = (struct table){0};
+    why[0] = '\0';
+    assert_int_equal(buf_append(&table->text, text.data, text.len), 0);
+    int rc = table_parse(table, format, why, sizeof why);
+    return rc < 0 ? rc : table_place(table, bytes_of(""), why, sizeof why);
+}
+
+/* "key=value key=value", with the bytes that are no letters as in C. */
+static char *show(const struct table *table)
+{
+    static char text[4096];
+    FILE *out = fmemopen(text, sizeof text, "w");
+    for (size_t i = 0; i < table_count(table); i++) {
+        const struct table_row *row = &table_rows(table)[i];
+        fprintf(out, "%s%.*s=", i ? " " : "", (int)row->key.len, row->key.data);
+        for (size_t at = 0; at < row->value.len; at++)
+            fprintf(out, row->value.data[at] < ' ' || row->value.data[at] == '\\' ? "\\%02x" : "%c",
+                    (unsigned char)row->value.data[at]);
+    }
+    fputc('\0', out);
+    fclose(out);
+    return text;
+}
+
+struct reading {
+    const char *text, *rows; /* ... or what the message has in it */
+};
+
+static void expect(enum table_format format, const struct reading *cases, size_t count, bool taken)
+{
+    for (size_t i = 0; i < count; i++) {
+        struct table table;
+        int rc = read_text(&table, format, bytes_of(cases[i].text));
+        if (taken ? rc < 0 || strcmp(show(&table), cases[i].rows) != 0 : rc != -EINVAL || !strstr(why, cases[i].rows))
+            fail_msg("%d, \"%s\", \"%s\" of:\n%s", rc, rc < 0 ? why : show(&table), cases[i].rows, cases[i].text);
+        table_close(&table);
+    }
+}
+
+#define EXPECT(format, cases, taken) expect(format, cases, sizeof cases / sizeof cases[0], taken)
+
+static void lines_are_taken_as_people_write_them(void **state)
+{
+    (void)state;
+    static const struct reading cases[] = {
+        {"a\t1\nb/c\ttwo words \n", "a=1 b/c=two words "},
+        {"a 1\n \t \n  b   two words  \r\n", "a=1 b=two words"},
+        {"\xef\xbb\xbf"
+         "a\t1\r\nb\t",
+         "a=1 b="},
+        {"two words\tC:\\new\n", "two words=C:\\5cnew"},
+        {"$'a\\'\\x62'\t$'\\0\\n\\\\'", "a'b=\\00\\0a\\5c"},
+        {"a\t$'\\x4@'", "a=\\04@"},
+        {"a\xc2\xa0 1", "a=1"},
+        {"", ""},
+    };
+    EXPECT(TABLE_LINES, cases, true);
+}
+
+static void a_wrong_line_is_named(void **state)
+{
+    (void)state;
+    static const struct reading cases[] = {
+        {"a 1\n\nb\n", "line 3: there is no value"},
+        {"a\t1\nb\tx\ry\n", "line 2: it has a carriage return"},
+        {"a\t1\ncaf\xe9\t2\n", "line 2: this is no UTF-8"},
+        {"a\t$'x\n", "line 1: what begins with $'"},
+        {"a\t$'\\q'\n", "line 1: what begins with $'"},
+        {"\t1\n", "line 1: the key is empty"},
+        {"a\t1\nb//c\t2\n", "line 2: the key 'b//c' has an empty component"},
+        {"a\t1\n/b\t2\n", "line 2: the key '/b'"},
+        {"a\t1\nb\t2\na\t3\n", "line 3: 'a' has a value in line 1 already"},
+        {"a/b/c\t1\na\t2\n", "line 1: 'a/b/c' cannot be there, since 'a' has a value, in line 2"},
+        {"\xff\xfe"
+         "a",
+         "line 1: this is UTF-16"},
+    };
+    EXPECT(TABLE_LINES, cases, false);
+}
+
+static void a_table_of_a_spreadsheet_is_taken(void **state)
+{
+    (void)state;
+    static const struct reading cases[] = {
+        {"a,1\nb,\"x, \"\"y\"\"\nz\"\n", "a=1 b=x, \"y\"\\0az"},
+        {"key,value\r\na,1\r\n", "a=1"},
+        {"\"Key\";\"Value\"\na;1,5\n", "a=1,5"},
+        {"key\tvalue\na\t1\n", "a=1"},
+        {"sep=;\r\na;1\r\n", "a=1"},
+        {"value,key\n1,a\n", "a=1"},
+        {"no,key,value,by\n7,a,1,me\n8,b,2\n", "a=1 b=2"},
+        {"key, value\na, \"x\"\nb, 2\n", "a=x b=2"},
+        {"key,value,\na,1,\n,,\n   \nb,,\n", "a=1 b="},
+        {"key,value\nkey,value\n", "key=value"},
+        {"a, 1\n", "a= 1"},
+        {"", ""},
+    };
+    EXPECT(TABLE_CSV, cases, true);
+}
+
+static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
+{
+    (void)state;
+    static const struct reading cases[] = {
+        {"key,value\na,\"x\ny\"\nb\n", "line 4: there is no value"},
+        {"key,value\na,1,5\n", "line 2: there are more fields than columns"},
+        {"a,1,5\n", "line 1: there are more fields than columns"},
+        {"a,1\nb,\"x\n\n", "line 2: the quotes that begin here do not end"},
+        {"a,\"x\"y\n", "line 1: something stands behind the quotes"},
+        {"a,x\"y\"\n", "line 1: a field with a quote in it"},
+        {"a;1\n", "line 1: there is no value"},
+        {"Prices,\nkey,value\na,1\n", "line 2: the head, key,value, is the first line"},
+        {"key,value\n,1\n", "line 2: the key is empty"},
+    };
+    EXPECT(TABLE_CSV, cases, false);
+}
+
+static void json_is_an_object_of_keys_and_values(void **state)
+{
+    (void)state;
+    static const struct reading cases[] = {
+        {"{\"a\": \"1\", \"b/c\": 2,\n \"d\": true}", "a=1 b/c=2 d=true"},
+        {"{\"a\": {\"base64\": \"AP8 K\"}, \"b\": \"\\u0000\\n\"}", "a=\\00\\ff\\0a b=\\00\\0a"},
+        {"{\"$'a\\\\142'\": -5}\n{\"b\": \"\"}\n", "ab=-5 b="},
+        {"{ }", ""},
+        {"", ""},
+    };
+    EXPECT(TABLE_JSON, cases, true);
+    static const struct reading wrong[] = {
+        {"{\"a\": 1,\n\"b\": 1.5}", "line 2: a number with a fraction"},
+        {"{\"a\": 1,\n\"b\": null}", "line 2: a value is a string"},
+        {"{\"a\": 1,\n\"b\": {\"base64\": \"?\"}}", "line 2: the value is no base64"},
+        {"{\"a\": 1,\n\n\"b\" 2}", "line 3: a ':' is missing"},
+        {"{\"a\": 1\n\"b\": 2}", "line 2: a ',' or '}' is missing"},
+        {"{\"a\": 1,\n\"b\": x}", "line 2: "},
+        {"{\"a\": 1", "line 1: a ',' or '}' is missing"},
+        {"[\"a\"]", "line 1: an object of keys and values is expected"},
+        {"{\"a\": 1,\n\"a\": 2}", "line 2: 'a' has a value in line 1 already"},
+    };
+    EXPECT(TABLE_JSON, wrong, false);
+}
+
+/* Mostly signs that mean something to a format. */
+static struct bytes random_text(struct chance *chance, char *text, size_t max, bool key)
+{
+    static const char signs[] = "\0\n\r\t ,;\"'$\\{}:x0\xc3\xa9\xff\x7f";
+    size_t len = chance_below(chance, max) + key;
+    for (size_t i = 0; i < len; i++)
+        text[i] = chance_below(chance, 3) ? (char)('a' + chance_below(chance, 26))
+                                          : signs[key + chance_below(chance, sizeof signs - 1 - key)];
+    return bytes_make(text, len);
+}
+
+static void what_is_written_is_read_back_as_it_was(void **state)
+{
+    (void)state;
+    enum { ROWS = 8, KEY_BYTES = 12, VALUE_BYTES = 24 };
+    struct chance chance = chance_start(__func__);
+    for (int round = 0; round < 20000; round++) {
+        char keys[ROWS][KEY_BYTES + 4], values[ROWS][VALUE_BYTES], *text;
+        struct table_row rows[ROWS];
+        size_t len, count = chance_below(&chance, ROWS + 1);
+        enum table_format format = TABLE_LINES + chance_below(&chance, 3);
+        FILE *out = open_memstream(&text, &len);
+        table_write_begin(out, format);
+        for (size_t i = 0; i < count; i++) {
+            keys[i][0] = (char)('a' + i); /* in order, each once */
+            rows[i].key = random_text(&chance, keys[i] + 1, KEY_BYTES, true);
+            rows[i].key = bytes_make(keys[i], rows[i].key.len + 1);
+            rows[i].value = random_text(&chance, values[i], VALUE_BYTES, false);
+            table_write_row(out, format, i == 0, rows[i].key, rows[i].value);
+        }
+        table_write_end(out, format);
+        fclose(out);
+        struct table table;
+        if (read_text(&table, format, bytes_make(text, len)) < 0)
+            fail_msg("%s of:\n%s", why, text);
+        assert_int_equal(table_count(&table), count);
+        for (size_t i = 0; i < count; i++)
+            if (!bytes_equal(table_rows(&table)[i].key, rows[i].key) ||
+                !bytes_equal(table_rows(&table)[i].value, rows[i].value))
+                fail_msg("row %zu is another:\n%s", i, text);
+        table_close(&table);
+        free(text);
+    }
+}
+
+static void a_key_of_blanks_or_with_a_byte_order_mark_survives(void **state)
+{
+    (void)state;
+    static const char *const keys[] = {" ", "\xc2\xa0", "\xef\xbb\xbfkey", "\xe3\x80\x80"};
+    for (size_t i = 0; i < 3 * sizeof keys / sizeof keys[0]; i++) {
+        enum table_format format = TABLE_LINES + i % 3;
+        struct table table;
+        char *text;
+        size_t len;
+        FILE *out = open_memstream(&text, &len);
+        table_write_begin(out, format);
+        table_write_row(out, format, true, bytes_of(keys[i / 3]), bytes_of(""));
+        table_write_end(out, format);
+        fclose(out);
+        assert_int_equal(read_text(&table, format, bytes_make(text, len)), 0);
+        if (table_count(&table) != 1 || !bytes_equal(table_rows(&table)[0].key, bytes_of(keys[i / 3])))
+            fail_msg("the key '%s' is lost, or another, in:\n%s", keys[i / 3], text);
+        table_close(&table);
+        free(text);
+    }
+}
+
+/* Under the address sanitizer: nothing is read or written outside the text, whatever it is. */
+static void any_text_is_taken_or_refused(void **state)
+{
+    (void)state;
+    static const char *const parts[] = {
+        "{",   "}",   "\"", ":",     ",", "\n",           "\r",   "\t",           "$'", "'", "\\",
+        "\\x", "key", ";",  "value", "a", "{\"base64\":", "sep=", "\xef\xbb\xbf", "=",  "1", " "};
+    struct chance chance = chance_start(__func__);
+    for (int round = 0; round < 100000; round++) {
+        char text[128] = "";
+        struct table table;
+        for (size_t i = chance_below(&chance, 12); i > 0; i--)
+            strcat(text, parts[chance_below(&chance, sizeof parts / sizeof parts[0])]);
+        int rc = read_text(&table, TABLE_LINES + chance_below(&chance, 3), bytes_of(text));
+        assert_true(rc == 0 || (rc == -EINVAL && strncmp(why, "line ", 5) == 0));
+        table_close(&table);
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(lines_are_taken_as_people_write_them),
+        cmocka_unit_test(a_wrong_line_is_named),
+        cmocka_unit_test(a_table_of_a_spreadsheet_is_taken),
+        cmocka_unit_test(a_wrong_row_of_a_spreadsheet_is_named),
+        cmocka_unit_test(json_is_an_object_of_keys_and_values),
+        cmocka_unit_test(what_is_written_is_read_back_as_it_was),
+        cmocka_unit_test(a_key_of_blanks_or_with_a_byte_order_mark_survives),
+        cmocka_unit_test(any_text_is_taken_or_refused),
+    };
+    return cmocka_run_group_tests_name("table", tests, NULL, NULL);
+}

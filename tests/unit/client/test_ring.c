@@ -1,0 +1,127 @@
+/* Tests the consistent hash of kv+hash://, and the table of ids that the router keeps. */
+#include "kvcore/base/id.h"
+#include "kvcore/client/route/places.h"
+#include "kvcore/client/route/ring.h"
+#include "tests/support/seed.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+static struct slot_map *ring_of(const char *text, uint32_t left_out)
+{
+    static struct address address;
+    char why[256];
+    assert_int_equal(address_parse(text, &address, why, sizeof why), 0);
+    struct slot_map *map = ring_new(&address, left_out);
+    assert_non_null(map);
+    return map;
+}
+
+static const char *owner(const struct slot_map *map, unsigned slot)
+{
+    return slot_map_shard(map, map->owners[slot])->addresses;
+}
+
+static void one_node_more_takes_its_share_and_nothing_else_moves(void **state)
+{
+    char text[512] = "kv+hash://n1", added[32];
+    struct slot_map *before = ring_of(text, 0);
+    (void)state;
+    for (unsigned n = 2; n <= ADDRESS_NODES_MAX; n++) {
+        unsigned moved = 0;
+        snprintf(added, sizeof added, "n%u:7400", n);
+        snprintf(text + strlen(text), sizeof text - strlen(text), ",%s", added);
+        struct slot_map *after = ring_of(text, 0);
+        for (unsigned slot = 0; slot < SLOTS; slot++)
+            if (strcmp(owner(before, slot), owner(after, slot)) != 0) {
+                assert_string_equal(owner(after, slot), added);
+                moved++;
+            }
+        assert_in_range(moved, SLOTS / n * 3 / 4, SLOTS / n * 5 / 4);
+        slot_map_free(before);
+        before = after;
+    }
+    slot_map_free(before);
+}
+
+static void assert_same_owners(struct slot_map *a, struct slot_map *b)
+{
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        assert_string_equal(owner(a, slot), owner(b, slot));
+    slot_map_free(a);
+    slot_map_free(b);
+}
+
+static void order_case_and_default_port_do_not_matter(void **state)
+{
+    (void)state;
+    assert_same_owners(ring_of("kv+hash://a,b:1,[::1]", 0), ring_of("KV+HASH://[::1]:7400,B:1,a:7400", 0));
+}
+
+static void a_node_that_is_left_out_is_as_one_that_is_not_named(void **state)
+{
+    (void)state;
+    assert_same_owners(ring_of("kv+hash://a,b,c", 2), ring_of("kv+hash://a,c", 0));
+    assert_same_owners(ring_of("kv+hash://a,b,c", 7), ring_of("kv+hash://a,b,c", 0));
+}
+
+/* People's keys lie where this says. */
+static void the_ring_is_the_same_in_every_version(void **state)
+{
+    struct slot_map *map = ring_of("kv+hash://a,b,c", 0);
+    char owners[33] = "";
+    (void)state;
+    for (unsigned slot = 0; slot < 32; slot++)
+        owners[slot] = owner(map, slot * 500)[0];
+    assert_string_equal(owners, "ccbabcaccabbacacbaacaaccccaaacbb");
+    slot_map_free(map);
+}
+
+static void places_agree_with_an_array(void **state)
+{
+    enum { IDS = 500 };
+    struct chance chance = chance_start("places");
+    struct places places = {0};
+    uint32_t model[IDS] = {0};
+    (void)state;
+    for (uint32_t step = 1; step < 50000; step++) {
+        size_t at = chance_below(&chance, IDS);
+        uint64_t id = id_make(at % 7, at + 1);
+        struct place *found = places_find(&places, id);
+        assert_int_equal(found ? found->shard : 0, model[at]);
+        model[at] = chance_below(&chance, 2) ? step : 0;
+        if (model[at])
+            places_add(&places, id)->shard = step;
+        else
+            places_remove(&places, found);
+    }
+    places_clear(&places);
+}
+
+static void places_keep_their_bound_and_the_newest(void **state)
+{
+    struct places places = {.count_max = 128};
+    (void)state;
+    for (uint64_t id = 1; id < 5000; id++) {
+        places_add(&places, id)->shard = 1;
+        assert_non_null(places_find(&places, id));
+        assert_true(places.count <= 128 && places.capacity <= 256);
+    }
+    places_clear(&places);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(one_node_more_takes_its_share_and_nothing_else_moves),
+        cmocka_unit_test(order_case_and_default_port_do_not_matter),
+        cmocka_unit_test(a_node_that_is_left_out_is_as_one_that_is_not_named),
+        cmocka_unit_test(the_ring_is_the_same_in_every_version),
+        cmocka_unit_test(places_agree_with_an_array),
+        cmocka_unit_test(places_keep_their_bound_and_the_newest),
+    };
+    return cmocka_run_group_tests_name("ring", tests, NULL, NULL);
+}

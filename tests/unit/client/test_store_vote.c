@@ -1,0 +1,100 @@
+/* Tests which store a new client accepts when the nodes in its address disagree. */
+#include "kvcore/client/link/store_vote.h"
+
+#include "kvcore/base/error.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+static const struct identity ours = {.in_shard = true, .shard = 7}, theirs = {.in_shard = true, .shard = 8};
+static struct nodes nodes;
+
+static int setup(void **state)
+{
+    struct address address;
+    char errmsg[ERROR_TEXT_BYTES];
+    (void)state;
+    assert_int_equal(address_parse("kv://a:1,b:1,c:1", &address, errmsg, sizeof errmsg), 0);
+    return nodes_init(&nodes, &address);
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    nodes_close(&nodes);
+    return 0;
+}
+
+static void vote(const char *name, const struct identity *identity, const char *members)
+{
+    store_vote_record(&nodes, nodes_meet(&nodes, bytes_of(name), NODE_NAMED), identity, bytes_of(members));
+}
+
+static void a_redirect_leads_only_to_the_same_shard(void **state)
+{
+    (void)state;
+    assert_true(store_vote_allows(&nodes, &theirs));
+    vote("b:1", &ours, "b:1 x:1");
+    vote("x:1", &theirs, "x:1 b:1"); /* not given, so it has no vote */
+    assert_true(store_vote_allows(&nodes, &ours));
+    assert_false(store_vote_allows(&nodes, &theirs));
+    assert_false(store_vote_allows(&nodes, &(struct identity){.node = 3}));
+}
+
+static void a_tie_allows_no_store_until_a_third_node_votes(void **state)
+{
+    (void)state;
+    vote("a:1", &theirs, "a:1");
+    vote("b:1", &ours, "b:1");
+    assert_false(store_vote_allows(&nodes, &ours));
+    assert_false(store_vote_allows(&nodes, &theirs));
+    vote("c:1", &ours, "c:1");
+    assert_true(store_vote_allows(&nodes, &ours));
+    assert_false(store_vote_allows(&nodes, &theirs));
+}
+
+static void nodes_at_reused_addresses_are_not_counted(void **state)
+{
+    (void)state;
+    vote("a:1", &theirs, "a:1 b:1");
+    vote("b:1", &theirs, "a:1 b:1");
+    vote("c:1", &ours, "a:1 b:1 c:1");
+    assert_true(store_vote_allows(&nodes, &ours));
+    assert_false(store_vote_allows(&nodes, &theirs));
+}
+
+static void the_shards_of_a_cluster_are_one_store(void **state)
+{
+    (void)state;
+    vote("a:1", &(struct identity){.in_shard = true, .shard = 1, .cluster = 5}, "a:1");
+    vote("b:1", &(struct identity){.cluster = 5}, "");
+    vote("c:1", &(struct identity){.cluster = 6}, "");
+    assert_true(store_vote_allows(&nodes, &(struct identity){.in_shard = true, .shard = 3, .cluster = 5}));
+    assert_false(store_vote_allows(&nodes, &(struct identity){.cluster = 6}));
+}
+
+static void a_client_waits_only_for_a_node_that_no_other_supports(void **state)
+{
+    (void)state;
+    vote("a:1", &ours, "a:1 x:1");
+    assert_true(store_vote_is_open(&nodes, &ours));
+    vote("a:1", &ours, "a:1 b:1");
+    assert_false(store_vote_is_open(&nodes, &ours));
+}
+
+#define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_redirect_leads_only_to_the_same_shard),
+        TEST(a_tie_allows_no_store_until_a_third_node_votes),
+        TEST(nodes_at_reused_addresses_are_not_counted),
+        TEST(the_shards_of_a_cluster_are_one_store),
+        TEST(a_client_waits_only_for_a_node_that_no_other_supports),
+    };
+    return cmocka_run_group_tests_name("store_vote", tests, NULL, NULL);
+}

@@ -1,0 +1,374 @@
+/* Tests which writes wait for which mounts. Only the store, on a clock that the test sets. */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/store.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include <cmocka.h>
+
+enum { TERM_MS = 10000 };
+
+static struct {
+    struct clock clock;
+    int64_t now_ms;
+    struct store store;
+    struct coherence coherence;
+    struct session client, mount, other_mount;
+    struct kv_reply reply;
+} f;
+
+static int64_t real_ns(struct clock *clock)
+{
+    (void)clock;
+    return f.now_ms * 1000000;
+}
+
+static int64_t mono_ms(struct clock *clock) { return real_ns(clock) / 1000000; }
+
+static int setup(void **state)
+{
+    (void)state;
+    f.clock = (struct clock){real_ns, mono_ms};
+    f.now_ms = 1000000;
+    const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
+    assert_int_equal(store_init(&f.store, &options), 0);
+    assert_int_equal(coherence_init(&f.coherence, TERM_MS, 7, &f.clock), 0);
+    f.store.coherence = &f.coherence;
+    store_session_begin(&f.store, &f.client);
+    store_session_begin(&f.store, &f.mount);
+    store_session_begin(&f.store, &f.other_mount);
+    assert_int_equal(coherence_join(&f.coherence, &f.mount.member), 0);
+    assert_int_equal(coherence_join(&f.coherence, &f.other_mount.member), 0);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    store_session_end(&f.store, &f.client);
+    store_session_end(&f.store, &f.mount);
+    store_session_end(&f.store, &f.other_mount);
+    assert_int_equal(f.coherence.leases.holder_count, 0);
+    assert_int_equal(f.coherence.leases.pending_entries, 0);
+    store_close(&f.store);
+    coherence_close(&f.coherence);
+    return 0;
+}
+
+/* Runs a request that must succeed. True: its reply waits for a recall. */
+static bool waits(struct session *session, struct kv_request request)
+{
+    struct store_outcome outcome = store_execute(&f.store, session, &request, &f.reply);
+    assert_int_equal(f.reply.error, 0);
+    return outcome.recalls;
+}
+
+static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
+
+static uint64_t id_of(const char *text)
+{
+    assert_false(waits(&f.client, (struct kv_request){.op = KV_OP_STAT, .node = key(text)}));
+    return f.reply.attr.id;
+}
+
+static struct kv_ref entry(const char *dir, const char *name) { return kv_ref_name(id_of(dir), bytes_of(name)); }
+
+static bool set_waits(const char *text)
+{
+    return waits(&f.client, (struct kv_request){.op = KV_OP_SET, .node = key(text), .value = bytes_of("v")});
+}
+
+static bool rename_waits(struct session *session, struct kv_ref from, struct kv_ref to, uint64_t options)
+{
+    return waits(session, (struct kv_request){.op = KV_OP_RENAME, .options = options, .node = from, .target = to});
+}
+
+static void create_keys(const char *first, const char *second)
+{
+    assert_false(set_waits(first));
+    assert_false(set_waits(second));
+}
+
+/* Leases the entry, whether or not the name exists, or the inode. */
+static void lease(struct session *mount, struct kv_ref ref)
+{
+    store_execute(&f.store, mount, &(struct kv_request){.op = KV_OP_STAT, .node = ref}, &f.reply);
+    assert_true(f.reply.error ? f.reply.leased : f.reply.attr.leased);
+}
+
+/* Returns how many replies have stopped waiting. */
+static unsigned take_replies(void)
+{
+    unsigned count = 0;
+    for (struct wait *wait; (wait = waits_next_ready(&f.coherence.waits)); count++)
+        wait_free(wait);
+    return count;
+}
+
+static void send_recalls(void)
+{
+    for (struct buf messages; coherence_next_to_tell(&f.coherence, &messages);)
+        buf_close(&messages);
+}
+
+/* The mount acknowledges all recalls. Returns how many replies that releases. */
+static unsigned acknowledge(struct session *mount)
+{
+    send_recalls();
+    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->member, mount->member.lessee.ticket - 1), 0);
+    return take_replies();
+}
+
+#define TEST(name) static void name(void **state __attribute__((unused)))
+
+TEST(a_write_waits_for_the_rename_that_gave_the_file_its_key)
+{
+    create_keys("d/file", "d/new");
+    assert_false(set_waits("d/unrelated"));
+    lease(&f.mount, entry("d", "file"));
+    assert_true(rename_waits(&f.client, key("d/new"), key("d/file"), 0));
+    assert_true(set_waits("d/file"));
+    assert_false(set_waits("d/unrelated"));
+    assert_int_equal(acknowledge(&f.mount), 2);
+    assert_int_equal(f.coherence.leases.pending_entries, 0);
+    assert_false(set_waits("d/file"));
+}
+
+TEST(a_write_waits_for_a_mount_whose_listing_lacks_the_file)
+{
+    assert_false(set_waits("d/old"));
+    lease(&f.mount, kv_ref_id(id_of("d")));
+    assert_true(set_waits("d/first"));
+    assert_true(set_waits("d/second")); /* shares the first recall */
+    assert_true(set_waits("d/second"));
+    assert_false(set_waits("d/old"));
+    assert_int_equal(acknowledge(&f.mount), 3);
+}
+
+TEST(writes_at_any_depth_wait_for_the_rename_of_an_ancestor)
+{
+    create_keys("new/a/b/file", "elsewhere/file");
+    lease(&f.mount, entry("", "current"));
+    assert_true(rename_waits(&f.client, key("new"), key("current"), 0));
+    assert_true(set_waits("current/a/b/file"));
+    assert_true(set_waits("current/a/b/created"));
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("current/a/b/created")}));
+    assert_false(set_waits("elsewhere/file"));
+    assert_true(rename_waits(&f.client, key("elsewhere/file"), key("current/a/moved"), 0));
+    assert_int_equal(acknowledge(&f.mount), 5);
+}
+
+TEST(a_write_waits_for_both_names_of_an_exchange)
+{
+    create_keys("a/file", "b/file");
+    lease(&f.mount, entry("a", "file"));
+    lease(&f.other_mount, entry("b", "file"));
+    assert_true(rename_waits(&f.client, key("a/file"), key("b/file"), KV_OPT_EXCHANGE));
+    assert_int_equal(acknowledge(&f.other_mount), 0);
+    assert_true(set_waits("a/file"));
+    assert_int_equal(acknowledge(&f.mount), 2);
+}
+
+TEST(a_write_waits_for_any_of_many_hard_links)
+{
+    char name[32];
+    assert_false(set_waits("d/file"));
+    for (int links = 0; links < 100; links++) {
+        snprintf(name, sizeof name, "link%d", links);
+        lease(&f.mount, entry("", name));
+        assert_true(
+            waits(&f.client, (struct kv_request){.op = KV_OP_LINK, .node = key("d/file"), .target = key(name)}));
+        assert_true(set_waits("d/file"));
+        assert_int_equal(acknowledge(&f.mount), 2);
+    }
+    assert_false(set_waits("d/file"));
+}
+
+TEST(every_write_waits_for_a_changed_symlink)
+{
+    assert_false(set_waits("release/file"));
+    lease(&f.mount, entry("", "current"));
+    assert_true(waits(&f.client,
+                      (struct kv_request){.op = KV_OP_SYMLINK, .node = key("current"), .value = bytes_of("release")}));
+    assert_true(set_waits("current/file"));
+    assert_int_equal(acknowledge(&f.mount), 2);
+    assert_false(set_waits("current/file"));
+}
+
+TEST(the_first_write_by_another_session_waits_for_the_mount_that_renamed)
+{
+    create_keys("new/file", "new/other");
+    lease(&f.mount, entry("", "current"));
+    assert_false(rename_waits(&f.mount, entry("", "new"), entry("", "current"), 0));
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .node = key("current/file")}));
+    assert_true(set_waits("current/file"));
+    assert_true(set_waits("current/other"));
+    assert_int_equal(f.mount.member.change_count, 1);
+    assert_int_equal(acknowledge(&f.mount), 2);
+    assert_false(set_waits("current/file"));
+}
+
+TEST(a_mount_that_had_not_cached_the_new_name_is_not_waited_for)
+{
+    assert_false(set_waits("new/file"));
+    assert_false(rename_waits(&f.mount, entry("", "new"), entry("", "current"), 0));
+    assert_false(set_waits("current/file"));
+}
+
+TEST(a_write_waits_for_the_writers_own_outdated_listing)
+{
+    lease(&f.mount, kv_ref_id(ROOT_ID));
+    assert_true(set_waits("file"));
+    assert_true(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .node = kv_ref_id(id_of("file"))}));
+    assert_int_equal(acknowledge(&f.mount), 2);
+}
+
+TEST(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_it)
+{
+    struct cover cover = COVER_NOTHING;
+    assert_false(set_waits("old/file"));
+    cover_add(&cover, ROOT_ID);
+    coherence_leave(&f.coherence, &f.mount.member);
+    assert_int_equal(coherence_expect(&f.coherence, &f.mount.member, &cover, TERM_MS), 0);
+    assert_true(set_waits("new/file"));
+    assert_true(set_waits("new/file"));
+    assert_false(set_waits("old/file"));
+    coherence_leave(&f.coherence, &f.mount.member);
+    assert_int_equal(take_replies(), 2);
+    cover_close(&cover);
+}
+
+TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_last_write)
+{
+    create_keys("first", "second");
+    lease(&f.mount, kv_ref_id(id_of("first")));
+    lease(&f.mount, kv_ref_id(id_of("second")));
+    assert_true(set_waits("first"));
+    send_recalls();
+    assert_true(set_waits("second"));
+    send_recalls();
+    assert_true(set_waits("first"));
+    assert_int_equal(coherence_begin(&f.coherence, NULL), 0);
+    assert_non_null(coherence_fence(&f.coherence, &FOOTPRINT_NOTHING));
+    assert_int_equal(coherence_acknowledged(&f.coherence, &f.mount.member, 1), 0);
+    assert_int_equal(take_replies(), 2);
+    assert_int_equal(acknowledge(&f.mount), 2);
+}
+
+/* The mount resolves own/file as a kernel does. */
+static void traverse_root(void)
+{
+    create_keys("own/file", "other/file");
+    assert_false(
+        waits(&f.mount, (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_TRAVERSE, .node = kv_ref_id(ROOT_ID)}));
+    lease(&f.mount, entry("", "own"));
+}
+
+/* Lets time pass in which no session is lost. Returns how many replies that releases. */
+static unsigned pass(int64_t ms)
+{
+    send_recalls();
+    f.now_ms += ms;
+    assert_null(coherence_next_lost(&f.coherence));
+    return take_replies();
+}
+
+TEST(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_true(set_waits("second"));
+    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_false(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS - 1), 0);
+    assert_int_equal(pass(1), 3);
+    assert_false(set_waits("third/file"));
+    assert_false(rename_waits(&f.client, key("first"), key("moved"), 0));
+    assert_null(coherence_outstanding(&f.coherence));
+}
+
+TEST(a_mount_that_responds_again_is_waited_for_again)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_int_equal(acknowledge(&f.mount), 0);
+    traverse_root();
+    assert_true(set_waits("second"));
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_traversal_lease_still_protects_names_and_permissions)
+{
+    const struct kv_request chmod = {.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .node = key(""), .mode = 0700};
+    traverse_root();
+    lease(&f.mount, entry("", "missing"));
+    assert_true(set_waits("first"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_true(set_waits("missing"));
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("missing")}));
+    assert_true(waits(&f.client, chmod));
+    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_false(set_waits("second"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 4);
+}
+
+TEST(a_listing_ends_a_traversal_lease)
+{
+    traverse_root();
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)}));
+    assert_true(set_waits("new"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_traversal_lease_is_not_renewed_by_an_ordinary_stat)
+{
+    traverse_root();
+    assert_true(set_waits("first"));
+    assert_int_equal(acknowledge(&f.mount), 1);
+    lease(&f.mount, kv_ref_id(ROOT_ID));
+    assert_true(set_waits("second"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+TEST(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for)
+{
+    traverse_root();
+    lease(&f.mount, entry("", "missing"));
+    coherence_recall_root(&f.coherence);
+    assert_true(set_waits("missing"));
+    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(acknowledge(&f.mount), 1);
+}
+
+#define CASE(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        CASE(a_write_waits_for_the_rename_that_gave_the_file_its_key),
+        CASE(a_write_waits_for_a_mount_whose_listing_lacks_the_file),
+        CASE(writes_at_any_depth_wait_for_the_rename_of_an_ancestor),
+        CASE(a_write_waits_for_both_names_of_an_exchange),
+        CASE(a_write_waits_for_any_of_many_hard_links),
+        CASE(every_write_waits_for_a_changed_symlink),
+        CASE(the_first_write_by_another_session_waits_for_the_mount_that_renamed),
+        CASE(a_mount_that_had_not_cached_the_new_name_is_not_waited_for),
+        CASE(a_write_waits_for_the_writers_own_outdated_listing),
+        CASE(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_it),
+        CASE(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_last_write),
+        CASE(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root),
+        CASE(a_mount_that_responds_again_is_waited_for_again),
+        CASE(a_traversal_lease_still_protects_names_and_permissions),
+        CASE(a_listing_ends_a_traversal_lease),
+        CASE(a_traversal_lease_is_not_renewed_by_an_ordinary_stat),
+        CASE(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,628 @@
+/* Tests covers against a naive set, and what a new primary holds back for a mount that is not back. A store leads, and
+ * a second one applies its records and takes over. The model is the list of all leases and locks that were granted. */
+#include "kvcore/base/error.h"
+#include "kvcore/engine/apply.h"
+#include "kvcore/engine/writer/recorder.h"
+#include "kvcore/engine/writer/session_log.h"
+#include "kvcore/os/host.h"
+#include "kvcore/persist/aof/epoch.h"
+#include "kvcore/store/exec/exec.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+enum { TERM_MS = 10000, NODES = 3, WHOLE = EPOCH_TAKEN_OVER | EPOCH_COVERS };
+
+/* --- the set --- */
+
+static uint64_t any_id(void) { return id_make((unsigned)random() % 40, 1 + (uint64_t)random() % 6); }
+
+static bool naive_has(const uint64_t *areas, size_t count, uint64_t id)
+{
+    for (size_t i = 0; i < count; i++)
+        if (areas[i] == id || (id_sequence(areas[i]) == 0 && id_slot(areas[i]) == id_slot(id)))
+            return true;
+    return false;
+}
+
+static void a_cover_has_what_a_list_has_and_meets_each_footprint_with_such_a_node(void **state)
+{
+    (void)state;
+    for (int round = 0; round < 2000; round++) {
+        struct cover cover = COVER_NOTHING;
+        struct footprint footprint = FOOTPRINT_NOTHING;
+        uint64_t areas[16];
+        size_t count = (size_t)random() % 16, changes = (size_t)random() % 9;
+        bool meets = false;
+        for (size_t i = 0; i < count; i++) {
+            areas[i] = random() % 2 ? any_id() : cover_slot_area(any_id());
+            cover_add(&cover, areas[i]);
+        }
+        for (size_t i = 0; i < changes; i++) {
+            uint64_t id = any_id();
+            assert_int_equal(cover_has(&cover, id), naive_has(areas, count, id));
+            meets |= naive_has(areas, count, id);
+            footprint_add(&footprint, id);
+        }
+        if (meets || changes <= FOOTPRINT_AREAS)
+            assert_int_equal(cover_meets(&cover, &footprint), meets);
+        cover_close(&cover);
+    }
+}
+
+static void a_cover_that_is_too_large_or_cut_short_has_everything(void **state)
+{
+    struct cover cover = COVER_NOTHING;
+    char code[COVER_CODE_BYTES_MAX];
+    (void)state;
+    for (unsigned i = 0; i < COVER_AREAS_MAX; i++)
+        cover_add(&cover, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
+    const char *end = cover_encode(code, &cover, true);
+    for (const char *cut = end; cut >= code; cut -= cut > end - 30 || cut < code + 200 ? 1 : 97) {
+        struct cover read = COVER_NOTHING;
+        struct decode decode = {code, cut, false};
+        cover_decode(&read, &decode);
+        assert_true(cut == end ? cover_equal(&read, &cover) : !read.bounded);
+        cover_close(&read);
+        if (cut == code)
+            break;
+    }
+    assert_false(cover_has(&cover, ROOT_ID));
+    cover_add(&cover, cover_slot_area(ROOT_ID));
+    assert_true(cover_has(&cover, id_make(5, 5)));
+}
+
+/* --- a shard --- */
+
+struct member_store {
+    struct store store;
+    struct coherence coherence;
+    struct recorder recorder;
+    struct session writer;
+};
+
+static struct {
+    struct clock clock;
+    struct store_backing backing;
+    int64_t now_ms;
+    struct member_store nodes[NODES], *primary;
+    struct kv_reply reply;
+    struct store_outcome outcome; /* of the last request */
+    uint64_t key;                 /* of the last hello */
+    unsigned records;
+} f;
+
+static int64_t real_ns(struct clock *clock)
+{
+    (void)clock;
+    return f.now_ms * 1000000;
+}
+
+static int64_t mono_ms(struct clock *clock) { return real_ns(clock) / 1000000; }
+
+static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+{
+    (void)backing, (void)need, (void)reply;
+    return 0;
+}
+
+static void apply_from(struct member_store *first, struct bytes bytes)
+{
+    struct record record;
+    assert_int_equal(record_read(bytes, &record), 0);
+    for (struct member_store *node = first; node < f.nodes + NODES; node++)
+        assert_int_equal(apply_record(&node->store.state, &record, NULL), 0);
+}
+
+static void on_record(struct recorder *recorder, uint64_t index, struct bytes bytes)
+{
+    (void)index;
+    if (recorder != &f.primary->recorder)
+        return;
+    f.records++;
+    apply_from(f.primary + 1, bytes);
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    memset(&f, 0, sizeof f);
+    f.clock = (struct clock){real_ns, mono_ms};
+    f.backing.admit = admit;
+    f.now_ms = 1000000;
+    f.primary = f.nodes;
+    const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
+    for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
+        assert_int_equal(store_init(&node->store, &options), 0);
+        assert_int_equal(coherence_init(&node->coherence, TERM_MS, 7, &f.clock), 0);
+        node->store.coherence = &node->coherence;
+        node->store.backing = &f.backing;
+        node->store.shared = true;
+        node->store.follows = node != f.primary;
+        recorder_open(&node->recorder, &node->store, 1, on_record);
+        store_session_begin(&node->store, &node->writer);
+    }
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    f.primary = f.nodes + NODES - 1;
+    for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
+        recorder_close(&node->recorder);
+        store_follow(&node->store, "");
+        store_session_end(&node->store, &node->writer);
+        store_close(&node->store);
+        coherence_close(&node->coherence);
+    }
+    return 0;
+}
+
+static void fail_over(unsigned flags)
+{
+    struct buf bytes = {0};
+    const struct store_state *state = &(++f.primary)->store.state;
+    assert_int_equal(epoch_record(&bytes, 2, state->index + 1, state->last_time_ns, state->index, 0, flags), 0);
+    apply_from(f.primary, buf_bytes(&bytes));
+    buf_close(&bytes);
+    store_lead(&f.primary->store);
+}
+
+/* NULL: by a key client. */
+static int run(struct session *session, struct kv_request request)
+{
+    f.outcome = store_execute(&f.primary->store, session ? session : &f.primary->writer, &request, &f.reply);
+    return f.reply.error;
+}
+
+static struct session *hello(uint64_t key)
+{
+    const struct kv_request request = {.op = KV_OP_HELLO,
+                                       .options = KV_OPT_SESSION | KV_OPT_LEASE | KV_OPT_HOST,
+                                       .session = key,
+                                       .host = bytes_of(host_boot_id())};
+    assert_int_equal(run(NULL, request), 0);
+    f.key = f.outcome.session->key;
+    return &f.outcome.session->session;
+}
+
+static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
+
+static uint64_t id_of(const char *text)
+{
+    return run(NULL, (struct kv_request){.op = KV_OP_STAT, .node = key(text)}) == 0 ? f.reply.attr.id : 0;
+}
+
+static bool set_waits(struct session *session, const char *text)
+{
+    assert_int_equal(run(session, (struct kv_request){.op = KV_OP_SET, .node = key(text), .value = bytes_of("v")}), 0);
+    return f.outcome.recalls;
+}
+
+/* True: the answer is leased. */
+static bool look(struct session *mount, const char *text)
+{
+    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(id_of(text))}), 0);
+    return f.reply.attr.leased;
+}
+
+static int lock(struct session *session, const char *text)
+{
+    return run(session, (struct kv_request){.op = KV_OP_LOCK, .node = key(text)});
+}
+
+static void pass(int64_t ms)
+{
+    f.now_ms += ms;
+    while (store_next_lost(&f.primary->store))
+        continue;
+    store_review_covers(&f.primary->store);
+    (void)store_end_claims_if_due(&f.primary->store);
+}
+
+static unsigned answers_leave(void)
+{
+    struct wait *wait;
+    unsigned count = 0;
+    for (; (wait = waits_next_ready(&f.primary->coherence.waits)); count++)
+        wait_free(wait);
+    return count;
+}
+
+/* A mount that has cached the root, the directories in it, and a/x. */
+static struct session *mount_of_a(void)
+{
+    set_waits(NULL, "a/x");
+    set_waits(NULL, "b/sub/x");
+    struct session *mount = hello(0);
+    assert_true(look(mount, "") && look(mount, "a") && look(mount, "b") && look(mount, "a/x"));
+    return mount;
+}
+
+static void only_changes_of_what_a_dead_mount_may_have_cached_wait_and_those_for_a_term(void **state)
+{
+    (void)state;
+    mount_of_a();
+    fail_over(WHOLE);
+    assert_false(set_waits(NULL, "b/sub/x"));
+    assert_false(set_waits(NULL, "b/sub/new"));
+    assert_true(set_waits(NULL, "a/x"));
+    assert_true(set_waits(NULL, "b/new"));
+    assert_true(set_waits(NULL, "new"));
+    pass(TERM_MS - 1); /* although it was on the host of the last primary */
+    assert_int_equal(answers_leave(), 0);
+    pass(1);
+    assert_int_equal(answers_leave(), 3);
+}
+
+static void the_first_look_waits_for_one_record_and_later_ones_make_none(void **state)
+{
+    (void)state;
+    set_waits(NULL, "b/sub/y");
+    struct session *mount = mount_of_a();
+    unsigned before = f.records;
+    look(mount, "b/sub/x");
+    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
+    look(mount, "b/sub/y");
+    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
+    assert_int_equal(f.outcome.safe.level, DURABILITY_REPLICATED);
+    assert_int_equal(f.records, before + 1);
+}
+
+static void without_replicas_nothing_is_recorded(void **state)
+{
+    (void)state;
+    f.primary->store.shared = false;
+    struct session *mount = mount_of_a();
+    assert_int_equal(lock(mount, "a/x"), 0);
+    pass(TERM_MS / 2);
+    assert_int_equal(f.records, 3); /* two keys and a session */
+    f.primary->store.shared = true;
+    pass(1);
+    fail_over(WHOLE);
+    assert_false(set_waits(NULL, "b/sub/x"));
+    assert_true(set_waits(NULL, "a/x"));
+}
+
+static void covers_hold_through_a_second_failover_and_a_snapshot(void **state)
+{
+    struct sessions *sessions = &f.nodes[2].store.state.sessions;
+    struct buf saved = {0};
+    (void)state;
+    mount_of_a();
+    fail_over(WHOLE);
+    pass(TERM_MS / 2);
+    assert_int_equal(session_encode(&saved, sessions_any(sessions)), 0);
+    sessions_forget(sessions, sessions_any(sessions));
+    assert_int_equal(sessions_decode(sessions, buf_bytes(&saved)), 0);
+    buf_close(&saved);
+    fail_over(WHOLE);
+    assert_false(set_waits(NULL, "b/sub/x"));
+    assert_true(set_waits(NULL, "a/x"));
+}
+
+static void after_an_epoch_with_a_loss_or_of_an_older_kvfs_everything_waits(void **state)
+{
+    (void)state;
+    mount_of_a();
+    fail_over(0);
+    fail_over(WHOLE);
+    assert_true(set_waits(NULL, "b/sub/x"));
+}
+
+static void a_repeated_change_waits_only_if_it_concerns_the_dead_mount(void **state)
+{
+    (void)state;
+    mount_of_a();
+    struct session *writer = hello(0);
+    writer->message = 0x10000;
+    set_waits(writer, "b/sub/x");
+    writer->message = 0x10001;
+    set_waits(writer, "a/x");
+    fail_over(WHOLE);
+    writer = hello(f.key);
+    assert_true(set_waits(NULL, "a/x"));
+    writer->message = 0x10000;
+    assert_false(set_waits(writer, "b/sub/x"));
+    assert_true(f.outcome.repeated.len > 0);
+    writer->message = 0x10001;
+    assert_true(set_waits(writer, "a/x"));
+    assert_true(f.outcome.repeated.len > 0);
+}
+
+static void only_locks_that_a_dead_mount_may_claim_wait(void **state)
+{
+    (void)state;
+    assert_int_equal(lock(mount_of_a(), "a/x"), 0);
+    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
+    pass(TERM_MS - 1);
+    fail_over(WHOLE);
+    assert_int_equal(lock(NULL, "b/sub/x"), 0);
+    assert_null(f.outcome.deferred);
+    assert_int_equal(lock(NULL, "a/x"), 0);
+    assert_non_null(f.outcome.deferred);
+    pass(TERM_MS - 1);
+    assert_int_equal(f.primary->store.locks.held, 1);
+    pass(1);
+    assert_int_equal(f.primary->store.locks.held, 2);
+}
+
+static int reclaim(struct session *session, const char *text)
+{
+    return run(session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = key(text)});
+}
+
+static int write_locked(struct session *session, const char *text)
+{
+    return run(session, (struct kv_request){
+                            .op = KV_OP_WRITE, .options = KV_OPT_LOCKED, .node = key(text), .value = bytes_of("w")});
+}
+
+static void claim(struct session *session, uint64_t options)
+{
+    assert_int_equal(run(session, (struct kv_request){.op = KV_OP_CLAIM, .options = options}), 0);
+}
+
+/* A mount has locked a/x and b/sub/x, and expired. Another client has held a/x since. Returns the resumed session. */
+static struct session *mount_that_lost_a(void)
+{
+    struct session *mount = mount_of_a();
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(lock(mount, "b/sub/x"), 0);
+    pass(TERM_MS + 1);
+    assert_int_equal(lock(NULL, "a/x"), 0);
+    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index); /* the grant waits for the expiry's record */
+    assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    return hello(f.key);
+}
+
+static void an_expired_session_reclaims_only_what_no_other_has_held(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    assert_int_equal(write_locked(mount, "b/sub/x"), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+    assert_int_equal(lock(NULL, "b/sub/x"), -EAGAIN);
+}
+
+static void expired_locks_that_are_not_reclaimed_end_with_the_claim(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    claim(mount, 0);
+    assert_int_equal(f.primary->store.expired_locks.held, 0);
+    assert_int_equal(reclaim(mount, "b/sub/x"), KV_LOCKLOST);
+}
+
+static void a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss(void **state)
+{
+    (void)state;
+    claim(mount_that_lost_a(), 0);
+    for (int i = 1; i < NODES; i++) {
+        fail_over(WHOLE);
+        struct session *mount = hello(f.key);
+        claim(mount, KV_OPT_CHECKED); /* too early: the grace period is not over */
+        assert_int_equal(reclaim(mount, "a/x"), KV_LOCKLOST);
+        assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    }
+}
+
+static void a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary(void **state)
+{
+    (void)state;
+    struct session *mount = mount_that_lost_a();
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    claim(mount, 0);
+    claim(mount, KV_OPT_CHECKED);
+    fail_over(WHOLE);
+    mount = hello(f.key);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+}
+
+static int lock_byte(struct session *session, uint64_t options, uint64_t offset)
+{
+    return run(session, (struct kv_request){.op = KV_OP_LOCK,
+                                            .options = options | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
+                                            .node = key("a/x"),
+                                            .name = bytes_of("posix"),
+                                            .offset = offset,
+                                            .length = 1});
+}
+
+static void after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_a();
+    uint64_t first_key = f.key;
+    assert_int_equal(lock_byte(mount, 0, 0), 0);
+    assert_int_equal(lock_byte(mount, 0, 2), 0);
+    assert_int_equal(lock(mount, "b/sub/x"), 0);
+    assert_int_equal(lock_byte(hello(0), 0, 4), 0);
+    uint64_t second_key = f.key;
+    fail_over(WHOLE);
+    assert_int_equal(lock_byte(hello(second_key), KV_OPT_RECLAIM, 0), 0);
+    mount = hello(first_key);
+    assert_int_equal(lock_byte(mount, KV_OPT_RECLAIM, 0), KV_LOCKLOST);
+    assert_int_equal(lock_byte(mount, KV_OPT_RECLAIM, 2), KV_LOCKLOST);
+    assert_int_equal(reclaim(mount, "b/sub/x"), 0);
+    claim(mount, 0);
+    assert_int_equal(write_locked(mount, "a/x"), KV_LOCKLOST);
+    assert_int_equal(write_locked(mount, "b/sub/x"), 0);
+}
+
+static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks(void **state)
+{
+    struct buf messages;
+    (void)state;
+    struct session *mount = mount_of_a();
+    const struct lasting *known = sessions_any(&f.nodes[1].store.state.sessions);
+    assert_int_equal(lock(mount, "b/sub/x"), 0);
+    assert_true(set_waits(NULL, "a/x"));
+    assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
+    buf_close(&messages);
+    f.now_ms += TERM_MS;
+    store_review_covers(&f.primary->store);
+    assert_true(cover_has(&known->cached, id_of("a/x")));
+    assert_int_equal(coherence_acknowledged(&f.primary->coherence, &mount->member, 1), 0);
+    f.now_ms += TERM_MS;
+    store_review_covers(&f.primary->store);
+    assert_false(cover_has(&known->cached, id_of("a/x")));
+    assert_true(cover_has(&known->locked, id_of("b/sub/x")));
+}
+
+static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **state)
+{
+    (void)state;
+    struct store *store = &f.primary->store;
+    struct session *mount = mount_of_a();
+    store->committed = store->state.index;
+    store->refusal = "too few members are in sync";
+    assert_true(look(mount, "b/sub/x"));
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(f.outcome.safe.index, store->committed + 2);
+    assert_int_equal(store_minor_end(store), store->committed + 2);
+    fail_over(WHOLE);
+    assert_int_equal(lock(NULL, "a/x"), 0);
+    assert_non_null(f.outcome.deferred);
+}
+
+static void a_lock_cover_outlasts_idle_terms(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_a();
+    assert_int_equal(lock(mount, "a/x"), 0);
+    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    f.now_ms += 2 * TERM_MS;
+    store_review_covers(&f.primary->store);
+    assert_true(cover_has(&mount->lasting->locked, id_of("a/x")));
+}
+
+static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked(void **state)
+{
+    (void)state;
+    struct session *mount = mount_of_a();
+    f.primary->store.committed = f.primary->store.state.index;
+    set_waits(NULL, "b/sub/y");
+    assert_int_equal(store_minor_end(&f.primary->store), f.primary->store.committed);
+    f.primary->store.refusal = "too few members are in sync";
+    unsigned before = f.records;
+    assert_true(look(mount, "a/x"));
+    assert_false(look(mount, "b/sub/x"));
+    assert_int_equal(lock(mount, "a/x"), -ENOLCK);
+    assert_int_equal(f.records, before);
+}
+
+static int admit_requests_only(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+{
+    (void)backing, (void)need;
+    return reply ? 0 : -ENOSPC;
+}
+
+static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
+{
+    struct buf messages;
+    (void)state;
+    struct session *mount = mount_of_a();
+    uint64_t dir = id_of("b/sub");
+    const struct kv_request rename = {
+        .op = KV_OP_RENAME, .node = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
+    f.backing.admit = admit_requests_only;
+    assert_int_equal(run(mount, rename), 0);
+    assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
+    assert_non_null(memmem(messages.data, messages.len, "moved", 5));
+    buf_close(&messages);
+}
+
+static const char *any_key(char *text)
+{
+    static const char *const below[] = {"", "/d", "/d/x", "/x", "/y"};
+    sprintf(text, "%c%s", (int)('a' + random() % 5), below[random() % 5]);
+    return text;
+}
+
+static void change_at_random(void)
+{
+    static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_RENAME, KV_OP_LINK, KV_OP_UNLINK, KV_OP_RMDIR};
+    char one[16], other[16];
+    (void)run(NULL, (struct kv_request){.op = ops[random() % 6],
+                                        .node = key(any_key(one)),
+                                        .target = key(any_key(other)),
+                                        .value = bytes_of("v")});
+}
+
+/* The sum of the versions of these nodes, which differs after any change of one. */
+static uint64_t versions_of(const uint64_t *ids, size_t count)
+{
+    uint64_t sum = 0;
+    for (size_t i = 0; i < count; i++) {
+        const struct node *node = tree_find(f.primary->store.state.tree, ids[i]);
+        sum += node ? node->version : 0;
+    }
+    return sum;
+}
+
+static void whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered(void **state)
+{
+    unsigned free_changes = 0;
+    for (int round = 0; round < 200; round++) {
+        uint64_t cached[3];
+        size_t count = 0;
+        char text[16];
+        struct session *mount = hello(0);
+        for (int step = 0; step < 60; step++) {
+            change_at_random();
+            if (step % 20 == 19 && (cached[count] = id_of(any_key(text))))
+                count += look(mount, text);
+            f.now_ms += TERM_MS / 4;
+            store_review_covers(&f.primary->store);
+        }
+        fail_over(WHOLE);
+        for (int step = 0; step < 60; step++) {
+            uint64_t before = versions_of(cached, count);
+            change_at_random();
+            assert_true(f.outcome.recalls || versions_of(cached, count) == before);
+            free_changes += count && !f.reply.error && !f.outcome.recalls;
+        }
+        teardown(state);
+        setup(state);
+    }
+    assert_true(free_changes > 200);
+}
+
+#define IN_SHARD(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_cover_has_what_a_list_has_and_meets_each_footprint_with_such_a_node),
+        cmocka_unit_test(a_cover_that_is_too_large_or_cut_short_has_everything),
+        IN_SHARD(only_changes_of_what_a_dead_mount_may_have_cached_wait_and_those_for_a_term),
+        IN_SHARD(the_first_look_waits_for_one_record_and_later_ones_make_none),
+        IN_SHARD(without_replicas_nothing_is_recorded),
+        IN_SHARD(covers_hold_through_a_second_failover_and_a_snapshot),
+        IN_SHARD(after_an_epoch_with_a_loss_or_of_an_older_kvfs_everything_waits),
+        IN_SHARD(a_repeated_change_waits_only_if_it_concerns_the_dead_mount),
+        IN_SHARD(only_locks_that_a_dead_mount_may_claim_wait),
+        IN_SHARD(an_expired_session_reclaims_only_what_no_other_has_held),
+        IN_SHARD(expired_locks_that_are_not_reclaimed_end_with_the_claim),
+        IN_SHARD(a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss),
+        IN_SHARD(a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary),
+        IN_SHARD(after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file),
+        IN_SHARD(a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks),
+        IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
+        IN_SHARD(a_lock_cover_outlasts_idle_terms),
+        IN_SHARD(behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked),
+        IN_SHARD(a_renamed_entry_that_cannot_be_covered_is_taken_back),
+        IN_SHARD(whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

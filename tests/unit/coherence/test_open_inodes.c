@@ -1,0 +1,175 @@
+/* Tests the store's side of the reports of inodes in use. tests/mount/shared/open_inodes.bats has real mounts. */
+#include "kvcore/rpc/message.h"
+#include "tests/support/rights_fixture.h"
+
+static struct site site;
+static uint64_t dir, file;
+
+#define REPORT(session, ...)                                                                                           \
+    report(session, (struct kv_ref[]){__VA_ARGS__}, sizeof((struct kv_ref[]){__VA_ARGS__}) / sizeof(struct kv_ref))
+
+static int report(struct session *session, const struct kv_ref *refs, size_t count)
+{
+    return site_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .nodes = refs, .node_count = count});
+}
+
+static bool has(uint64_t id) { return open_inodes_has(&site.store, id); }
+
+static uint64_t put(const char *key)
+{
+    const struct kv_request set = {.op = KV_OP_SET, .node = key_ref(key), .value = bytes_of("v")};
+    assert_int_equal(site_run(&site, site.root, set), 0);
+    return site_id(&site, key);
+}
+
+/* Was the session sent exactly one query since the last call? Any other message fails the test. */
+static bool was_queried(const struct session *session)
+{
+    struct buf sent = {0};
+    struct message message;
+    site_deliver(&site, session, &sent);
+    if (!sent.len)
+        return false;
+    struct frame_scan scan = {0};
+    struct decoder *decoder = decoder_new();
+    assert_int_equal(frame_scan(&scan, sent.data, sent.len), 1);
+    assert_int_equal(scan.at, sent.len);
+    assert_int_equal(message_decode(decoder, buf_bytes(&sent), &message), 0);
+    assert_true(message.is_inuse_query && !message_asks(&message));
+    decoder_free(decoder);
+    buf_close(&sent);
+    return true;
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    site_open(&site);
+    site_use(&site, "al read=ro write=rw");
+    file = put("rw/f");
+    dir = site_id(&site, "rw");
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    site_close(&site);
+    return 0;
+}
+
+static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
+{
+    struct session *a = site_mount(&site, NULL, 0), *b = site_mount(&site, NULL, 0);
+    (void)state;
+    assert_int_equal(REPORT(a, kv_ref_id(dir), kv_ref_id(file), kv_ref_id(file)), 0);
+    assert_int_equal(REPORT(b, kv_ref_id(dir)), 0);
+    assert_true(has(dir) && has(file));
+    assert_int_equal(report(a, NULL, 0), 0);
+    assert_true(has(dir) && !has(file));
+    b->lasting->leaves = true;
+    store_session_leave(&site.store, b);
+    assert_false(has(dir));
+    assert_int_equal(site.store.open_inodes.mem.used, 0);
+}
+
+static void a_mount_that_has_never_reported_is_not_queried(void **state)
+{
+    struct session *old = site_mount(&site, NULL, 0), *new = site_mount(&site, NULL, 0);
+    (void)state;
+    assert_int_equal(report(new, NULL, 0), 0);
+    open_inodes_query(&site.store);
+    assert_false(was_queried(old));
+}
+
+static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full(void **state)
+{
+    struct session *mount = site_mount(&site, NULL, 0);
+    (void)state;
+    assert_int_equal(report(mount, NULL, 0), 0);
+    for (int i = 0; i < 100; i++, site.now_ms++)
+        open_inodes_query(&site.store);
+    assert_true(was_queried(mount));
+    open_inodes_query(&site.store);
+    assert_true(was_queried(mount));
+
+    site.now_ms += 2000;
+    site.store.options.memory_bytes_max = 2 * store_used(&site.store);
+    open_inodes_refresh(&site.store);
+    assert_false(was_queried(mount));
+    site.store.options.memory_bytes_max = store_used(&site.store);
+    open_inodes_refresh(&site.store);
+    assert_true(was_queried(mount));
+    site.now_ms += 1999;
+    open_inodes_refresh(&site.store);
+    assert_false(was_queried(mount));
+}
+
+static void a_user_protects_only_visible_directories_and_writable_files(void **state)
+{
+    uint64_t readable = put("ro/f"), hidden = put("hid/f"), unknown = hidden + 1000;
+    struct session *mount = site_mount(&site, "al", 0);
+    (void)state;
+    assert_int_equal(REPORT(mount, kv_ref_id(file), kv_ref_id(readable), kv_ref_id(hidden), kv_ref_id(unknown),
+                            key_ref("ro"), key_ref("hid")),
+                     0);
+    assert_true(has(file) && has(site_id(&site, "ro")));
+    assert_false(has(readable) || has(hidden) || has(unknown) || has(site_id(&site, "hid")));
+}
+
+static void invalid_reports_protect_nothing(void **state)
+{
+    static struct kv_ref many[OPEN_INODES_MAX + 1];
+    struct session *mount = site_mount(&site, NULL, 0);
+    (void)state;
+    assert_int_equal(REPORT(site.root, kv_ref_id(dir)), -EINVAL);
+    for (size_t i = 0; i < OPEN_INODES_MAX + 1; i++)
+        many[i] = kv_ref_id(dir);
+    assert_int_equal(report(mount, many, OPEN_INODES_MAX + 1), -E2BIG);
+    assert_int_equal(REPORT(mount, key_ref("rw/f"), key_ref("rw/f/below"), key_ref("missing"), key_ref("rw//deleted"),
+                            kv_ref_name(dir, bytes_of("f")), kv_ref_id(0)),
+                     0);
+    assert_int_equal(site.store.open_inodes.total, 0);
+}
+
+static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported(void **state)
+{
+    uint64_t keys[] = {site_mount(&site, NULL, 0)->lasting->key, site_mount(&site, NULL, 0)->lasting->key};
+    (void)state;
+    store_follow(&site.store, "");
+    store_lead(&site.store);
+    for (size_t i = 0; i < 2; i++) {
+        struct session *mount = site_mount(&site, NULL, keys[i]);
+        assert_true(has(dir) && !has(file));
+        assert_int_equal(report(mount, NULL, 0), 0);
+    }
+    assert_false(has(dir));
+}
+
+static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void **state)
+{
+    uint64_t key = site_mount(&site, NULL, 0)->lasting->key;
+    (void)state;
+    store_follow(&site.store, "");
+    store_lead(&site.store);
+    struct session *mount = site_mount(&site, NULL, key);
+    assert_true(has(dir));
+    assert_int_equal(site_run(&site, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_false(has(dir));
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_report_replaces_only_its_own_sessions_previous_one),
+        TEST(a_mount_that_has_never_reported_is_not_queried),
+        TEST(queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full),
+        TEST(a_user_protects_only_visible_directories_and_writable_files),
+        TEST(invalid_reports_protect_nothing),
+        TEST(after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported),
+        TEST(a_mount_that_cannot_report_is_awaited_only_for_the_grace_period),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

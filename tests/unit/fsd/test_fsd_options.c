@@ -1,0 +1,446 @@
+/* Tests the command lines of kvfs and mount.kvfs, and the messages about mount points. */
+#include "fsd/host/mounted.h"
+#include "fsd/host/mountpoint.h"
+#include "fsd/options.h"
+#include "kvcore/base/error.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mount.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+static struct options options;
+static char why[512];
+static bool is_root;
+
+/* Parses a command line whose words are separated by single spaces. */
+static int parse(const char *line)
+{
+    static char words[1024];
+    char *argv[32];
+    int argc = 0;
+    snprintf(words, sizeof words, "%s", line);
+    for (char *word = strtok(words, " "); word; word = strtok(NULL, " "))
+        argv[argc++] = word;
+    options_close(&options);
+    options = (struct options){0};
+    why[0] = '\0';
+    return options_parse(argc, argv, is_root, &options, why, sizeof why);
+}
+
+static int close_options(void **state)
+{
+    (void)state;
+    options_close(&options);
+    options = (struct options){0};
+    return 0;
+}
+
+static const char *to_fuse(void) { return options.mount_options.data ? options.mount_options.data : ""; }
+
+static void two_names_are_store_and_mount_point(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://host:1234 /mnt"), 0);
+    assert_int_equal(options.store.kind, ADDRESS_TCP);
+    assert_int_equal(options.store.port, 1234);
+    assert_string_equal(options.mountpoint, "/mnt");
+    assert_int_equal(options.timeout_ms, 0);
+    assert_false(options.foreground);
+}
+
+static void one_name_is_the_mount_point_of_the_users_own_store(void **state)
+{
+    (void)state;
+    setenv("XDG_DATA_HOME", "/data", 1);
+    setenv("KV_STORE", "kv://host", 1);
+    assert_int_equal(parse("kvfs /mnt"), 0);
+    assert_int_equal(options.store.kind, ADDRESS_TCP);
+    setenv("KV_STORE", "", 1);
+    assert_int_equal(parse("kvfs /mnt"), -EINVAL);
+    unsetenv("KV_STORE");
+    assert_int_equal(parse("kvfs /mnt"), 0);
+    assert_int_equal(options.store.kind, ADDRESS_DIRECTORY);
+    assert_string_equal(options.store.path, "/data/kvfs");
+    unsetenv("XDG_DATA_HOME");
+    setenv("HOME", "/home/u", 1);
+    assert_int_equal(parse("kvfs /mnt"), 0);
+    assert_string_equal(options.store.path, "/home/u/.local/share/kvfs");
+    unsetenv("HOME");
+    assert_int_equal(parse("kvfs /mnt"), -EINVAL);
+    assert_non_null(strstr(why, "no store given"));
+}
+
+static void relative_names_become_absolute(void **state)
+{
+    (void)state;
+    assert_int_equal(chdir("/usr"), 0);
+    assert_int_equal(parse("kvfs data mnt"), 0);
+    assert_string_equal(options.store.path, "/usr/data");
+    assert_string_equal(options.store.text, "/usr/data");
+    assert_string_equal(options.mountpoint, "/usr/mnt");
+    assert_int_equal(parse("kvfs kv+unix://s.sock mnt"), 0);
+    assert_string_equal(options.store.path, "/usr/s.sock");
+}
+
+static void password_is_not_in_the_text_that_mount_shows(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://:geheim@host /mnt"), 0);
+    assert_string_equal(options.store.login.password, "geheim");
+    assert_null(strstr(options.store.text, "geheim"));
+}
+
+static void options_come_in_any_place_and_any_form(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs -o ro,uid=5 /s -f /mnt -oallow_other,gid=6 -o umask=027"), 0);
+    assert_string_equal(to_fuse(), ",ro,allow_other");
+    assert_true(options.view.has_uid && options.view.has_gid && options.view.has_umask);
+    assert_int_equal(options.view.uid, 5);
+    assert_int_equal(options.view.gid, 6);
+    assert_int_equal(options.view.umask, 027);
+    assert_true(options.foreground);
+    assert_int_equal(parse("kvfs -- -s -m"), 0);
+    assert_non_null(strstr(options.mountpoint, "/-m"));
+}
+
+/* mount(8) says rw where the user says neither. */
+static void mount_of_a_replica_is_read_only(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("mount.kvfs kv://a,b /mnt -o rw,replica"), 0);
+    assert_true(options.from_replica);
+    assert_true(options.mount_flags & MS_RDONLY);
+    assert_string_equal(options.mount_options.data + options.mount_options.len - 3, ",ro");
+    assert_int_equal(parse("kvfs kv://a,b /mnt"), 0);
+    assert_false(options.from_replica || options.mount_flags & MS_RDONLY);
+    assert_int_equal(parse("kvfs /data /mnt -o replica"), -EINVAL);
+    assert_non_null(strstr(why, "a store in a directory has no replicas"));
+}
+
+static void soft_fails_after_timeo_and_hard_never(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs /s /mnt -o soft"), 0);
+    assert_int_equal(options.timeout_ms, 15000);
+    assert_int_equal(parse("kvfs /s /mnt -o timeo=7,soft"), 0);
+    assert_int_equal(options.timeout_ms, 7000);
+    assert_int_equal(parse("kvfs /s /mnt -o timeo=7"), 0);
+    assert_int_equal(options.timeout_ms, 0);
+    assert_int_equal(parse("kvfs /s /mnt -o soft,hard"), 0);
+    assert_int_equal(options.timeout_ms, 0);
+}
+
+static void submounts_of_a_server_are_refused_with_soft(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft"), -EINVAL);
+    assert_non_null(strstr(why, "submounts: not with soft"));
+    assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft,hard"), 0);
+    assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
+}
+
+static void unknown_option_is_refused_by_name(void **state)
+{
+    (void)state;
+    static const char *const lines[] = {"kvfs /s /mnt -o ro,frobnicate", "kvfs /s /mnt --frobnicate",
+                                        "kvfs -frobnicate /s /mnt", "kvfs /s /mnt -o frobnicate=1"};
+    for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++) {
+        assert_int_equal(parse(lines[i]), -EINVAL);
+        assert_non_null(strstr(why, "frobnicate"));
+    }
+    assert_int_equal(parse("kvfs /s /mnt -o rox"), -EINVAL);
+    assert_int_equal(parse("kvfs /s /mnt -o uid"), -EINVAL);
+}
+
+static void bad_numbers_are_refused_with_the_option(void **state)
+{
+    (void)state;
+    static const char *const bad[] = {"uid=x",      "uid=",    "uid=-1",   "gid=4294967295",    "umask=8",
+                                      "umask=1000", "timeo=0", "timeo=1s", "uid=1 /more /names"};
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+        char line[128];
+        snprintf(line, sizeof line, "kvfs /s /mnt -o %s", bad[i]);
+        assert_int_equal(parse(line), -EINVAL);
+        assert_true(why[0]);
+    }
+}
+
+static void wrong_count_of_names_is_refused(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs"), -EINVAL);
+    assert_int_equal(parse("kvfs /a /b /c"), -EINVAL);
+    assert_non_null(strstr(why, "/c"));
+    assert_int_equal(parse("kvfs /s /mnt -o"), -EINVAL);
+}
+
+static void a_forgotten_empty_or_swapped_name_is_told_as_such(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://:geheim@host"), -EINVAL);
+    assert_non_null(strstr(why, "only a store is given"));
+    assert_null(strstr(why, "geheim"));
+    assert_int_equal(parse("kvfs /mnt kv://:geheim@host"), -EINVAL);
+    assert_non_null(strstr(why, "the store comes first"));
+    assert_null(strstr(why, "geheim"));
+    char *const no_mountpoint[] = {"kvfs", "/s", ""}, *const no_store[] = {"kvfs", "", "/mnt"};
+    assert_int_equal(options_parse(3, (char **)no_mountpoint, false, &options, why, sizeof why), -EINVAL);
+    assert_non_null(strstr(why, "mount point's name is empty"));
+    assert_int_equal(options_parse(3, (char **)no_store, false, &options, why, sizeof why), -EINVAL);
+    assert_non_null(strstr(why, "store's name is empty"));
+}
+
+static void switches_and_mount_options_do_not_mix(void **state)
+{
+    (void)state;
+    static const char *const lines[] = {"kvfs /s /mnt -o -f",       "kvfs /s /mnt -o --help", "kvfs /s /mnt -o ro,-V",
+                                        "mount.kvfs /s /mnt -o -s", "kvfs /s /mnt -x-",       "kvfs -o -h"};
+    for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++) {
+        assert_int_equal(parse(lines[i]), -EINVAL);
+        assert_non_null(strstr(why, "unknown option"));
+    }
+}
+
+static void what_mount_passes_is_understood(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("/sbin/mount.kvfs kv://h /mnt -v -N /proc/1/ns/mnt -t kvfs -o "
+                           "rw,nosuid,dev,noauto,user=joe,nofail,_netdev,x-systemd.automount,defaults,comment=a"),
+                     0);
+    assert_string_equal(to_fuse(), ",rw,nosuid,dev");
+    assert_string_equal(options.mountpoint, "/mnt");
+    assert_false(options.fake);
+}
+
+static void root_lets_others_in_unless_told_not_to(void **state)
+{
+    (void)state;
+    is_root = true;
+    assert_int_equal(parse("kvfs /s /mnt"), 0);
+    assert_string_equal(to_fuse(), ",allow_other");
+    assert_int_equal(parse("kvfs /s /mnt -o allow_other,noallow_other"), 0);
+    assert_string_equal(to_fuse(), "");
+    is_root = false;
+    assert_int_equal(parse("kvfs /s /mnt"), 0);
+    assert_string_equal(to_fuse(), "");
+}
+
+static void a_remount_knows_the_flags_of_mount(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs /s /mnt -o ro,noatime,remount,user_id=0,group_id=0,default_permissions,allow_other,"
+                           "max_read=1048576,dev,suid"),
+                     0);
+    assert_true(options.remount);
+    assert_int_equal(options.mount_flags, MS_RDONLY);
+    assert_int_equal(parse("mount.kvfs /s /mnt -o rw,remount,noexec,sync,uid=5"), 0);
+    assert_int_equal(options.mount_flags, MS_NOSUID | MS_NODEV | MS_NOEXEC | MS_SYNCHRONOUS);
+    setenv("KV_STORE", "", 1); /* which a remount has no use for */
+    assert_int_equal(parse("kvfs /mnt -o remount,ro"), 0);
+    unsetenv("KV_STORE");
+}
+
+static void the_last_option_wins(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs /s /mnt -o ro,rw,suid,nosuid -o sync,async,dev,nodev,exec,noexec"), 0);
+    assert_int_equal(options.mount_flags, MS_NOSUID | MS_NODEV | MS_NOEXEC);
+    assert_int_equal(parse("kvfs /s /mnt -o rw,ro,nosuid,suid -o async,sync,nodev,dev,noexec,exec"), 0);
+    assert_int_equal(options.mount_flags, MS_RDONLY | MS_SYNCHRONOUS);
+}
+
+static void f_means_fake_to_mount_and_foreground_to_people(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("/sbin/mount.kvfs kv://h /mnt -f"), 0);
+    assert_true(options.fake && !options.foreground);
+    assert_int_equal(parse("kvfs kv://h /mnt -f"), 0);
+    assert_true(!options.fake && options.foreground);
+    assert_int_equal(parse("kvfs kv://h /mnt -d"), 0);
+    assert_true(options.foreground && options.debug);
+}
+
+static void sloppy_mount_passes_over_what_nobody_knows(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("mount.kvfs kv://h /mnt -s -o frobnicate,ro"), 0);
+    assert_string_equal(to_fuse(), ",ro");
+}
+
+static void help_needs_nothing_else(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs -h"), 0);
+    assert_true(options.help);
+    assert_int_equal(parse("kvfs --version"), 0);
+    assert_true(options.version);
+}
+
+/* --- mount points --- */
+
+static const char mountinfo[] = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n"
+                                "40 22 0:41 / /mnt/with\\040space rw,nosuid - fuse.kvfs kv://h rw,user_id=0\n"
+                                "41 22 0:42 / /mnt/other rw - fuse.sshfs h: rw\n"
+                                "42 22 0:43 / /mnt/plain rw shared:7 master:2 - fuse.kvfs /data rw\n"
+                                "a line that is damaged - fuse.kvfs\n";
+
+static void store_is_found_among_the_mounts(void **state)
+{
+    (void)state;
+    char path[64] = "";
+    assert_true(mounted_store("kv://h", mountinfo, path, sizeof path));
+    assert_string_equal(path, "/mnt/with space");
+    assert_false(mounted_store("kv://", mountinfo, path, sizeof path));
+    assert_false(mounted_store("h:", mountinfo, path, sizeof path));
+    assert_true(mounted_store("kv://h/jobs", mountinfo, path, sizeof path)); /* a part of it */
+    assert_false(mounted_store("kv://host", mountinfo, path, sizeof path));
+    assert_false(mounted_store("/data/below", mountinfo, path, sizeof path));
+    assert_true(mounted_store("kv://h:7400", mountinfo, path, sizeof path));
+}
+
+static void append_path(void *user, const char *path) { assert_int_equal(buf_printf(user, "%s;", path), 0); }
+
+static void bind_mount_sources_and_mount_points_are_found(void **state)
+{
+    (void)state;
+    struct buf paths = {0};
+    mounted_directories("0:43",
+                        "50 42 0:50 / /mnt/a/b rw - tmpfs none rw\n"
+                        "42 22 0:43 / /mnt rw - fuse.kvfs kv://h rw\n"
+                        "43 22 0:43 /with\\040space / rw - fuse.kvfs kv://h rw\n"
+                        "51 43 0:51 / /proc rw - proc proc rw\n"
+                        "52 42 0:52 / /mnt rw - tmpfs over-the-root rw\n"
+                        "53 22 0:53 /other /mnt2 rw - tmpfs none rw\n",
+                        append_path, &paths);
+    assert_string_equal(paths.data, "/with space;/a/b;/with space/proc;");
+    buf_close(&paths);
+}
+
+/* Two lists of a shard's nodes need not be the same. */
+static void a_shard_is_found_by_any_node_that_both_name(void **state)
+{
+    (void)state;
+    static const char shard[] = "40 22 0:41 / /mnt/shard rw - fuse.kvfs kv://a,b:7401,c/jobs rw\n";
+    char path[64] = "";
+    assert_true(mounted_store("kv://x,b:7401", shard, path, sizeof path));
+    assert_true(mounted_store("kv://c/jobs/today", shard, path, sizeof path));
+    assert_false(mounted_store("kv://b", shard, path, sizeof path));
+    assert_false(mounted_store("kv://a,b:7401/other", shard, path, sizeof path));
+    assert_true(mounted_root("kv://b:7401/jobs/today", shard, path, sizeof path));
+    assert_string_equal(path, "/mnt/shard/today");
+    assert_false(mounted_root("kv://a,b:7401,c", shard, path, sizeof path));
+}
+
+static void root_of_a_store_is_found_below_a_mount(void **state)
+{
+    (void)state;
+    static const char part[] = "40 22 0:41 / /mnt/part rw - fuse.kvfs kv://h/a%20b rw\n";
+    char path[64] = "";
+    assert_true(mounted_root("kv://h", mountinfo, path, sizeof path));
+    assert_string_equal(path, "/mnt/with space");
+    assert_true(mounted_root("kv://h/a%20b/c", mountinfo, path, sizeof path));
+    assert_string_equal(path, "/mnt/with space/a b/c");
+    assert_true(mounted_root("kv://h/a%20b/c", part, path, sizeof path));
+    assert_string_equal(path, "/mnt/part/c");
+    assert_false(mounted_root("kv://h", part, path, sizeof path));
+    assert_false(mounted_root("kv://other", mountinfo, path, sizeof path));
+}
+
+static void kvfs_is_found_among_the_mounts(void **state)
+{
+    (void)state;
+    char device[32] = "";
+    assert_true(mounted_find("/mnt/with space", mountinfo, device, sizeof device));
+    assert_string_equal(device, "0:41");
+    assert_true(mounted_find("/mnt/plain", mountinfo, device, sizeof device));
+    assert_string_equal(device, "0:43");
+    assert_false(mounted_find("/mnt/other", mountinfo, device, sizeof device));
+    assert_false(mounted_find("/mnt", mountinfo, device, sizeof device));
+    assert_false(mounted_find("/mnt", "", device, sizeof device));
+}
+
+static void a_mount_is_found_where_it_is_now(void **state)
+{
+    (void)state;
+    static const char covered[] =
+        "42 22 0:43 / /mnt rw - fuse.kvfs /data rw\n43 42 0:44 / /mnt rw - ext4 /dev/sdb rw\n";
+    static const char bound[] =
+        "41 22 0:43 /d /srv rw - fuse.kvfs /data rw\n42 22 0:43 / /mnt rw - fuse.kvfs /data rw\n";
+    char path[64] = "/mnt/before";
+    assert_true(mounted_follow("0:43", mountinfo, path, sizeof path));
+    assert_string_equal(path, "/mnt/plain");
+    assert_false(mounted_follow("0:99", mountinfo, path, sizeof path));
+    strcpy(path, "/mnt");
+    assert_false(mounted_follow("0:43", covered, path, sizeof path));
+    assert_true(mounted_follow("0:43", bound, path, sizeof path));
+    assert_string_equal(path, "/mnt");
+}
+
+static int check(const char *path, bool nonempty)
+{
+    char real[4096];
+    return mountpoint_check(path, nonempty, real, sizeof real, why, sizeof why);
+}
+
+static void unfit_mount_points_are_refused_with_the_reason(void **state)
+{
+    (void)state;
+    char dir[] = "/tmp/test_fsd_XXXXXX", path[64];
+    assert_non_null(mkdtemp(dir));
+    assert_int_equal(check(dir, false), 0);
+    snprintf(path, sizeof path, "%s/file", dir);
+    assert_int_equal(check(path, false), -ENOENT);
+    assert_non_null(strstr(why, "does not exist"));
+    FILE *file = fopen(path, "w");
+    assert_non_null(file);
+    fclose(file);
+    assert_int_equal(check(path, false), -ENOTDIR);
+    assert_int_equal(check(dir, false), -ENOTEMPTY);
+    assert_non_null(strstr(why, "not empty"));
+    assert_int_equal(check(dir, true), 0);
+    unlink(path);
+    rmdir(dir);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(two_names_are_store_and_mount_point),
+        cmocka_unit_test(one_name_is_the_mount_point_of_the_users_own_store),
+        cmocka_unit_test(relative_names_become_absolute),
+        cmocka_unit_test(password_is_not_in_the_text_that_mount_shows),
+        cmocka_unit_test(options_come_in_any_place_and_any_form),
+        cmocka_unit_test(mount_of_a_replica_is_read_only),
+        cmocka_unit_test(soft_fails_after_timeo_and_hard_never),
+        cmocka_unit_test(submounts_of_a_server_are_refused_with_soft),
+        cmocka_unit_test(unknown_option_is_refused_by_name),
+        cmocka_unit_test(bad_numbers_are_refused_with_the_option),
+        cmocka_unit_test(wrong_count_of_names_is_refused),
+        cmocka_unit_test(a_forgotten_empty_or_swapped_name_is_told_as_such),
+        cmocka_unit_test(switches_and_mount_options_do_not_mix),
+        cmocka_unit_test(what_mount_passes_is_understood),
+        cmocka_unit_test(root_lets_others_in_unless_told_not_to),
+        cmocka_unit_test(a_remount_knows_the_flags_of_mount),
+        cmocka_unit_test(the_last_option_wins),
+        cmocka_unit_test(f_means_fake_to_mount_and_foreground_to_people),
+        cmocka_unit_test(sloppy_mount_passes_over_what_nobody_knows),
+        cmocka_unit_test(help_needs_nothing_else),
+        cmocka_unit_test(store_is_found_among_the_mounts),
+        cmocka_unit_test(bind_mount_sources_and_mount_points_are_found),
+        cmocka_unit_test(a_shard_is_found_by_any_node_that_both_name),
+        cmocka_unit_test(root_of_a_store_is_found_below_a_mount),
+        cmocka_unit_test(kvfs_is_found_among_the_mounts),
+        cmocka_unit_test(a_mount_is_found_where_it_is_now),
+        cmocka_unit_test(unfit_mount_points_are_refused_with_the_reason),
+    };
+    return cmocka_run_group_tests_name("fsd_options", tests, NULL, close_options);
+}

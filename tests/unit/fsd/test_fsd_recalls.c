@@ -1,0 +1,233 @@
+/* Tests recalls: the kernel is told, and a recall is acknowledged only when no program can see the old state any
+ * more. */
+#include "tests/support/fsd_fixture.h"
+
+#include "fsd/request/recalls.h"
+#include "tests/support/loop_until.h"
+
+static struct recalls recalls;
+static struct notifier notifier;
+static uint64_t acknowledged;
+static uv_sem_t gate; /* the kernel lets a notice pass */
+static struct fuse_session *notified;
+
+static ssize_t on_notice(int fd, struct iovec *iov, int count, void *user)
+{
+    (void)fd, (void)user;
+    ssize_t len = 0;
+    for (int i = 0; i < count; i++)
+        len += (ssize_t)iov[i].iov_len;
+    if (((struct fuse_out_header *)iov[0].iov_base)->unique == 0)
+        uv_sem_wait(&gate);
+    return len;
+}
+
+static void acknowledge(void *user, uint64_t ticket)
+{
+    (void)user;
+    acknowledged = ticket;
+}
+
+static bool is_known(void *user, uint64_t id)
+{
+    (void)user;
+    return fs_kernel_knows(&fs, id);
+}
+
+static void on_told(void *user)
+{
+    (void)user;
+    recalls_told(&recalls);
+}
+
+static void on_stopped(void *user) { (void)user; }
+
+static int begin_recalls(void **state)
+{
+    static const struct fuse_custom_io io = {.writev = on_notice, .read = on_read};
+    static const struct fuse_lowlevel_ops no_ops;
+    struct {
+        struct fuse_in_header header;
+        struct fuse_init_in init;
+    } message = {{.len = sizeof message, .opcode = FUSE_INIT, .unique = 1}, {.major = 7, .minor = 31}};
+    struct fuse_args args = FUSE_ARGS_INIT(0, NULL);
+    int rc = begin(state);
+    assert_int_equal(fuse_opt_add_arg(&args, "test"), 0);
+    notified = fuse_session_new(&args, &no_ops, sizeof no_ops, NULL);
+    fuse_opt_free_args(&args);
+    assert_int_equal(fuse_session_custom_io(notified, &io, open("/dev/null", O_RDWR)), 0);
+    fuse_session_process_buf(notified, &(struct fuse_buf){.mem = &message, .size = sizeof message});
+    assert_int_equal(uv_sem_init(&gate, 0), 0);
+    acknowledged = 0;
+    store.backend.shared = true;
+    recalls_init(&recalls, &loop, &fs, &notifier, acknowledge, NULL);
+    assert_int_equal(notifier_start(&notifier, &loop, notified, is_known, on_told, NULL), 0);
+    recalls_start(&recalls, true);
+    recalls_held(&recalls, true);
+    fs.trusted_until_ms = INT64_MAX;
+    return rc;
+}
+
+static int end_recalls(void **state)
+{
+    for (int i = 0; i < 8; i++)
+        uv_sem_post(&gate);
+    recalls_close(&recalls);
+    assert_true(notifier_stop(&notifier, on_stopped));
+    uv_run(&loop, UV_RUN_DEFAULT);
+    fuse_session_destroy(notified);
+    uv_sem_destroy(&gate);
+    return end(state);
+}
+
+static void recall(uint64_t ticket, enum kv_change_kind kind, uint64_t id, const char *name)
+{
+    struct kv_change change = {.kind = kind, .id = id, .name = bytes_of(name)};
+    recalls_take(&recalls, &(struct kv_recall){.ticket = ticket, .changes = &change, .count = 1});
+}
+
+/* A new epoch is written to the device itself. */
+static int count_epochs(int device)
+{
+    struct fuse_out_header header;
+    int epochs = 0;
+    while (read(device, &header, sizeof header) == sizeof header)
+        epochs++;
+    return epochs;
+}
+
+static void recall_of_what_the_kernel_does_not_know_needs_no_notice(void **state)
+{
+    (void)state;
+    recall(5, KV_CHANGE_DATA, 77, "");
+    assert_int_equal(acknowledged, 5);
+}
+
+static void recall_is_acknowledged_when_the_kernel_has_been_told(void **state)
+{
+    (void)state;
+    look_up(7, "file");
+    recall(5, KV_CHANGE_DATA, 7, "");
+    assert_int_equal(acknowledged, 0);
+    uv_timer_stop(&recalls.timer); /* the kernel may take its time here */
+    uv_sem_post(&gate);
+    loop_until(&loop, acknowledged);
+    assert_int_equal(acknowledged, 5);
+}
+
+/* As it does while somebody changes that directory, who may wait for this very acknowledgement. */
+static void notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_shown(void **state)
+{
+    (void)state;
+    int device[2];
+    assert_int_equal(pipe2(device, O_NONBLOCK), 0);
+    assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
+    look_up(7, "file");
+    recall(5, KV_CHANGE_DATA, 7, "");
+    answers = 0;
+    loop_until(&loop, acknowledged);
+    assert_int_equal(acknowledged, 5);
+    assert_int_equal(count_epochs(device[0]), 1); /* the kernel may be making the inode from an older answer */
+    assert_int_equal(answers, 2);
+    const struct fuse_notify_inval_inode_out *notice = answered();
+    assert_int_equal(id_of_ino(notice->ino), 7);
+    assert_true(notice->off < 0); /* bytes would have to wait for a lock */
+    close(device[0]);
+    close(device[1]);
+}
+
+/* It will read the file as that answer says, and the author of the change may have been told by then. */
+static void program_that_is_just_making_the_inode_is_waited_for(void **state)
+{
+    (void)state;
+    look_up(7, "file");
+    unknown_inodes = 2;
+    recall(5, KV_CHANGE_DATA, 7, "");
+    loop_until(&loop, acknowledged);
+    assert_int_equal(unknown_inodes, 0);
+    assert_int_equal(recalls.stuck, 1);
+}
+
+static void who_may_do_what_with_a_file_changes_no_name(void **state)
+{
+    (void)state;
+    struct kv_reply dir = attr_of(7, S_IFDIR | 0755);
+    fs.trusted_until_ms = INT64_MAX;
+    dir.attr.leased = dir.tells_touched = true;
+    dir.touched = &dir.attr;
+    store.replies[0] = dir;
+    send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
+    recall(5, KV_CHANGE_RIGHTS, 7, "file");
+    send_message(FUSE_LOOKUP, 7, NULL, 0, "none");
+    assert_int_equal(answered_error(), ENOENT);
+    assert_int_equal(store.count, 1);
+}
+
+static void with_submounts_no_names_are_kept_and_no_epoch_begins(void **state)
+{
+    (void)state;
+    int device[2];
+    assert_int_equal(pipe2(device, O_NONBLOCK), 0);
+    assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
+    fs.submounts = true;
+    recalls_start(&recalls, true);
+    assert_false(fs.keeps_entries);
+    assert_true(notifier.no_epochs);
+    look_up(7, "dir");
+    recall(5, KV_CHANGE_ALL, 7, "");
+    assert_int_equal(count_epochs(device[0]), 0);
+    close(device[0]);
+    close(device[1]);
+}
+
+static void whole_directory_is_void_at_once(void **state)
+{
+    (void)state;
+    look_up(7, "dir");
+    recall(5, KV_CHANGE_ALL, 7, "");
+    assert_int_equal(acknowledged, 5);
+}
+
+static void nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases(void **state)
+{
+    (void)state;
+    struct fs_call call = {.fs = &fs, .recall_count = fs.recall_count};
+    assert_true(fs_may_keep(&call, true));
+    assert_false(fs_may_keep(&call, false));
+    recall(5, KV_CHANGE_ATTR, 77, "");
+    assert_false(fs_may_keep(&call, true));
+    look_up(7, "file");
+    answers = 0;
+    recalls_held(&recalls, false);
+    assert_int_equal(answers, 2); /* the root and the file */
+    call.recall_count = fs.recall_count;
+    assert_false(fs_may_keep(&call, true));
+}
+
+static void reasons_that_come_together_make_all_invalid_once(void **state)
+{
+    (void)state;
+    answers = 0;
+    for (int i = 0; i < 100; i++)
+        recalls_expire_soon(&recalls);
+    uv_run(&loop, UV_RUN_NOWAIT);
+    assert_int_equal(answers, 1); /* the root */
+}
+
+#define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, begin_recalls, end_recalls)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST_RECALL(recall_of_what_the_kernel_does_not_know_needs_no_notice),
+        TEST_RECALL(recall_is_acknowledged_when_the_kernel_has_been_told),
+        TEST_RECALL(notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_shown),
+        TEST_RECALL(program_that_is_just_making_the_inode_is_waited_for),
+        TEST_RECALL(who_may_do_what_with_a_file_changes_no_name),
+        TEST_RECALL(whole_directory_is_void_at_once),
+        TEST_RECALL(with_submounts_no_names_are_kept_and_no_epoch_begins),
+        TEST_RECALL(reasons_that_come_together_make_all_invalid_once),
+        TEST_RECALL(nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases),
+    };
+    return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
+}

@@ -1,0 +1,196 @@
+/* Tests what the kernel may cache of a server that others change too, and which requests the server does not get. */
+#include "tests/support/fsd_fixture.h"
+
+#include "fsd/device.h"
+#include "tests/support/loop_until.h"
+
+static void kernel_keeps_nothing_of_a_shared_store(void **state)
+{
+    (void)state;
+    store.backend.shared = true;
+    look_up(42, "name");
+    const struct fuse_entry_out *entry = answered();
+    assert_int_equal(entry->attr_valid + entry->attr_valid_nsec + entry->entry_valid + entry->entry_valid_nsec, 0);
+    store.replies[1] = failure(-ENOENT);
+    send_message(FUSE_LOOKUP, 1, NULL, 0, "none");
+    assert_int_equal(answered_error(), ENOENT);
+}
+
+static void kernel_keeps_what_a_replica_says_for_a_moment(void **state)
+{
+    (void)state;
+    store.backend.shared = fs.from_replica = true;
+    look_up(42, "name");
+    const struct fuse_entry_out *entry = answered();
+    assert_int_equal(entry->attr_valid, 1);
+    assert_int_equal(entry->entry_valid, 1);
+}
+
+static void lock_on_a_replica_is_refused_at_once(void **state)
+{
+    (void)state;
+    const struct fuse_lk_in lock = {.owner = 3, .lk = {.type = F_RDLCK, .pid = 7}};
+    store.backend.shared = fs.from_replica = true;
+    send_message(FUSE_SETLK, 42, &lock, sizeof lock, NULL);
+    assert_int_equal(answered_error(), EROFS);
+    assert_int_equal(store.count, 0);
+}
+
+/* The text of .kvfs/stats. */
+static const char *stats(void)
+{
+    send_message(FUSE_LOOKUP, id_of_ino(2), NULL, 0, "stats");
+    assert_int_equal(answered_error(), 0);
+    const struct fuse_entry_out *entry = answered();
+    struct fuse_read_in read = {.size = 4096};
+    send_message(FUSE_READ, id_of_ino(entry->nodeid), &read, sizeof read, NULL);
+    answer[answer_len] = '\0';
+    return answered();
+}
+
+static void stats_say_how_far_a_replica_is_behind(void **state)
+{
+    (void)state;
+    struct kv_field behind = {.name = "replication.behind_ms", .number = 12};
+    store.backend.shared = fs.from_replica = true;
+    store.replies[0] = (struct kv_reply){.kind = KV_REPLY_MAP, .fields = &behind, .count = 1};
+    assert_non_null(strstr(stats(), "replica.behind_ms: 12\n"));
+    store.away = true;
+    assert_null(strstr(stats(), "behind_ms"));
+    assert_int_equal(store.count, 1);
+    store.away = false;
+    store.replies[1] = failure(-EINVAL); /* an older server */
+    assert_null(strstr(stats(), "behind_ms"));
+}
+
+static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(void **state)
+{
+    (void)state;
+    struct kv_reply file = attr_of(8, S_IFREG | 0600);
+    store.backend.shared = fs.leased = fs.keeps_entries = true;
+    fs.trusted_until_ms = INT64_MAX;
+    known_trust(&fs.known, true);
+    file.attr.leased = file.tells_touched = true;
+    file.attr.mtime_ns = 5000000000;
+    file.attr.uid = 1000; /* who asks */
+    file.touched = &file.attr;
+    store.replies[0] = store.replies[1] = file;
+    send_message(FUSE_MKNOD, 1, &(struct fuse_mknod_in){.mode = S_IFREG}, sizeof(struct fuse_mknod_in), "file");
+    const struct fuse_entry_out *entry = answered();
+    assert_true(entry->entry_valid > 1000000);
+    assert_int_equal(entry->attr_valid + entry->attr_valid_nsec, 0);
+    send_message(FUSE_SETATTR, 8, &(struct fuse_setattr_in){.valid = FATTR_MODE}, sizeof(struct fuse_setattr_in), NULL);
+    const struct fuse_attr_out *attr = answered();
+    assert_int_equal(attr->attr_valid + attr->attr_valid_nsec, 0);
+    assert_int_equal(attr->attr.mtime, 5);
+    assert_int_not_equal(attr->attr.mtimensec, 0);
+    send_message(FUSE_GETATTR, 8, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
+    assert_true(attr->attr_valid > 1000000);
+    assert_int_equal(attr->attr.mtimensec, 0);
+    assert_int_equal(store.count, 2);
+}
+
+static void what_a_change_has_told_is_not_asked_for(void **state)
+{
+    (void)state;
+    struct kv_reply dir = attr_of(7, S_IFDIR | 0755), file = attr_of(8, S_IFREG | 0600);
+    struct fuse_getxattr_in get = {.size = 64};
+    struct fuse_getattr_in stat = {0};
+    store.backend.shared = fs.leased = true;
+    fs.trusted_until_ms = INT64_MAX;
+    known_trust(&fs.known, true);
+    dir.attr.leased = file.attr.leased = file.attr.plain = dir.tells_touched = file.tells_touched = true;
+    dir.touched = file.touched = &dir.attr;
+    file.touched_count = 1;
+    store.replies[0] = dir;
+    store.replies[1] = store.replies[3] = file;
+    store.replies[4] = dir;
+    send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
+    assert_true(store.asked[0].options & KV_OPT_LEASE);
+    send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
+    assert_int_equal(answered_error(), ENOENT);
+    send_message(FUSE_CREATE, 7, &(struct fuse_create_in){.flags = O_WRONLY}, sizeof(struct fuse_create_in), "file");
+    send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
+    assert_int_equal(answered_error(), ENODATA);
+    send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
+    assert_true(((const struct fuse_attr_out *)answered())->attr_valid > 1000000);
+    assert_int_equal(store.count, 2);
+    send_message(FUSE_GETXATTR, 8, &get, sizeof get, "user.kv.version");
+    send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
+    known_recall(&fs.known, 7);
+    send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
+    fs.trusted_until_ms = clock_mono_ms(clock_system());
+    send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
+    assert_int_equal(store.count, 6);
+}
+
+/* Here there is no inode to be looked at, which must not keep the program waiting for ever. */
+static void answer_about_an_open_file_that_others_have_changed_waits_for_the_inode(void **state)
+{
+    (void)state;
+    static struct device device = {.mountpoint = "/nowhere", .number = "0:0"};
+    struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
+    struct kv_reply file = attr_of(8, S_IFREG | 0644);
+    store.backend.shared = fs.leased = file.attr.leased = true;
+    fs.trusted_until_ms = INT64_MAX;
+    fs.device = &device;
+    for (size_t i = 0; i < ASKED_MAX; i++)
+        store.replies[i] = file;
+    send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
+    send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
+    assert_int_equal(answers, 2);
+    refresh_recalled(&fs.refresh, 8);
+    send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
+    assert_int_equal(answers, 2);
+    loop_until(&loop, answers == 3);
+    assert_int_equal(answered_error(), 0);
+    assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
+}
+
+/* The kernel has no pid for a program of another pid namespace, and a thread that has yet to start has none either. */
+static void a_program_without_a_pid_is_not_taken_for_a_thread_of_ours(void **state)
+{
+    (void)state;
+    store.backend.shared = true;
+    store.replies[0] = attr_of(9, S_IFREG | 0644);
+    fs.root = attr_of(ROOT_ID, S_IFDIR | 0755).attr;
+    fs.refresh.runs[0].id = 8;
+    send_message(FUSE_GETATTR, 9, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
+    fs.refresh.runs[0].id = 0;
+    assert_int_equal(answered_error(), 0);
+    assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
+}
+
+static void answer_waits_no_longer_than_it_may_while_all_threads_are_held_up(void **state)
+{
+    (void)state;
+    struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
+    store.backend.shared = fs.leased = true;
+    fs.trusted_until_ms = INT64_MAX;
+    for (size_t i = 0; i < ASKED_MAX; i++)
+        store.replies[i] = attr_of(8, S_IFREG | 0644);
+    send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
+    refresh_recalled(&fs.refresh, 8);
+    for (size_t i = 0; i < REFRESH_THREADS; i++)
+        fs.refresh.runs[i].id = 100 + i;
+    send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
+    assert_int_equal(answers, 1);
+    loop_until(&loop, answers == 2);
+    assert_int_equal(answered_error(), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(kernel_keeps_nothing_of_a_shared_store),
+        TEST(kernel_keeps_what_a_replica_says_for_a_moment),
+        TEST(lock_on_a_replica_is_refused_at_once),
+        TEST(stats_say_how_far_a_replica_is_behind),
+        TEST(kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs),
+        TEST(what_a_change_has_told_is_not_asked_for),
+        TEST(answer_about_an_open_file_that_others_have_changed_waits_for_the_inode),
+        TEST(a_program_without_a_pid_is_not_taken_for_a_thread_of_ours),
+        TEST(answer_waits_no_longer_than_it_may_while_all_threads_are_held_up),
+    };
+    return cmocka_run_group_tests_name("fsd_shared", tests, NULL, NULL);
+}

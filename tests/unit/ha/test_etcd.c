@@ -1,0 +1,423 @@
+/* The registers on a real etcd of one member: what is particular to etcd. tests/crash/registers.bats has what both
+ * implementations promise. Skipped where etcd is not installed. */
+#include "kvcore/base/error.h"
+#include "kvcore/text/base64.h"
+#include "sentinel/etcd/etcd.h"
+#include "sentinel/etcd/etcd_layout.h"
+#include "sentinel/etcd/http.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+#include <fcntl.h>
+#include <ftw.h>
+#include <stdlib.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+/* Runs the loop until the condition holds. */
+#define AWAIT(condition)                                                                                               \
+    for (uint64_t began_ms = now_ms(); !(condition); uv_run(&loop, UV_RUN_ONCE))                                       \
+    assert_true(now_ms() - began_ms < 30000)
+
+struct answer {
+    bool done;
+    int rc;
+    uint64_t version, request, took_ms;
+    char text[ERROR_TEXT_BYTES];
+};
+
+static uv_loop_t loop;
+static uv_timer_t ticker; /* so that AWAIT looks at its clock */
+static pid_t etcd_pid;
+static char folder[4096], etcd_url[SETTINGS_URL_BYTES], peer_url[SETTINGS_URL_BYTES];
+static struct settings settings;
+static struct registers *one, *two;
+static unsigned hints;
+
+static uint64_t now_ms(void) { return uv_hrtime() / 1000000; }
+
+/* A socket on a port of the system's choice. It refuses connections; after listen(2) it takes them and is silent. */
+static int bind_port(char ret_url[SETTINGS_URL_BYTES])
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    socklen_t len = sizeof address;
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), yes = 1;
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes), 0);
+    assert_int_equal(bind(fd, (struct sockaddr *)&address, len), 0);
+    assert_int_equal(getsockname(fd, (struct sockaddr *)&address, &len), 0);
+    snprintf(ret_url, SETTINGS_URL_BYTES, "http://127.0.0.1:%u", ntohs(address.sin_port));
+    return fd;
+}
+
+static void start_etcd(void)
+{
+    char cluster[SETTINGS_URL_BYTES + 8];
+    snprintf(cluster, sizeof cluster, "default=%s", peer_url);
+    if ((etcd_pid = fork()) != 0)
+        return;
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    int nowhere = open("/dev/null", O_WRONLY);
+    dup2(nowhere, STDOUT_FILENO);
+    dup2(nowhere, STDERR_FILENO);
+    unsetenv("http_proxy");
+    execlp("etcd", "etcd", "--name=default", "--data-dir", folder, "--listen-client-urls", etcd_url,
+           "--advertise-client-urls", etcd_url, "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls",
+           peer_url, "--initial-cluster", cluster, "--heartbeat-interval=20", "--election-timeout=100",
+           "--quota-backend-bytes=4000000", NULL);
+    _exit(127);
+}
+
+static void kill_etcd(void)
+{
+    kill(etcd_pid, SIGKILL);
+    waitpid(etcd_pid, NULL, 0);
+}
+
+static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+{
+    struct answer *answer = user;
+    assert_false(answer->done);
+    *answer = (struct answer){.done = true, .rc = rc, .version = value->version, .request = value->request};
+    snprintf(answer->text, sizeof answer->text, "%s", why);
+}
+
+static void on_done(void *user, int rc, const char *text) { on_value(user, rc, &(struct register_value){0}, text); }
+
+static void on_posted(void *user, int status, struct bytes answer, const char *why)
+{
+    (void)answer;
+    on_done(user, status, why);
+}
+
+static void on_hint(void *user) { ++*(unsigned *)user; }
+
+static void on_closed(void *user) { *(struct registers **)user = NULL; }
+
+static void on_tick(uv_timer_t *timer) { (void)timer; }
+
+static struct answer await(int submitted, struct answer *answer)
+{
+    uint64_t start_ms = now_ms();
+    assert_int_equal(submitted, 0);
+    assert_false(answer->done);
+    AWAIT(answer->done);
+    answer->took_ms = now_ms() - start_ms;
+    return *answer;
+}
+
+static struct answer get(struct registers *registers)
+{
+    struct answer answer = {0};
+    return await(registers->ops->get(registers, "r", on_value, &answer), &answer);
+}
+
+static struct answer swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
+{
+    static char bytes[REGISTER_VALUE_BYTES_MAX];
+    struct answer answer = {0};
+    struct register_value value = {version, version + 1000, {bytes, len}};
+    return await(registers->ops->swap(registers, "r", expected, &value, on_value, &answer), &answer);
+}
+
+static struct answer change(struct registers *registers, bool add, const char *address)
+{
+    struct answer answer = {0};
+    return await((add ? registers->ops->add : registers->ops->remove)(registers, address, on_done, &answer), &answer);
+}
+
+/* Writes the key of the id, or with NULL deletes it. The registers' loop stands still meanwhile. */
+static void overwrite_id(const char *text)
+{
+    static const struct tls_settings no_tls;
+    struct etcd_layout layout = {0};
+    struct answer answer = {0};
+    struct http *http;
+    struct http_request *request;
+    uv_loop_t other;
+    char url[400], body[600];
+    etcd_layout_init(&layout, settings.etcd_prefix);
+    char *key = base64_encode(bytes_of(layout.id_key)), *value = base64_encode(bytes_of(text ? text : ""));
+    snprintf(url, sizeof url, "%s/v3/kv/%s", etcd_url, text ? "put" : "deleterange");
+    snprintf(body, sizeof body, "{\"key\":\"%s\",\"value\":\"%s\"}", key, value);
+    free(key);
+    free(value);
+    struct http_post post = {url, bytes_of(body), .answer_bytes_max = 4096, .on_done = on_posted, .user = &answer};
+    uv_loop_init(&other);
+    assert_int_equal(http_new(&other, &no_tls, &http), 0);
+    assert_int_equal(http_post(http, &post, &request), 0);
+    while (!answer.done)
+        uv_run(&other, UV_RUN_ONCE);
+    assert_int_equal(answer.rc, 200);
+    http_free(http);
+    uv_run(&other, UV_RUN_DEFAULT);
+    assert_int_equal(uv_loop_close(&other), 0);
+}
+
+static void open_registers(struct registers **ret_registers)
+{
+    char why[ERROR_TEXT_BYTES];
+    if (!etcd_pid)
+        skip();
+    assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, why, sizeof why), 0);
+}
+
+static bool is_well(const struct registers *registers) { return registers->id && !registers->trouble[0]; }
+
+static void open_both(void)
+{
+    open_registers(&one);
+    open_registers(&two);
+    AWAIT(is_well(one) && is_well(two));
+}
+
+/* Returns when the watch of `two` is in place. The register has version 1 then. */
+static void watch_with_two(void)
+{
+    assert_int_equal(two->ops->watch(two, "r", on_hint, &hints), 0);
+    assert_int_equal(swap(one, 0, 1, 0).version, 1);
+    AWAIT(hints);
+}
+
+static void sentinels_that_start_together_agree_on_id_and_list(void **state)
+{
+    (void)state;
+    open_registers(&one);
+    strcpy(settings.sentinels.addresses[0], "other:1");
+    open_registers(&two);
+    AWAIT(is_well(one) && is_well(two));
+    assert_true(one->id == two->id);
+    assert_string_equal(one->sentinels.addresses[0], two->sentinels.addresses[0]);
+}
+
+static void swap_compares_the_version_of_the_caller(void **state)
+{
+    (void)state;
+    open_both();
+    assert_int_equal(swap(one, 5, 6, 1).version, 0);
+    assert_int_equal(swap(one, 0, 70, REGISTER_VALUE_BYTES_MAX).request, 1070);
+    assert_int_equal(swap(two, 0, 80, 1).request, 1070);
+    assert_int_equal(swap(two, 70, UINT64_MAX, 0).rc, 0);
+    assert_true(get(one).version == UINT64_MAX);
+}
+
+static void dead_and_stopped_endpoints_cost_a_moment_once(void **state)
+{
+    (void)state;
+    int dead = bind_port(settings.etcd[0]), stopped = bind_port(settings.etcd[1]);
+    listen(stopped, 16);
+    fcntl(stopped, F_SETFL, O_NONBLOCK);
+    strcpy(settings.etcd[2], etcd_url);
+    settings.etcd_count = 3;
+    open_both();
+    watch_with_two();
+    for (int fd; (fd = accept(stopped, NULL, NULL)) >= 0;)
+        close(fd);
+    /* On a busy machine etcd itself may be slow enough now and then for the others to be asked. */
+    unsigned asked = 0;
+    for (int i = 0; i < 40; i++) {
+        assert_int_equal(get(one).version, 1);
+        for (int fd; (fd = accept(stopped, NULL, NULL)) >= 0; asked++)
+            close(fd);
+    }
+    assert_in_range(asked, 0, 10);
+    close(dead);
+    close(stopped);
+}
+
+static void stopped_etcd_is_named_in_time(void **state)
+{
+    (void)state;
+    open_both();
+    kill(etcd_pid, SIGSTOP);
+    waitpid(etcd_pid, NULL, WUNTRACED);
+    struct answer answer = get(one);
+    kill(etcd_pid, SIGCONT);
+    assert_int_equal(answer.rc, -ETIMEDOUT);
+    assert_in_range(answer.took_ms, REGISTER_PATIENCE_MS / 2, REGISTER_PATIENCE_MS * 2);
+    assert_non_null(strstr(answer.text, etcd_url));
+    assert_non_null(strstr(one->trouble, "start a majority"));
+    AWAIT(is_well(one));
+}
+
+static void hints_go_on_after_a_restart_of_etcd(void **state)
+{
+    (void)state;
+    open_both();
+    watch_with_two();
+    uint64_t id = one->id;
+    kill_etcd();
+    AWAIT(one->trouble[0] && two->trouble[0]);
+    assert_non_null(strstr(get(one).text, "connection refused"));
+    hints = 0;
+    start_etcd();
+    AWAIT(hints && is_well(one)); /* for what may have been missed */
+    hints = 0;
+    assert_int_equal(swap(one, 1, 2, 0).version, 2);
+    AWAIT(hints);
+    assert_true(one->id == id);
+}
+
+static void lost_id_makes_new_and_empty_registers(void **state)
+{
+    (void)state;
+    open_both();
+    watch_with_two();
+    uint64_t old = one->id;
+    overwrite_id(NULL);
+    hints = 0;
+    assert_int_equal(swap(one, 1, 2, 0).rc, -ESTALE);
+    AWAIT(is_well(one) && one->id != old && two->id == one->id && hints);
+    assert_int_equal(get(two).version, 0);
+
+    char text[ETCD_ID_BYTES];
+    etcd_layout_encode_id(old, text);
+    overwrite_id(text);
+    AWAIT(two->id == old);
+    assert_int_equal(get(two).version, 1);
+}
+
+static void foreign_id_is_left_alone_and_named(void **state)
+{
+    (void)state;
+    open_both();
+    overwrite_id("something else");
+    AWAIT(strstr(one->trouble, "etcd-prefix"));
+    assert_true(one->id == 0);
+    assert_int_equal(swap(one, 0, 1, 0).rc, -EPROTO);
+    overwrite_id(NULL);
+    AWAIT(is_well(one));
+}
+
+static void changes_of_the_list_reach_all_and_have_limits(void **state)
+{
+    (void)state;
+    open_both();
+    assert_int_equal(change(one, false, "a:1").rc, -EINVAL);
+    assert_int_equal(change(one, false, "b:1").rc, -ENOENT);
+    assert_int_equal(change(one, true, "b:1,c:1").rc, -EINVAL);
+    struct answer answers[SENTINELS_MAX - 1] = {0};
+    for (int i = 0; i < SENTINELS_MAX - 1; i++)
+        assert_int_equal(one->ops->add(i % 2 ? one : two, (char[]){(char)('b' + i), ':', '1', 0}, on_done, &answers[i]),
+                         0);
+    for (int i = 0; i < SENTINELS_MAX - 1; i++) {
+        AWAIT(answers[i].done);
+        assert_int_equal(answers[i].rc, 0);
+    }
+    assert_int_equal(change(one, true, "b:1").rc, 0);
+    assert_int_equal(change(one, true, "z:1").rc, -ENOSPC);
+    assert_int_equal(change(one, false, "a:1").rc, 0);
+    assert_int_equal(one->sentinels.count, SENTINELS_MAX - 1);
+    AWAIT(memcmp(&one->sentinels, &two->sentinels, sizeof one->sentinels) == 0);
+}
+
+static void free_cancels_what_is_under_way(void **state)
+{
+    (void)state;
+    struct answer answer = {0};
+    open_both();
+    assert_int_equal(one->ops->get(one, "r", on_value, &answer), 0);
+    one->ops->free(one, on_closed, &one);
+    AWAIT(!one);
+    assert_int_equal(answer.rc, -ECANCELED);
+}
+
+/* The last test: etcd stays full. */
+static void full_etcd_says_what_to_do_and_is_still_read(void **state)
+{
+    (void)state;
+    struct answer answer = {0};
+    open_both();
+    for (int i = 0; i < 100 && answer.rc != -ENOSPC; i++) {
+        uint64_t version = get(one).version;
+        answer = swap(one, version, version + 1, REGISTER_VALUE_BYTES_MAX / 2);
+    }
+    assert_non_null(strstr(answer.text, "etcdctl compact"));
+    assert_int_equal(get(two).rc, 0);
+}
+
+/* Each test has keys of its own. */
+static int set_up(void **state)
+{
+    static unsigned number;
+    (void)state;
+    settings_init(&settings);
+    settings.sentinels = (struct sentinel_list){1, {"a:1"}};
+    settings.etcd_count = 1;
+    strcpy(settings.etcd[0], etcd_url);
+    snprintf(settings.etcd_prefix, sizeof settings.etcd_prefix, "/test%u", ++number);
+    hints = 0;
+    uv_loop_init(&loop);
+    uv_timer_init(&loop, &ticker);
+    return uv_timer_start(&ticker, on_tick, 100, 100);
+}
+
+static int tear_down(void **state)
+{
+    (void)state;
+    if (one)
+        one->ops->free(one, on_closed, &one);
+    if (two)
+        two->ops->free(two, on_closed, &two);
+    uv_close((uv_handle_t *)&ticker, NULL);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    return one || two ? -1 : uv_loop_close(&loop);
+}
+
+static int set_up_etcd(void **state)
+{
+    char proxy[SETTINGS_URL_BYTES];
+    (void)state;
+    if (system("command -v etcd >/dev/null") != 0)
+        return 0;
+    /* The sockets keep the ports from others, also while etcd restarts. They never listen, so etcd can. */
+    bind_port(etcd_url);
+    bind_port(peer_url);
+    /* Whoever heeds this proxy reaches nothing. */
+    bind_port(proxy);
+    setenv("http_proxy", proxy, 1);
+    unsetenv("no_proxy");
+    unsetenv("NO_PROXY");
+    snprintf(folder, sizeof folder, "%s/etcd-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
+    assert_non_null(mkdtemp(folder));
+    start_etcd();
+    return etcd_pid > 0 ? 0 : -1;
+}
+
+static int remove_entry(const char *path, const struct stat *status, int kind, struct FTW *walk)
+{
+    (void)status, (void)kind, (void)walk;
+    return remove(path);
+}
+
+static int tear_down_etcd(void **state)
+{
+    (void)state;
+    if (etcd_pid <= 0)
+        return 0;
+    kill_etcd();
+    return nftw(folder, remove_entry, 8, FTW_DEPTH | FTW_PHYS);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(sentinels_that_start_together_agree_on_id_and_list),
+        TEST(swap_compares_the_version_of_the_caller),
+        TEST(dead_and_stopped_endpoints_cost_a_moment_once),
+        TEST(stopped_etcd_is_named_in_time),
+        TEST(hints_go_on_after_a_restart_of_etcd),
+        TEST(lost_id_makes_new_and_empty_registers),
+        TEST(foreign_id_is_left_alone_and_named),
+        TEST(changes_of_the_list_reach_all_and_have_limits),
+        TEST(free_cancels_what_is_under_way),
+        TEST(full_etcd_says_what_to_do_and_is_still_read),
+    };
+    return cmocka_run_group_tests_name("etcd", tests, set_up_etcd, tear_down_etcd);
+}

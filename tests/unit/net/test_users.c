@@ -1,0 +1,110 @@
+/* Tests the text of a users file, and the rights that it gives for keys. */
+#include "tests/support/rights_fixture.h"
+
+static struct users *parse(const char *text)
+{
+    struct users *users = NULL;
+    char why[ERROR_TEXT_BYTES];
+    if (users_parse(bytes_of(text), &users, why, sizeof why) < 0)
+        fail_msg("%s", why);
+    return users;
+}
+
+static void a_file_is_read_as_editors_save_it(void **state)
+{
+    (void)state;
+    struct users *users = parse("\xef\xbb\xbf# who may what\r\n\r\nzoe\t" ANY_HASH "\tread=a#b  write=/x%20y/ # why\r\n"
+                                "  al@example.org " ANY_HASH "\nops " ANY_HASH " admin=/");
+    assert_int_equal(users_count(users), 3);
+    assert_string_equal(users_at(users, 0)->name, "al@example.org");
+    assert_null(users_at(users, 3));
+    assert_null(users_find(users, bytes_of("zo")));
+    const struct user *zoe = users_find(users, bytes_of("zoe"));
+    assert_string_equal(zoe->hash, ANY_HASH);
+    assert_int_equal(zoe->rights.count, 2);
+    assert_int_equal(rights_at(&zoe->rights, bytes_of("a#b")), RIGHT_READ);
+    assert_int_equal(rights_at(&zoe->rights, bytes_of("x y/z")), RIGHT_WRITE);
+    assert_false(rights_is_admin(&zoe->rights));
+    assert_true(rights_is_admin(&users_find(users, bytes_of("ops"))->rights));
+    users_free(users);
+    users = parse("");
+    assert_null(users_find(users, bytes_of("zoe")));
+    assert_null(users_find(NULL, bytes_of("zoe")));
+    users_free(users);
+}
+
+static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
+{
+    static const char *const cases[][2] = {
+        {"al hunter2 read=a", "no hash"},
+        {"al $hunter2$ read=a", "no hash"},
+        {"al:hunter2", "no name"},
+        {"hunter2", "no hash"},
+        {"al $6$salt$short", "no hash"},
+        {"al " ANY_HASH " hunter2", "word 3 is no right"},
+        {"al " ANY_HASH " read = a", "word 3 is no right"},
+        {"al " ANY_HASH " read=", "is empty"},
+        {"al " ANY_HASH " read=a//b", "empty component"},
+        {"al " ANY_HASH " read=//", "empty component"},
+        {"al " ANY_HASH " read=a/../b", "'..'"},
+        {"al " ANY_HASH " read=*/a", "not at its end"},
+        {"al " ANY_HASH " read=a,b", "a right of its own"},
+        {"al " ANY_HASH " read=a%2", "hexadecimal"},
+        {"al " ANY_HASH " read=a%00", "hexadecimal"},
+        {"bo " ANY_HASH, "bo is in line 1 already"},
+    };
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        char text[256], why[ERROR_TEXT_BYTES];
+        struct users *users = NULL;
+        snprintf(text, sizeof text, "bo " ANY_HASH "\r\n\r\n%s\n", cases[i][0]);
+        assert_int_equal(users_parse(bytes_of(text), &users, why, sizeof why), -EINVAL);
+        if (strncmp(why, "line 3: ", 8) != 0 || !strstr(why, cases[i][1]) || strstr(why, "hunter2") || users)
+            fail_msg("%s: %s", cases[i][0], why);
+    }
+}
+
+static void a_prefix_has_a_greatest_length(void **state)
+{
+    char text[2 * PREFIX_BYTES_MAX], why[ERROR_TEXT_BYTES];
+    struct users *users = NULL;
+    (void)state;
+    sprintf(text, "al " ANY_HASH " read=%0200d/%0200d/%0*d", 1, 2, PREFIX_BYTES_MAX - 402, 3);
+    users_free(parse(text));
+    strcat(text, "x");
+    assert_int_equal(users_parse(bytes_of(text), &users, why, sizeof why), -EINVAL);
+    assert_non_null(strstr(why, "longer than 512 bytes"));
+}
+
+static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state)
+{
+    static const struct {
+        const char *key;
+        enum right right;
+    } cases[] = {
+        {"", RIGHT_PASS},     {"jobs", RIGHT_READ},      {"jobs/1", RIGHT_READ}, {"jobs2", RIGHT_NONE},
+        {"job", RIGHT_NONE},  {"jobs/new", RIGHT_WRITE}, {"s:", RIGHT_WRITE},    {"s:1/x", RIGHT_WRITE},
+        {"s", RIGHT_NONE},    {"a", RIGHT_PASS},         {"a/b", RIGHT_PASS},    {"a/b/c", RIGHT_ADMIN},
+        {"a/bc", RIGHT_NONE}, {"a/x", RIGHT_NONE},       {"star*", RIGHT_READ},  {"stars", RIGHT_NONE},
+    };
+    (void)state;
+    struct users *users = parse("u " ANY_HASH " write=jobs/new read=jobs write=s:* admin=a/b/* read=star%2A\n"
+                                "v " ANY_HASH " admin=*");
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
+        if (rights_at(&users_at(users, 0)->rights, bytes_of(cases[i].key)) != cases[i].right)
+            fail_msg("'%s'", cases[i].key);
+    assert_int_equal(rights_at(&users_at(users, 1)->rights, bytes_of("x")), RIGHT_ADMIN);
+    assert_false(rights_is_admin(&users_at(users, 1)->rights));
+    users_free(users);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_file_is_read_as_editors_save_it),
+        cmocka_unit_test(a_slip_is_named_with_its_line_and_without_the_password),
+        cmocka_unit_test(a_prefix_is_whole_components_unless_it_ends_with_a_star),
+        cmocka_unit_test(a_prefix_has_a_greatest_length),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

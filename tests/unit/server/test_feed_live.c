@@ -1,0 +1,99 @@
+/* A log on the machine's disk is read for a replica by one thread while another one writes it. */
+#include "kvcore/os/disk.h"
+#include "kvcore/persist/aof/aof.h"
+#include "kvcore/persist/aof/record.h"
+#include "kvcore/persist/recovery/feed.h"
+
+#include <pthread.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+enum { RECORDS = 50000 };
+
+static void make_record(struct buf *out, uint64_t index)
+{
+    const struct record_head head = {.epoch = 1, .index = index, .time_ns = (int64_t)index};
+    char result[300];
+    size_t start;
+    memset(result, (int)(index % 251), sizeof result);
+    out->len = 0;
+    if (record_begin(out, &head, &start) < 0 || record_end(out, start, bytes_make(result, index % sizeof result)) < 0)
+        abort();
+}
+
+static void *write_log(void *user)
+{
+    struct aof *aof = user;
+    struct buf record = {0};
+    for (uint64_t i = 2; i <= RECORDS; i++) {
+        make_record(&record, i);
+        if (aof_append(aof, i, buf_bytes(&record)) < 0 || (i % 7 == 0 && aof_write(aof) < 0))
+            abort();
+    }
+    if (aof_write(aof) < 0)
+        abort();
+    buf_close(&record);
+    return NULL;
+}
+
+static void read_until(struct feed *feed, uint64_t written)
+{
+    struct buf out = {0}, expected = {0};
+    uint64_t had = feed_index(feed), index;
+    assert_int_equal(feed_read(feed, written, 20000, &out, &index), 0);
+    for (size_t at = 0; at < out.len; at += expected.len) {
+        make_record(&expected, ++had);
+        assert_true(out.len - at >= expected.len);
+        assert_memory_equal(out.data + at, expected.data, expected.len);
+    }
+    assert_int_equal(feed_index(feed), had);
+    buf_close(&out);
+    buf_close(&expected);
+}
+
+static void remove_file(const char *name, void *user) { (void)disk_remove(user, name); }
+
+static void a_feed_reads_whole_records_while_they_are_written(void **state)
+{
+    (void)state;
+    char folder[] = "/tmp/kvfs-feed-XXXXXX";
+    const struct aof_options options = {.segment_bytes = 1 << 20, .epoch = 1};
+    const struct aof_end end = {0};
+    const struct log_end first = {1, 1};
+    struct disk *disk;
+    struct aof *aof;
+    struct feed *feed;
+    struct buf record = {0};
+    struct log_end common;
+    enum feed_start start;
+    pthread_t writer;
+    assert_non_null(mkdtemp(folder));
+    assert_int_equal(disk_system(folder, &disk), 0);
+    assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
+    make_record(&record, 1);
+    assert_int_equal(aof_append(aof, 1, buf_bytes(&record)), 0);
+    assert_int_equal(aof_write(aof), 0);
+    assert_int_equal(feed_open(disk, first, first, NULL, &feed, &start, &common), 0);
+    assert_int_equal(start, FEED_GOES_ON);
+    assert_int_equal(pthread_create(&writer, NULL, write_log, aof), 0);
+    while (feed_index(feed) < RECORDS)
+        read_until(feed, aof_written(aof));
+    assert_int_equal(pthread_join(writer, NULL), 0);
+    feed_close(feed);
+    assert_int_equal(aof_close(aof), 0);
+    assert_int_equal(disk_list(disk, remove_file, disk), 0);
+    buf_close(&record);
+    disk_free(disk);
+    assert_int_equal(rmdir(folder), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(a_feed_reads_whole_records_while_they_are_written)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,370 @@
+/* A full store: which writes it accepts, how much it evicts for them, and what it never evicts. */
+#include "kvcore/persist/snapshot/snapshot.h"
+#include "tests/support/disk_sim.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+#include "tests/support/cache_fixture.h"
+
+static const enum evict_policy policies[] = {EVICT_LRU, EVICT_LFU, EVICT_TTL};
+
+static void open_full(enum evict_policy policy)
+{
+    cache_open(policy);
+    fill(CAPACITY * 3 / 2);
+    assert_true(cache.store.evicted > 0);
+}
+
+/* The store has evicted enough for the last write, and no more than a few files beyond that. */
+static void expect_just_full(void)
+{
+    assert_in_range(store_used(&cache.store), LIMIT - LIMIT / 25, LIMIT + LIMIT / 50);
+}
+
+static int mset(unsigned count, unsigned dirs)
+{
+    struct kv_ref *refs = calloc(count, sizeof *refs);
+    struct bytes *values = calloc(count, sizeof *values);
+    char(*names)[40] = calloc(count, sizeof *names);
+    assert_true(refs && values && names);
+    for (unsigned i = 0; i < count; i++) {
+        snprintf(names[i], sizeof names[i], "m%u/%u/a/b/%u", count, i % dirs, i);
+        refs[i] = kv_ref_key(bytes_of(names[i]));
+        values[i] = bytes_of("value");
+    }
+    int rc = cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = count});
+    free(refs);
+    free(values);
+    free(names);
+    return rc;
+}
+
+/* --- how much is evicted --- */
+
+static void every_kind_of_write_evicts_what_it_needs_and_no_more(void **state)
+{
+    char deep[2001];
+    for (size_t i = 0; i < sizeof deep - 1; i++)
+        deep[i] = i % 2 ? '/' : 'd';
+    deep[sizeof deep - 1] = '\0';
+    for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
+        open_full(policies[i]);
+        assert_int_equal(mset(10, 1), 0);
+        expect_just_full();
+        assert_int_equal(mset(2000, 10), 0);
+        expect_just_full();
+        DO(SET, key("%sfile", deep), .value = ZEROS(1));
+        expect_just_full();
+        DO(SETRANGE, key("range"), .offset = 1 << 30, .value = ZEROS(100000));
+        expect_just_full();
+        DO(APPEND, key("range"), .value = ZEROS(100000));
+        expect_just_full();
+        DO(SETXATTR, key("range"), .name = bytes_of("user.big"), .value = ZEROS(60000));
+        expect_just_full();
+        DO(CREATE, key("new"));
+        DO(FALLOCATE, key("new"), .length = LIMIT / 4);
+        uint64_t evicted = cache.store.evicted;
+        DO(WRITE, key("new"), .value = ZEROS(LIMIT / 4));
+        assert_in_range(cache.store.evicted, evicted, evicted + CAPACITY / 40);
+        expect_just_full();
+        assert_int_equal(cache.store.refused, 0);
+        cache_close(state);
+    }
+}
+
+static void a_store_with_room_accepts_a_large_batch_of_small_keys(void **state)
+{
+    cache_open(EVICT_NONE);
+    assert_int_equal(mset(12000, 100), 0);
+    assert_true(store_used(&cache.store) > LIMIT / 2);
+    assert_int_equal(mset(12001, 100), -ENOSPC);
+    assert_false(exists(key("m12001")));
+    cache_close(state);
+}
+
+static void a_write_that_fails_or_needs_nothing_evicts_nothing(void **state)
+{
+    open_full(EVICT_LRU);
+    DO(SET, key("big"), .value = ZEROS(LIMIT / 4));
+    uint64_t evicted = cache.store.evicted;
+    DO(SET, key("big"), .value = ZEROS(LIMIT / 4));
+    DO(WRITE, key("big"), .value = ZEROS(LIMIT / 4));
+    assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT / 2), .options = KV_OPT_NX), -EEXIST);
+    assert_int_equal(RUN(SET, key("big/below"), .value = ZEROS(LIMIT / 2)), -ENOTDIR);
+    assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
+    assert_int_equal(RUN(SET, key("huge"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
+    assert_int_equal(cache.store.evicted, evicted);
+    cache_close(state);
+}
+
+/* The snapshot is never written, so it retains every victim. */
+static void a_snapshot_causes_no_eviction(void **state)
+{
+    struct disk *disk = disk_sim_new(1);
+    struct snapshot *snapshot;
+    cache_open(EVICT_LRU);
+    for (int i = 0; i < 300; i++) {
+        if (i == 100)
+            assert_int_equal(snapshot_start(cache.store.state.tree, disk, &(struct snapshot_info){0}, &snapshot), 0);
+        DO(SET, key("k%d", i), .value = ZEROS(i % 2 ? 20000 : 70000));
+        if (i >= 100)
+            assert_in_range(cache.store.state.tree->node_count, 40, 52);
+    }
+    assert_true(cache.store.state.tree->mem.retained > LIMIT);
+    snapshot_end(snapshot);
+    assert_int_equal(cache.store.state.tree->mem.retained, 0);
+    assert_true(cache.store.state.tree->mem.used <= LIMIT + LIMIT / 100);
+    disk_free(disk);
+    cache_close(state);
+}
+
+enum obstacle { NO_OBSTACLE, PROTECTED, LOCKED, UNLINKED, HALF_EMPTY, OBSTACLES };
+
+/* Takes two thirds of the store away from eviction, or leaves them empty, and fills the rest. */
+static void fill_beside(enum obstacle obstacle)
+{
+    if (obstacle != NO_OBSTACLE)
+        DO(SET, key("config/large"), .value = ZEROS(LIMIT * 2 / 3), .options = KV_OPT_TTL, .ttl_ms = 1 << 30);
+    if (obstacle == PROTECTED || obstacle == HALF_EMPTY)
+        assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
+    if (obstacle == LOCKED)
+        DO(LOCK, key("config/large"));
+    if (obstacle == UNLINKED)
+        DO(UNLINK, key("config/large"), .options = KV_OPT_HOLD);
+    fill(CAPACITY * 3 / 2);
+    if (obstacle == HALF_EMPTY)
+        DO(UNLINK, key("config/large"));
+}
+
+static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(void **state)
+{
+    for (size_t i = 0; i < OBSTACLES * sizeof policies / sizeof policies[0]; i++) {
+        enum obstacle obstacle = i % OBSTACLES;
+        cache_open(policies[i / OBSTACLES]);
+        fill_beside(obstacle);
+        unsigned before = count_filled();
+        if (obstacle != NO_OBSTACLE && obstacle != HALF_EMPTY)
+            assert_int_equal(RUN(SET, key("value"), .value = ZEROS(LIMIT / 2)), -ENOSPC);
+        assert_int_equal(count_filled(), before);
+        while (RUN(APPEND, key("stream"), .value = ZEROS(4096)) == 0)
+            continue;
+        assert_int_equal(cache.reply.error, -ENOSPC);
+        assert_true(strstr(cache.reply.text, "displace") || strstr(cache.reply.text, "only files that expire"));
+        assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
+        fill(10);
+        cache_close(state);
+    }
+}
+
+static void a_unit_that_cannot_fit_is_rejected_likewise(void **state)
+{
+    for (enum obstacle obstacle = NO_OBSTACLE; obstacle < OBSTACLES; obstacle++) {
+        cache_open(EVICT_LRU);
+        fill_beside(obstacle);
+        unsigned before = count_filled();
+        DO(MKDIR, key("units"));
+        assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
+        for (int i = 0; RUN(SET, key("units/one/%d", i), .value = ZEROS(VALUE)) == 0; i++)
+            assert_true(i < CAPACITY);
+        assert_in_range(count_filled(), before / 2 + 1, before * 3 / 4);
+        cache_close(state);
+    }
+}
+
+static void a_file_that_became_large_while_there_was_room_can_grow(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(SET, key("log"), .value = ZEROS(LIMIT * 6 / 10));
+    for (int i = 0; i < 100; i++) {
+        fill(10);
+        DO(APPEND, key("log"), .value = ZEROS(VALUE));
+    }
+    assert_int_equal(cache.reply.uint, LIMIT * 6 / 10 + 100 * VALUE);
+    cache_close(state);
+}
+
+static void protected_copies_count_their_shared_memory_once(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(SET, key("config/0"), .value = ZEROS(LIMIT / 4));
+    assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
+    for (int i = 1; i < 6; i++) {
+        DO(CREATE, key("config/%d", i));
+        DO(COPY, key("config/0"), .target = key("config/%d", i), .length = LIMIT / 4);
+    }
+    fill(CAPACITY);
+    DO(SET, key("large"), .value = ZEROS(LIMIT / 2));
+    cache_close(state);
+}
+
+static void a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write(void **state)
+{
+    cache_open(EVICT_LRU);
+    for (int i = 0; i < 12000; i++)
+        DO(SET, key("small/%d", i), .value = ZEROS(10));
+    cache.store.options.memory_bytes_max = LIMIT / 8;
+    for (int writes = 0; store_used(&cache.store) > LIMIT / 8; writes++) {
+        uint64_t evicted = cache.store.evicted;
+        assert_true(writes < 100);
+        fill(1);
+        assert_true(cache.store.evicted - evicted < 5000);
+    }
+    cache_close(state);
+}
+
+/* --- what is never evicted --- */
+
+static void a_locked_file_stays_under_every_policy(void **state)
+{
+    for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
+        cache_open(policies[i]);
+        DO(SET, key("dir/lock"), .options = KV_OPT_TTL, .ttl_ms = 1000);
+        DO(LOCK, key("dir/lock"));
+        fill(CAPACITY * 3);
+        assert_true(exists(key("dir/lock")));
+        DO(UNLOCK, key("dir/lock"));
+        fill(CAPACITY * 20);
+        assert_false(exists(key("dir/lock")));
+        cache_close(state);
+    }
+}
+
+static void a_write_never_evicts_its_own_file(void **state)
+{
+    cache_open(EVICT_TTL);
+    DO(SET, key("first"), .value = ZEROS(10), .options = KV_OPT_TTL, .ttl_ms = 1000);
+    while (store_used(&cache.store) < LIMIT - 4 * VALUE)
+        fill(1);
+    DO(APPEND, key("first"), .value = ZEROS(20 * VALUE));
+    assert_int_equal(cache.reply.uint, 10 + 20 * VALUE);
+    cache_close(state);
+}
+
+static void an_mset_never_evicts_its_own_keys(void **state)
+{
+    enum { KEYS = 400 };
+    static char names[KEYS][16];
+    struct kv_ref refs[KEYS];
+    struct bytes values[KEYS];
+    cache_open(EVICT_TTL);
+    for (int i = 0; i < KEYS; i++) {
+        snprintf(names[i], sizeof names[i], "own/%d", i);
+        refs[i] = kv_ref_key(bytes_of(names[i]));
+        values[i] = ZEROS(VALUE);
+        DO(SET, refs[i], .value = ZEROS(VALUE / 2), .options = KV_OPT_TTL, .ttl_ms = 1000);
+    }
+    while (store_used(&cache.store) < LIMIT - 4 * VALUE)
+        fill(1);
+    assert_int_equal(
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = KEYS}), 0);
+    assert_int_equal(cache.store.evicted, cache.filled - count_filled());
+    cache_close(state);
+}
+
+/* --- directories --- */
+
+static void directories_of_evicted_keys_do_not_pile_up(void **state)
+{
+    for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
+        cache_open(policies[i]);
+        for (int n = 0; n < 10 * CAPACITY; n++) {
+            if (n % 2)
+                DO(MKDIR, key("users/%d/a/b", n), .options = KV_OPT_PARENTS);
+            DO(SET, key("users/%d/a/b/profile", n), .value = ZEROS(VALUE), .options = KV_OPT_TTL, .ttl_ms = 1000 + n);
+        }
+        unsigned files = 0;
+        for (int n = 0; n < 10 * CAPACITY; n++)
+            files += exists(key("users/%d/a/b/profile", n));
+        assert_true(files > CAPACITY / 2);
+        assert_true(cache.store.state.tree->node_count < files * 5);
+        cache_close(state);
+    }
+}
+
+static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_when_full(void **state)
+{
+    cache_open(EVICT_NONE);
+    DO(MKDIR, key("users/made"), .options = KV_OPT_PARENTS);
+    DO(SET, key("users/made/file"), .options = KV_OPT_TTL, .ttl_ms = 1);
+    DO(SET, key("users/deleted/file"));
+    DO(UNLINK, key("users/deleted/file"));
+    for (int n = 0; n < 20000; n++) {
+        DO(SET, key("users/%d/deep/profile", n), .options = KV_OPT_TTL, .ttl_ms = 1);
+        pass_ms(1);
+        if (store_used(&cache.store) < LIMIT - LIMIT / 100)
+            assert_true(exists(key("users/0/deep")));
+    }
+    assert_true(cache.store.evicted_dirs > 30000);
+    assert_int_equal(cache.store.evicted, 0);
+    assert_true(exists(key("users/made")) && exists(key("users/deleted")));
+    cache_close(state);
+}
+
+static void directories_that_programs_count_on_stay(void **state)
+{
+    static const char *const emptied[] = {"top", "a/ttl", "a/unit", "a/locked", "a/never/below", "a/plain"};
+    for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
+        cache_open(policies[i]);
+        for (size_t n = 0; n < sizeof emptied / sizeof emptied[0]; n++) {
+            DO(MKDIR, key("%s", emptied[n]), .options = KV_OPT_PARENTS);
+            DO(SET, key("%s/file", emptied[n]), .options = KV_OPT_TTL, .ttl_ms = 1);
+        }
+        DO(MKDIR, key("a/unused"));
+        DO(SYMLINK, key("a/link"), .value = bytes_of("unused"));
+        DO(LOCK, key("a/locked"));
+        assert_int_equal(SETTING(key("a/ttl"), XATTR_DEFAULT_TTL, "5"), 0);
+        assert_int_equal(SETTING(key("a/unit"), XATTR_EVICT, "unit"), 0);
+        assert_int_equal(SETTING(key("a/never"), XATTR_EVICT, "never"), 0);
+        pass_ms(1);
+        fill(CAPACITY * 20);
+        while (RUN(SET, key("fill/%u", cache.filled++), .value = ZEROS(VALUE)) == 0 && policies[i] == EVICT_TTL)
+            continue;
+        for (size_t n = 0; n < sizeof emptied / sizeof emptied[0]; n++)
+            assert_int_equal(exists(key("%s", emptied[n])), strcmp(emptied[n], "a/plain") != 0);
+        assert_true(exists(key("a/unused")) && exists(key("a/link")));
+        cache_close(state);
+    }
+}
+
+/* So a store that an earlier version has filled with directories recovers, too. */
+static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
+{
+    cache_open(EVICT_LRU);
+    DO(MKDIR, key("top"));
+    for (int n = 0; n < 5 * CAPACITY; n++) {
+        DO(MKDIR, key("top/%d", n));
+        DO(MKDIR, key("top/deep%d/a/b/c/d", n), .options = KV_OPT_PARENTS);
+        DO(SYMLINK, key("top/deep%d/a/b/c/d/link", n), .value = bytes_of("target"));
+    }
+    fill(CAPACITY * 2);
+    assert_true(count_filled() > CAPACITY * 2 / 3);
+    cache_close(state);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(every_kind_of_write_evicts_what_it_needs_and_no_more),
+        cmocka_unit_test(a_store_with_room_accepts_a_large_batch_of_small_keys),
+        cmocka_unit_test(a_write_that_fails_or_needs_nothing_evicts_nothing),
+        cmocka_unit_test(a_snapshot_causes_no_eviction),
+        cmocka_unit_test(a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone),
+        cmocka_unit_test(a_unit_that_cannot_fit_is_rejected_likewise),
+        cmocka_unit_test(a_file_that_became_large_while_there_was_room_can_grow),
+        cmocka_unit_test(protected_copies_count_their_shared_memory_once),
+        cmocka_unit_test(an_mset_never_evicts_its_own_keys),
+        cmocka_unit_test(a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write),
+        cmocka_unit_test(a_locked_file_stays_under_every_policy),
+        cmocka_unit_test(a_write_never_evicts_its_own_file),
+        cmocka_unit_test(directories_of_evicted_keys_do_not_pile_up),
+        cmocka_unit_test(without_a_policy_only_implicit_directories_are_reclaimed_and_only_when_full),
+        cmocka_unit_test(directories_that_programs_count_on_stay),
+        cmocka_unit_test(symlinks_and_unused_directories_cannot_fill_a_cache),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,411 @@
+/* Tests the history of changes behind a real store. A mirror that knows only the events must have the same keys. A
+ * reader that resumes anywhere must get the same events as one without a pause. */
+#include "kvcore/base/error.h"
+#include "kvcore/store/exec/store.h"
+#include "kvcore/store/state/history.h"
+#include "tests/support/seed.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+enum { OPERATIONS = 20000, EVENTS_MAX = 4 * OPERATIONS, MIRROR_MAX = 4096 };
+
+/* An event as it was told at once. */
+struct told {
+    uint64_t index;
+    char text[200];
+};
+
+struct fixture {
+    struct clock clock; /* first: the clock is cast to its fixture */
+    int64_t now_ns;
+    struct store store;
+    struct store_sink sink;
+    struct session session;
+    struct kv_reply reply;
+    struct history history;
+    struct told *told;
+    size_t told_count;
+    char *mirror[MIRROR_MAX];
+    size_t mirror_count;
+};
+
+static int64_t fixture_real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ns; }
+static int64_t fixture_mono_ms(struct clock *clock) { return ((struct fixture *)clock)->now_ns / 1000000; }
+
+static struct fixture *fixture_of(struct store_sink *sink)
+{
+    return (struct fixture *)((char *)sink - offsetof(struct fixture, sink));
+}
+
+static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
+{
+    (void)from;
+    history_note(&fixture_of(sink)->history, fixture_of(sink)->store.state.tree, effect);
+}
+
+static void on_end(struct store_sink *sink, uint64_t index) { history_end(&fixture_of(sink)->history, index); }
+
+static int setup(void **state)
+{
+    static struct fixture fixture;
+    fixture = (struct fixture){.clock = {fixture_real_ns, fixture_mono_ms}, .now_ns = 1000000000000};
+    struct store_options options = {
+        .memory_bytes_max = UINT64_MAX, .hash_seed = 7, .root_mode = 0755, .clock = &fixture.clock, .mode = "test"};
+    assert_int_equal(store_init(&fixture.store, &options), 0);
+    assert_int_equal(history_init(&fixture.history, 1), 0); /* as small as there is */
+    fixture.sink = (struct store_sink){.on_effect = on_effect, .on_end = on_end};
+    store_add_sink(&fixture.store, &fixture.sink);
+    store_session_begin(&fixture.store, &fixture.session);
+    fixture.told = calloc(EVENTS_MAX, sizeof *fixture.told);
+    assert_non_null(fixture.told);
+    *state = &fixture;
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    struct fixture *fixture = *state;
+    store_session_end(&fixture->store, &fixture->session);
+    store_close(&fixture->store);
+    history_close(&fixture->history);
+    for (size_t i = 0; i < fixture->mirror_count; i++)
+        free(fixture->mirror[i]);
+    free(fixture->told);
+    return 0;
+}
+
+static int run(struct fixture *fixture, const struct kv_request *request)
+{
+    store_execute(&fixture->store, &fixture->session, request, &fixture->reply);
+    return fixture->reply.error;
+}
+
+static int op(struct fixture *fixture, enum kv_op code, const char *key, const char *to, uint64_t options)
+{
+    struct kv_ref node = kv_ref_key(bytes_of(key));
+    struct kv_request request = {.op = code, .options = options, .node = node, .value = bytes_of("value")};
+    if (to)
+        request.target = kv_ref_key(bytes_of(to));
+    if (code == KV_OP_DEL) {
+        request.nodes = &node;
+        request.node_count = 1;
+    }
+    if (options & KV_OPT_MODE)
+        request.mode = 0700;
+    return run(fixture, &request);
+}
+
+static int set(struct fixture *fixture, const char *key) { return op(fixture, KV_OP_SET, key, NULL, 0); }
+
+static void describe(const struct history_event *event, char *text, size_t text_bytes)
+{
+    snprintf(text, text_bytes, "%s%s %.*s%s%.*s", history_kind_name(event->kind), event->dir ? "/" : "",
+             (int)event->key.len, event->key.data, event->to.len ? " -> " : "", (int)event->to.len, event->to.data);
+}
+
+/* All that has come after `since`, as one text. */
+static const char *events_after(struct fixture *fixture, uint64_t since, const char *prefix)
+{
+    static char all[4096];
+    struct history_place place;
+    struct history_event event;
+    size_t len = 0;
+    all[0] = '\0';
+    assert_int_equal(history_find(&fixture->history, since, &place), 0);
+    while (history_next(&fixture->history, &place, &event) > 0) {
+        char text[200];
+        if (!history_concerns(&event, bytes_of(prefix)))
+            continue;
+        describe(&event, text, sizeof text);
+        len += (size_t)snprintf(all + len, sizeof all - len, "%s%s", len ? "; " : "", text);
+        assert_true(len < sizeof all);
+    }
+    return all;
+}
+
+/* --- the mirror --- */
+
+static bool is_at_or_below(const char *key, const char *dir)
+{
+    size_t len = strlen(dir);
+    return strncmp(key, dir, len) == 0 && (!key[len] || key[len] == '/');
+}
+
+static void mirror_remove(struct fixture *fixture, const char *key)
+{
+    size_t kept = 0;
+    for (size_t i = 0; i < fixture->mirror_count; i++) {
+        if (is_at_or_below(fixture->mirror[i], key))
+            free(fixture->mirror[i]);
+        else
+            fixture->mirror[kept++] = fixture->mirror[i];
+    }
+    fixture->mirror_count = kept;
+}
+
+static void mirror_add(struct fixture *fixture, const char *key)
+{
+    assert_true(fixture->mirror_count < MIRROR_MAX);
+    fixture->mirror[fixture->mirror_count++] = strdup(key);
+}
+
+static void mirror_move(struct fixture *fixture, const char *from, const char *to)
+{
+    for (size_t i = 0; i < fixture->mirror_count; i++) {
+        char *key = fixture->mirror[i], moved[400];
+        if (!is_at_or_below(key, from))
+            continue;
+        snprintf(moved, sizeof moved, "%s%s", to, key + strlen(from));
+        free(key);
+        fixture->mirror[i] = strdup(moved);
+    }
+}
+
+static void mirror_apply(struct fixture *fixture, const struct history_event *event)
+{
+    char key[200], to[200];
+    snprintf(key, sizeof key, "%.*s", (int)event->key.len, event->key.data);
+    snprintf(to, sizeof to, "%.*s", (int)event->to.len, event->to.data);
+    switch (event->kind) {
+    case HISTORY_MARK: /* only a cluster has these */
+        fail();
+        break;
+    case HISTORY_CREATE:
+        mirror_add(fixture, key);
+        break;
+    case HISTORY_RENAME:
+        mirror_remove(fixture, to);
+        mirror_move(fixture, key, to);
+        break;
+    case HISTORY_EXCHANGE:
+        mirror_move(fixture, key, "\1");
+        mirror_move(fixture, to, key);
+        mirror_move(fixture, "\1", to);
+        break;
+    case HISTORY_REMOVE:
+    case HISTORY_EXPIRE:
+    case HISTORY_EVICT:
+        mirror_remove(fixture, key);
+        break;
+    case HISTORY_CHANGE:
+    case HISTORY_ATTR:
+        break;
+    }
+}
+
+static int compare_texts(const void *a, const void *b) { return strcmp(*(char *const *)a, *(char *const *)b); }
+
+static void list(struct fixture *fixture, const char *dir, char **keys, size_t *count)
+{
+    struct kv_request request = {.op = KV_OP_LS, .node = kv_ref_key(bytes_of(dir)), .options = KV_OPT_LONG};
+    char *found[200];
+    bool dirs[200];
+    assert_int_equal(run(fixture, &request), 0);
+    size_t found_count = fixture->reply.count;
+    for (size_t i = 0; i < found_count; i++) {
+        const struct kv_entry *entry = &fixture->reply.entries[i];
+        assert_true(asprintf(&found[i], "%s%s%.*s", dir, dir[0] ? "/" : "", (int)entry->name.len, entry->name.data) >
+                    0);
+        dirs[i] = S_ISDIR(entry->attr.mode);
+    }
+    for (size_t i = 0; i < found_count; i++) {
+        assert_true(*count < MIRROR_MAX);
+        keys[(*count)++] = found[i];
+        if (dirs[i])
+            list(fixture, found[i], keys, count);
+    }
+}
+
+static void expect_mirror_is_the_store(struct fixture *fixture)
+{
+    static char *keys[MIRROR_MAX];
+    size_t count = 0;
+    list(fixture, "", keys, &count);
+    qsort(keys, count, sizeof *keys, compare_texts);
+    qsort(fixture->mirror, fixture->mirror_count, sizeof *fixture->mirror, compare_texts);
+    for (size_t i = 0; i < count && i < fixture->mirror_count; i++)
+        assert_string_equal(fixture->mirror[i], keys[i]);
+    assert_int_equal(fixture->mirror_count, count);
+    for (size_t i = 0; i < count; i++)
+        free(keys[i]);
+}
+
+/* --- random operations --- */
+
+static const char *random_key(struct chance *chance)
+{
+    static char keys[4][64];
+    static unsigned next;
+    char *key = keys[next++ % 4];
+    size_t len = 0;
+    for (uint64_t depth = 1 + chance_below(chance, 3); depth > 0; depth--)
+        len += (size_t)snprintf(key + len, sizeof keys[0] - len, "%s%c", len ? "/" : "",
+                                (char)('a' + chance_below(chance, 5)));
+    return key;
+}
+
+static void random_operation(struct fixture *fixture, struct chance *chance)
+{
+    static const enum kv_op ops[] = {KV_OP_SET,    KV_OP_SET,    KV_OP_SET,     KV_OP_APPEND, KV_OP_DEL,
+                                     KV_OP_RENAME, KV_OP_RENAME, KV_OP_RENAME,  KV_OP_MKDIR,  KV_OP_RMDIR,
+                                     KV_OP_LINK,   KV_OP_EXPIRE, KV_OP_SETATTR, KV_OP_UNLINK};
+    enum kv_op code = ops[chance_below(chance, sizeof ops / sizeof ops[0])];
+    const char *key = random_key(chance), *to = random_key(chance);
+    uint32_t options = 0;
+    if (code == KV_OP_RENAME && chance_below(chance, 3) == 0)
+        options = KV_OPT_EXCHANGE;
+    if (code == KV_OP_SETATTR)
+        options = KV_OPT_MODE;
+    fixture->now_ns += 1000000;
+    if (code == KV_OP_EXPIRE) {
+        struct kv_request request = {.op = code, .node = kv_ref_key(bytes_of(key)), .ttl_ms = 20};
+        run(fixture, &request);
+    } else {
+        op(fixture, code, key, to, options);
+    }
+}
+
+/* What the request has told, in order: noted, and carried out on the mirror. */
+static void follow(struct fixture *fixture, uint64_t since)
+{
+    struct history_place place;
+    struct history_event event;
+    assert_int_equal(history_find(&fixture->history, since, &place), 0);
+    while (history_next(&fixture->history, &place, &event) > 0) {
+        assert_true(fixture->told_count < EVENTS_MAX);
+        struct told *told = &fixture->told[fixture->told_count++];
+        told->index = event.index;
+        assert_true(event.index > since && event.index <= fixture->store.state.index);
+        describe(&event, told->text, sizeof told->text);
+        mirror_apply(fixture, &event);
+    }
+}
+
+/* From `since` to the end it reads what was told. */
+static void expect_resumes(struct fixture *fixture, uint64_t since)
+{
+    struct history_place place;
+    struct history_event event;
+    size_t at = 0;
+    while (at < fixture->told_count && fixture->told[at].index <= since)
+        at++;
+    assert_int_equal(history_find(&fixture->history, since, &place), 0);
+    while (history_next(&fixture->history, &place, &event) > 0) {
+        char text[200];
+        describe(&event, text, sizeof text);
+        assert_true(at < fixture->told_count);
+        assert_int_equal(event.index, fixture->told[at].index);
+        assert_string_equal(text, fixture->told[at++].text);
+    }
+    assert_int_equal(at, fixture->told_count);
+}
+
+static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
+{
+    struct fixture *fixture = *state;
+    struct chance chance = chance_start("history");
+    struct history_place place;
+    for (int i = 0; i < OPERATIONS; i++) {
+        uint64_t since = fixture->store.state.index;
+        random_operation(fixture, &chance);
+        store_expire(&fixture->store, 1000);
+        follow(fixture, since);
+        if (i % 500 == 0)
+            expect_mirror_is_the_store(fixture);
+    }
+    follow(fixture, fixture->told[fixture->told_count - 1].index);
+    expect_mirror_is_the_store(fixture);
+
+    uint64_t floor = fixture->history.floor, index = fixture->store.state.index;
+    assert_true(floor > 0); /* the oldest have gone */
+    assert_true(history_memory_bytes(&fixture->history) <= 2 * 65536 + 64);
+    assert_int_equal(history_find(&fixture->history, floor - 1, &place), -ERANGE);
+    assert_int_equal(history_find(&fixture->history, index + 1, &place), -ERANGE);
+    expect_resumes(fixture, floor);
+    expect_resumes(fixture, index);
+    for (int i = 0; i < 20; i++)
+        expect_resumes(fixture, floor + chance_below(&chance, index - floor));
+}
+
+static void one_request_tells_each_thing_once(void **state)
+{
+    struct fixture *fixture = *state;
+    struct kv_request request = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("a/b")), .value = bytes_of("v")};
+    request.options = KV_OPT_TTL;
+    request.ttl_ms = 5000;
+    assert_int_equal(run(fixture, &request), 0);
+    assert_string_equal(events_after(fixture, 0, ""), "create/ a; create a/b");
+    assert_int_equal(set(fixture, "a/b"), 0); /* its expiry ends, too */
+    assert_string_equal(events_after(fixture, 1, ""), "change a/b");
+}
+
+static void a_file_with_two_names_changes_under_both(void **state)
+{
+    struct fixture *fixture = *state;
+    set(fixture, "a/x");
+    set(fixture, "b/y");
+    assert_int_equal(op(fixture, KV_OP_LINK, "a/x", "b/x", 0), 0);
+    uint64_t since = fixture->store.state.index;
+    set(fixture, "a/x");
+    assert_string_equal(events_after(fixture, since, "b"), "change b/x");
+    assert_string_equal(events_after(fixture, since, "a"), "change a/x");
+}
+
+static void who_watches_a_key_is_told_when_a_directory_above_moves(void **state)
+{
+    struct fixture *fixture = *state;
+    set(fixture, "a/b/c");
+    set(fixture, "ab");
+    uint64_t since = fixture->store.state.index;
+    assert_int_equal(op(fixture, KV_OP_RENAME, "a", "z", 0), 0);
+    assert_int_equal(op(fixture, KV_OP_RENAME, "z/b/c", "c", 0), 0);
+    assert_int_equal(set(fixture, "ab"), 0);
+    assert_string_equal(events_after(fixture, since, "a/b/c"), "rename/ a -> z");
+    assert_string_equal(events_after(fixture, since, "a"), "rename/ a -> z");
+    assert_string_equal(events_after(fixture, since, "z/b"), "rename/ a -> z; rename z/b/c -> c");
+    assert_string_equal(events_after(fixture, since, "c"), "rename z/b/c -> c");
+    assert_string_equal(events_after(fixture, since, "ab"), "change ab");
+}
+
+static void expiry_is_told_as_such(void **state)
+{
+    struct fixture *fixture = *state;
+    set(fixture, "a");
+    struct kv_request request = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 1000};
+    assert_int_equal(run(fixture, &request), 0);
+    fixture->now_ns += 2000000000;
+    assert_int_equal(store_expire(&fixture->store, 10), 1);
+    assert_string_equal(events_after(fixture, 0, ""), "create a; attr a; expire a");
+}
+
+static void more_than_an_answer_can_hold_is_gone_at_once(void **state)
+{
+    struct fixture *fixture = *state;
+    struct history_place place;
+    struct effect effect = {.kind = EFFECT_UNLINK, .version = 1, .dir = ROOT_ID, .name = bytes_of("x")};
+    history_close(&fixture->history);
+    assert_int_equal(history_init(&fixture->history, 64 << 20), 0);
+    for (int i = 0; i <= HISTORY_EVENTS_OF_INDEX_MAX; i++)
+        history_note(&fixture->history, fixture->store.state.tree, &effect);
+    history_end(&fixture->history, 1);
+    assert_int_equal(history_find(&fixture->history, 0, &place), -ERANGE);
+    assert_int_equal(history_find(&fixture->history, 1, &place), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(a_mirror_that_follows_the_events_has_the_same_keys, setup, teardown),
+        cmocka_unit_test_setup_teardown(one_request_tells_each_thing_once, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_file_with_two_names_changes_under_both, setup, teardown),
+        cmocka_unit_test_setup_teardown(who_watches_a_key_is_told_when_a_directory_above_moves, setup, teardown),
+        cmocka_unit_test_setup_teardown(expiry_is_told_as_such, setup, teardown),
+        cmocka_unit_test_setup_teardown(more_than_an_answer_can_hold_is_gone_at_once, setup, teardown),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,346 @@
+/* Random requests of a restricted user, on a few names with symlinks and hard links.
+ *
+ * THE MODEL knows the user's rights as a table of keys, and resolves names by its own means. What it allows must have
+ * the answer that a twin store gives to the password; what it refuses must be EACCES and change nothing.
+ *
+ * NON-INTERFERENCE: two stores get the same requests, and one of them also changes of hidden names. The user must get
+ * the same from both, up to ids and versions: answers, texts of errors, events, recalls.
+ */
+#include "kvcore/containers/key.h"
+#include "tests/support/rights_fixture.h"
+#include "tests/support/seed.h"
+
+enum { WORLDS = 40, STEPS = 1500, PATH_BYTES = 1024 };
+
+#define USERS "u read=r write=r/w write=w write=p/w read=p/r write=s*"
+
+static struct site one, other;
+static struct chance chance;
+
+#define ANY(array) (array)[chance_below(&chance, sizeof(array) / sizeof *(array))]
+
+/* --- requests --- */
+
+static const char *const visible_keys[] = {"",    "r",     "r/a",   "r/a/a", "r/w",   "r/w/a", "w",   "w/a",
+                                           "w/b", "w/a/a", "w/a/b", "w/b/a", "p",     "p/w",   "p/r", "p/w/a",
+                                           "s",   "s1",    "s1/a",  "p/r/a", "w/a/h", "w/b/h"};
+static const char *const hidden_keys[] = {"h", "h/a", "h/a/a", "p/h", "p/h/a", "w2", "p/s", "h/b"};
+static const char *const targets[] = {"a",   "b",      "../r/a", "../w/b",    "../h", "../h/a", "..",     "../p",
+                                      "w/a", "../p/w", "h/../w", "../h/../w", "/x",   "../p/h", "a/../b", "w"};
+
+struct step {
+    struct kv_request request;
+    const char *keys[2];
+    struct kv_ref refs[2];
+    struct bytes values[2];
+};
+
+static const char *any_key(void) { return chance_below(&chance, 5) ? ANY(visible_keys) : ANY(hidden_keys); }
+
+static void make_step(struct step *step, const char *key, const char *second)
+{
+    static const enum kv_op ops[] = {
+        KV_OP_GET,     KV_OP_SET,     KV_OP_SET,     KV_OP_DEL,       KV_OP_EXISTS,   KV_OP_APPEND,     KV_OP_MGET,
+        KV_OP_MSET,    KV_OP_LS,      KV_OP_TTL,     KV_OP_PERSIST,   KV_OP_STAT,     KV_OP_CREATE,     KV_OP_MKDIR,
+        KV_OP_MKDIR,   KV_OP_SYMLINK, KV_OP_SYMLINK, KV_OP_READLINK,  KV_OP_LINK,     KV_OP_UNLINK,     KV_OP_UNLINK,
+        KV_OP_RMDIR,   KV_OP_RENAME,  KV_OP_RENAME,  KV_OP_READDIR,   KV_OP_SETATTR,  KV_OP_READ,       KV_OP_WRITE,
+        KV_OP_COPY,    KV_OP_SEEK,    KV_OP_SYNC,    KV_OP_SETXATTR,  KV_OP_GETRANGE, KV_OP_SETRANGE,   KV_OP_FALLOCATE,
+        KV_OP_GETLOCK, KV_OP_MKNOD,   KV_OP_INCR,    KV_OP_LISTXATTR, KV_OP_GETXATTR, KV_OP_REMOVEXATTR};
+    *step = (struct step){
+        .keys = {key, second}, .refs = {key_ref(key), key_ref(second)}, .values = {bytes_of("1"), bytes_of("2")}};
+    step->request = (struct kv_request){.op = ANY(ops),
+                                        .node = step->refs[0],
+                                        .target = step->refs[1],
+                                        .nodes = step->refs,
+                                        .values = step->values,
+                                        .node_count = 2,
+                                        .value = bytes_of(ANY(targets)),
+                                        .name = bytes_of("user.x"),
+                                        .length = 3};
+    uint64_t options = KV_OPT_FOLLOW | KV_OPT_PARENTS | KV_OPT_EXCHANGE | KV_OPT_LONG | KV_OPT_LEASE;
+    step->request.options = options & kv_op_info(step->request.op)->options & chance_next(&chance);
+}
+
+/* --- the model --- */
+
+static bool is_within(const char *key, const char *dir)
+{
+    return strncmp(key, dir, strlen(dir)) == 0 && (key[strlen(dir)] == '/' || key[strlen(dir)] == '\0');
+}
+
+static enum right model_right(const char *key)
+{
+    if (is_within(key, "w") || is_within(key, "r/w") || is_within(key, "p/w") || key[0] == 's')
+        return RIGHT_WRITE;
+    if (is_within(key, "r") || is_within(key, "p/r"))
+        return RIGHT_READ;
+    return !key[0] || strcmp(key, "p") == 0 ? RIGHT_PASS : RIGHT_NONE;
+}
+
+static const struct node *node_at(const char *key) { return tree_find(other.store.state.tree, site_id(&other, key)); }
+
+struct resolved {
+    char key[PATH_BYTES]; /* without symlinks */
+    const struct node *node;
+    enum right right;
+};
+
+static void append(char *key, const char *name, size_t len)
+{
+    sprintf(key + strlen(key), "%s%.*s", key[0] ? "/" : "", (int)len, name);
+}
+
+/* False: the way ends in an error at ret->key. */
+static bool model_walk(const char *key, bool follow, struct resolved *ret)
+{
+    char path[PATH_BYTES], next[PATH_BYTES];
+    unsigned links = 0;
+    strcpy(path, key);
+    for (char *rest = path; *rest;) {
+        size_t len = strcspn(rest, "/");
+        char *name = rest, *slash = strrchr(ret->key, '/');
+        rest += len + (rest[len] == '/');
+        if (len == 2 && name[0] == '.') {
+            if (!ret->key[0])
+                return false;
+            *(slash ? slash : ret->key) = '\0';
+            continue;
+        }
+        size_t dir_len = strlen(ret->key);
+        append(ret->key, name, len);
+        const struct node *node = node_at(ret->key);
+        enum right right = model_right(ret->key);
+        if (right == RIGHT_NONE || (right == RIGHT_PASS && node && !node_is_dir(node)) || (!node && strstr(rest, "..")))
+            return false;
+        if (!node && *rest)
+            append(ret->key, rest, strlen(rest));
+        if (!node)
+            return true;
+        if (S_ISLNK(node->mode) && (*rest || follow)) {
+            if (++links > SYMLINK_DEPTH_MAX || node_inline(node)[0] == '/')
+                return false;
+            assert_true(snprintf(next, sizeof next, "%.*s%s%s", node->inline_len, node_inline(node), *rest ? "/" : "",
+                                 rest) < PATH_BYTES);
+            rest = strcpy(path, next);
+            ret->key[dir_len] = '\0';
+        } else if (*rest && !node_is_dir(node)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static struct resolved model_resolve(const char *key, bool follow)
+{
+    struct resolved resolved = {.key = ""};
+    bool arrives = model_right(key) != RIGHT_NONE && model_walk(key, follow, &resolved);
+    resolved.right = model_right(resolved.key);
+    resolved.node = arrives ? node_at(resolved.key) : NULL;
+    if (!arrives && resolved.right == RIGHT_PASS)
+        resolved.right = RIGHT_NONE;
+    return resolved;
+}
+
+static bool has_writable_name(const struct node *node)
+{
+    char key[KEY_BYTES_MAX + 1];
+    for (const struct dentry *name = node ? node_first_dentry(node) : NULL; name; name = node_next_dentry(name)) {
+        key[tree_key_of(name->dir, key)] = '\0';
+        append(key, name->name, name->name_len);
+        if (model_right(key) == RIGHT_WRITE)
+            return true;
+    }
+    return false;
+}
+
+static bool model_allows_key(const struct kv_request *request, const char *key, bool is_first, bool *ret_is_partial)
+{
+    enum kv_op op = request->op;
+    const struct kv_op_info *info = kv_op_info(op);
+    struct resolved at =
+        model_resolve(key, info->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS));
+    *ret_is_partial |= at.right == RIGHT_PASS;
+    if (op == KV_OP_STAT || op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_EXISTS || op == KV_OP_SYNC ||
+        op == KV_OP_LISTXATTR || op == KV_OP_GETXATTR)
+        return at.right >= RIGHT_PASS;
+    if (!(info->flags & KV_OP_W) || (op == KV_OP_COPY && is_first))
+        return at.right >= RIGHT_READ;
+    if (op == KV_OP_MKDIR && at.right && (!at.node || node_is_dir(at.node)) &&
+        (at.right == RIGHT_PASS || strcmp(at.key, "r") == 0))
+        return true;
+    bool is_about_name = op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME;
+    return at.right == RIGHT_WRITE || (at.right == RIGHT_READ && !is_about_name && has_writable_name(at.node));
+}
+
+static void the_store_allows_what_the_model_does(void **state)
+{
+    unsigned refused = 0, changed = 0;
+    (void)state;
+    for (int world = 0; world < WORLDS; world++) {
+        site_open(&one);
+        site_open(&other);
+        site_use(&one, USERS);
+        struct session *user = site_login(&one, "u");
+        for (int i = 0; i < STEPS; i++) {
+            struct step step;
+            make_step(&step, any_key(), any_key());
+            bool is_root = chance_below(&chance, 3) == 0, is_partial = false;
+            bool has_two = strpbrk(kv_op_info(step.request.op)->args, "tNP");
+            bool allows = is_root || (model_allows_key(&step.request, step.keys[0], true, &is_partial) &&
+                                      (!has_two || model_allows_key(&step.request, step.keys[1], false, &is_partial)));
+            uint64_t index = one.store.state.index;
+            int error = site_run(&one, is_root ? one.root : user, step.request);
+            int expected = allows ? site_run(&other, other.root, step.request) : -EACCES;
+            if (error != expected && !(is_partial && allows && error == -ENODATA))
+                fail_msg("%s '%s' '%s': %s, not %s", kv_op_info(step.request.op)->name, step.keys[0], step.keys[1],
+                         error_text(error), error_text(expected));
+            assert_int_equal(one.store.state.index, other.store.state.index);
+            refused += !allows;
+            changed += !is_root && one.store.state.index != index;
+        }
+        site_close(&one);
+        site_close(&other);
+    }
+    assert_true(refused > WORLDS * STEPS / 10 && changed > WORLDS * STEPS / 50);
+}
+
+/* --- non-interference --- */
+
+static void describe_attr(struct buf *out, const struct kv_attr *attr)
+{
+    buf_printf(out, "[%o %u %u %llu %lld %lld %lld %d %d]", attr->mode, attr->uid, attr->nlink,
+               (unsigned long long)attr->size, (long long)attr->atime_ns, (long long)attr->mtime_ns,
+               (long long)attr->ctime_ns, attr->leased, attr->plain);
+}
+
+/* All that a reply tells, but ids and versions. */
+static void describe(struct buf *out, enum kv_op op, const struct kv_reply *reply)
+{
+    buf_printf(out, "%d %s %d:", reply->error, reply->text, reply->leased);
+    if (reply->error)
+        return;
+    if (reply->kind == KV_REPLY_ATTR)
+        describe_attr(out, &reply->attr);
+    if (reply->kind >= KV_REPLY_BOOL && reply->kind <= KV_REPLY_INT && op != KV_OP_SET)
+        buf_printf(out, "%llu", (unsigned long long)reply->uint);
+    for (size_t i = 0; i < reply->count; i++) {
+        bool has_entries = reply->kind == KV_REPLY_ENTRIES || reply->kind == KV_REPLY_VALUES;
+        struct bytes text = has_entries                     ? reply->entries[i].name
+                            : reply->kind == KV_REPLY_BYTES ? reply->pieces[i]
+                                                            : reply->fields[i].text;
+        buf_printf(out, " %.*s", (int)text.len, text.len ? text.data : "");
+        if (reply->kind != KV_REPLY_ENTRIES)
+            continue;
+        buf_printf(out, "@%llu", (unsigned long long)reply->entries[i].cookie);
+        describe_attr(out, &reply->entries[i].attr);
+    }
+    for (size_t i = 0; reply->touched && i < reply->touched_count; i++)
+        describe_attr(out, &reply->touched[i]);
+}
+
+struct side {
+    struct site *site;
+    struct session *user;
+    bool watches;
+    struct buf seen;
+};
+
+/* As a mount would name the key. For a hidden node that is not there, an id that nobody has. */
+static struct kv_ref by_id(struct site *site, const char *key, bool with_name)
+{
+    const struct node *node = site->store.state.tree->root;
+    struct bytes rest = bytes_of(key), name = {0};
+    while (key_next(&rest, &name) && (rest.len || !with_name))
+        node = node && node_is_dir(node) ? tree_lookup(node, name) : NULL;
+    uint64_t id = node ? node->id : 1ull << 30;
+    return with_name ? kv_ref_name(id, name) : kv_ref_id(id);
+}
+
+/* Notes what the store sends unasked, and lets the user wait for the next event. */
+static void hear(struct side *side)
+{
+    struct site *site = side->site;
+    struct buf messages = {0};
+    coherence_ask(&site->coherence);
+    site_deliver(site, side->user, &messages);
+    buf_printf(&side->seen, "%s", messages.len ? " recalled" : "");
+    buf_close(&messages);
+    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.farewells.asked};
+    store_execute(&site->store, side->user, &keep, &site->reply);
+    store_part(&site->store);
+    struct deferred *deferred = deferred_queue_next(&site->store.deferred);
+    if (deferred) {
+        deferred_answer(deferred, &site->reply);
+        describe(&side->seen, KV_OP_WATCH, &site->reply);
+        deferred_free(deferred);
+    }
+    const struct kv_request watch = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = site->store.state.index};
+    if (deferred || !side->watches)
+        side->watches = store_execute(&site->store, side->user, &watch, &site->reply).deferred;
+}
+
+static void act(struct side *side, struct step *step, const unsigned forms[2])
+{
+    for (int i = 0; i < 2; i++)
+        step->refs[i] = forms[i] < 2 ? by_id(side->site, step->keys[i], forms[i]) : key_ref(step->keys[i]);
+    step->request.node = step->refs[0];
+    step->request.target = step->refs[1];
+    site_run(side->site, side->user, step->request);
+    describe(&side->seen, step->request.op, &side->site->reply);
+}
+
+/* Symlinks among the hidden names are never followed, since they may lead to visible ones. */
+static void change_hidden(struct site *site)
+{
+    struct step step;
+    make_step(&step, ANY(hidden_keys), ANY(hidden_keys));
+    if (step.request.op == KV_OP_SYMLINK)
+        step.request.value = bytes_of("a");
+    site_run(site, site->root, step.request);
+}
+
+static void hidden_names_change_nothing_that_a_user_sees(void **state)
+{
+    (void)state;
+    for (int world = 0; world < WORLDS; world++) {
+        struct side sides[2] = {{.site = &one}, {.site = &other}};
+        for (struct side *side = sides; side < sides + 2; side++) {
+            site_open(side->site);
+            site_use(side->site, USERS);
+            side->user = site_mount(side->site, "u", 0);
+            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .node = key_ref("p/r/a")});
+            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .node = key_ref("r/a")});
+            hear(side);
+        }
+        for (int i = 0; i < STEPS; i++) {
+            const unsigned forms[2] = {(unsigned)chance_below(&chance, 5), (unsigned)chance_below(&chance, 5)};
+            struct step step;
+            make_step(&step, any_key(), any_key());
+            change_hidden(&one);
+            other.now_ms++;
+            for (struct side *side = sides; side < sides + 2; side++) {
+                side->seen.len = 0;
+                hear(side);
+                act(side, &step, forms);
+                hear(side);
+            }
+            if (!bytes_equal(buf_bytes(&sides[0].seen), buf_bytes(&sides[1].seen)))
+                fail_msg("%s '%s' '%s':\n%.*s\n%.*s", kv_op_info(step.request.op)->name, step.keys[0], step.keys[1],
+                         (int)sides[0].seen.len, sides[0].seen.data, (int)sides[1].seen.len, sides[1].seen.data);
+        }
+        for (struct side *side = sides; side < sides + 2; side++) {
+            site_close(side->site);
+            buf_close(&side->seen);
+        }
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_store_allows_what_the_model_does),
+        cmocka_unit_test(hidden_names_change_nothing_that_a_user_sees),
+    };
+    chance = chance_start("test_rights_model");
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,448 @@
+/* Tests what may happen beside a rename between shards, and while its target is away. */
+#include "tests/support/two_shards.h"
+
+static void one_rename_moves_one_file_although_its_path_changes(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    const struct kv_request rename = on_keys(KV_OP_RENAME, "m/current/f", "far");
+    struct kv_request link = on_key(KV_OP_SYMLINK, "m/current");
+    move_key(pair, "far");
+    put(pair, "m/one/f", "first");
+    put(pair, "m/two/f", "second");
+    link.value = bytes_of("one");
+    assert_int_equal(ask(pair, link), 0);
+    run_at(source, rename);
+    assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_UNLINK, "m/current")), 0);
+    run_at(source, rename); /* as the server does after any note */
+    assert_true(pair->outcome.parks);
+    link.value = bytes_of("two");
+    assert_int_equal(run_as(source, &source->peer, link), 0);
+    assert_int_equal(ask(pair, rename), 0);
+    expect_contents(pair, "far", "first");
+    expect_contents(pair, "m/two/f", "second");
+}
+
+static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **state)
+{
+    struct pair *pair = *state;
+    struct side *second = &pair->sides[1];
+    move_key(pair, "far");
+    for (int i = 0; i < 50; i++)
+        put(pair, "far", "first");
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    move_key(pair, "far");
+    side_close(second);
+    side_open(second, pair, 11, 0);
+    pair_tell_map(pair);
+    move_key(pair, "far");
+    second->store.state.placement.lead = 0; /* as if a third shard with few changes had given the slot */
+    put(pair, "far", "second");
+    uint64_t before = second->store.state.index;
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    assert_int_equal(second->store.state.index, before + 2); /* one intent and its end: none was refused as old */
+    expect_contents(pair, "m", "second");
+}
+
+static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **state)
+{
+    struct pair *pair = *state;
+    uint64_t shared = tree_next_sequence(pair->sides[0].store.state.tree);
+    move_key(pair, "far");
+    uint64_t lost = tree_next_sequence(pair->sides[1].store.state.tree);
+    assert_true(lost > shared + 1000000);
+
+    side_close(pair->sides + 1); /* a shard that began so is lost in turn */
+    side_open(pair->sides + 1, pair, 11, 0);
+    for (unsigned slot = 0; slot < SLOTS; slot++)
+        pair->map->owners[slot] = 1;
+    pair->map->version++;
+    pair_tell_map(pair);
+    move_key(pair, "far");
+    uint64_t heir = tree_next_sequence(pair->sides[1].store.state.tree);
+    assert_true(heir > lost + 1000000 || heir + 1000000 < lost);
+}
+
+/* --- sessions that come along --- */
+
+static uint64_t field(const struct kv_reply *reply, const char *name)
+{
+    for (size_t i = 0; i < reply->count; i++)
+        if (strcmp(reply->fields[i].name, name) == 0)
+            return reply->fields[i].number;
+    return 0;
+}
+
+/* The session 42 has a lock at the first shard, and has left the second. */
+static struct side *leave_second(struct pair *pair)
+{
+    struct side *first = pair->sides, *second = first + 1;
+    move_key(pair, "far");
+    put(pair, "m/a", "x");
+    put(pair, "m/b", "x");
+    assert_int_equal(run_as(first, lasting_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
+    store_session_leave(&second->store, lasting_session(second, 42));
+    return second;
+}
+
+static void a_session_learns_of_its_lapse_although_it_has_come_along_since(void **state)
+{
+    struct pair *pair = *state;
+    struct side *second = leave_second(pair);
+    while (!store_next_lost(&second->store))
+        pair->now_ms += 1000;
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
+    lasting_session(second, 42);
+    assert_int_equal(field(&pair->reply, "restarted"), 1);
+}
+
+static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(void **state)
+{
+    struct pair *pair = *state;
+    struct side *second = leave_second(pair);
+    for (; sessions_find(&second->store.state.sessions, 42); pair->now_ms += 1000)
+        store_next_lost(&second->store);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
+    assert_non_null(sessions_find(&second->store.state.sessions, 42));
+    lasting_session(second, 42);
+    assert_int_equal(field(&pair->reply, "resumed"), 0);
+}
+
+static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(void **state)
+{
+    struct pair *pair = *state;
+    struct sessions *sessions = &pair->sides[1].store.state.sessions;
+    put(pair, "m", "x");
+    assert_int_equal(run_as(pair->sides, lasting_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
+    move_key(pair, "m");
+    assert_null(sessions_next_over(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_TERM_MS_MIN));
+    assert_non_null(sessions_next_over(sessions, pair->now_ms + SESSION_ALONG_MS, LEASE_TERM_MS_MIN));
+}
+
+/* --- a target that is away --- */
+
+static void expire_in(struct pair *pair, const char *key, int64_t ms)
+{
+    struct kv_request expire = on_key(KV_OP_EXPIRE, key);
+    expire.ttl_ms = ms;
+    assert_int_equal(ask(pair, expire), 0);
+}
+
+static void other_keys_expire_and_are_freed_meanwhile(void **state)
+{
+    struct pair *pair = *state;
+    struct store *store = &pair->sides->store;
+    move_key(pair, "far");
+    put(pair, "m/a", "x");
+    put(pair, "stays/a", "x");
+    put(pair, "later", "x");
+    expire_in(pair, "m/a", 100);
+    expire_in(pair, "stays", 200);
+    expire_in(pair, "later", 300);
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
+    pair->now_ms += 1000;
+    assert_int_equal(store_expire(store, 100), 2);
+    assert_int_equal(store_reap(store, 100), 2);
+}
+
+static uint64_t offered_bytes;
+
+static int count_and_refuse(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
+{
+    (void)user, (void)shard, (void)syncs, (void)tag;
+    offered_bytes += message.len;
+    return -ECONNREFUSED;
+}
+
+static void the_file_is_not_packed_again_and_again(void **state)
+{
+    static char data[1 << 20];
+    struct pair *pair = *state;
+    struct kv_request set = on_key(KV_OP_SET, "m/a");
+    set.value = bytes_make(data, sizeof data);
+    move_key(pair, "far");
+    assert_int_equal(ask(pair, set), 0);
+    pair->sides->io.carry = count_and_refuse;
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
+    for (int i = 0; i < 1000; i++)
+        pair_step(pair);
+    assert_in_range(offered_bytes, 1, sizeof data / 4);
+    pair->sides->io.carry = side_carry;
+    pair_settle(pair);
+    assert_int_equal(attr_of(pair, "far").size, sizeof data);
+}
+
+/* --- long files --- */
+
+enum { LONG_BYTES = 3000000 };
+
+static char long_value[LONG_BYTES];
+
+/* Returns when the target has a part of the file. */
+static uint64_t begin_long_rename(struct pair *pair)
+{
+    struct kv_request set = on_key(KV_OP_SET, "m");
+    for (size_t i = 0; i < LONG_BYTES; i++)
+        long_value[i] = (char)(i % 251);
+    set.value = bytes_make(long_value, LONG_BYTES);
+    put(pair, "far", "old");
+    move_key(pair, "far");
+    assert_int_equal(ask(pair, set), 0);
+    uint64_t id = attr_of(pair, "m").id;
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
+    for (int i = 0; i < 3; i++)
+        pair_step(pair);
+    assert_non_null(tree_find(pair->sides[1].store.state.tree, id));
+    return id;
+}
+
+static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void **state)
+{
+    struct pair *pair = *state;
+    struct side *target = &pair->sides[1];
+    size_t released = 0, at = 0;
+    uint64_t id = begin_long_rename(pair);
+    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .node = kv_ref_id(id)}), -ESTALE);
+    expect_contents(pair, "far", "old");
+    store_release_orphans(&target->store, SIZE_MAX, &released);
+    assert_int_equal(released, 0);
+    cluster_lead(&target->store.cluster);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), 0);
+    assert_int_equal(pair->reply.bytes, LONG_BYTES);
+    for (size_t i = 0; i < pair->reply.count; at += pair->reply.pieces[i++].len)
+        assert_memory_equal(pair->reply.pieces[i].data, long_value + at, pair->reply.pieces[i].len);
+    assert_int_equal(target->store.state.placement.incoming_count, 0);
+}
+
+static void a_target_that_fills_up_keeps_no_piece(void **state)
+{
+    struct pair *pair = *state;
+    struct store *target = &pair->sides[1].store;
+    uint64_t id = begin_long_rename(pair);
+    target->options.memory_bytes_max = store_used(target);
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), -ENOSPC);
+    assert_null(tree_find(target->state.tree, id));
+    assert_int_equal(attr_of(pair, "m").size, LONG_BYTES);
+    expect_contents(pair, "far", "old");
+}
+
+static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void **state)
+{
+    struct pair *pair = *state;
+    struct side *target = &pair->sides[1];
+    uint64_t id = begin_long_rename(pair);
+    for (int seconds = 0; seconds < 40; seconds++, pair->now_ms += 1000) /* the source stands still */
+        side_step(target, pair->sides);
+    assert_null(tree_find(target->store.state.tree, id));
+    assert_int_equal(target->store.state.placement.incoming_count, 0);
+    expect_contents(pair, "far", "old");
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(attr_of(pair, "far").size, LONG_BYTES);
+}
+
+static bool waits(struct pair *pair, struct kv_request request)
+{
+    request.options |= request.op == KV_OP_LS ? KV_OPT_MAP : 0;
+    request.map_version = pair->map->version;
+    int rc = run_as(pair->sides, &pair->sides->peer, request);
+    assert_int_equal(rc, pair->outcome.parks ? KV_BUSY : 0);
+    return pair->outcome.parks;
+}
+
+static bool has_sent_last(const struct side *side)
+{
+    struct carry carry;
+    return side->tag && carry_decode(buf_bytes(&side->message), &carry) == 0 && carry.kind == CARRY_FILE && !carry.next;
+}
+
+static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **state)
+{
+    struct pair *pair = *state;
+    begin_long_rename(pair);
+    assert_false(waits(pair, on_key(KV_OP_LS, "")));
+    assert_false(waits(pair, on_key(KV_OP_GET, "m")));
+    assert_true(waits(pair, on_key(KV_OP_APPEND, "m")));
+    assert_true(waits(pair, on_key(KV_OP_LOCK, "m")));
+    for (int left = 100; !has_sent_last(pair->sides); pair_step(pair))
+        assert_true(--left);
+    assert_true(waits(pair, on_key(KV_OP_LS, "")));
+    assert_true(waits(pair, on_key(KV_OP_GET, "m")));
+}
+
+static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **state)
+{
+    struct pair *pair = *state;
+    struct side *source = pair->sides;
+    struct lease_client *mount = &source->peer.member;
+    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
+    struct coherence coherence;
+    assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
+    source->store.coherence = &coherence;
+    assert_int_equal(coherence_join(&coherence, mount), 0);
+    assert_false(waits(pair, stat));
+    assert_true(pair->reply.attr.leased);
+    for (int i = 0; i < 100; i++, pair_step(pair))
+        assert_false(has_sent_last(source));
+    assert_true(waits(pair, stat));
+    coherence_leave(&coherence, mount);
+    for (struct wait *wait; (wait = waits_next_ready(&coherence.waits));)
+        wait_free(wait);
+    pair_settle(pair);
+    source->store.coherence = NULL;
+    coherence_close(&coherence);
+}
+
+static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
+{
+    struct pair *pair = *state;
+    begin_long_rename(pair);
+    cluster_lead(&pair->sides->store.cluster);
+    assert_true(waits(pair, on_key(KV_OP_LS, "")));
+    assert_true(waits(pair, on_key(KV_OP_GET, "m")));
+}
+
+static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request set = on_key(KV_OP_SET, "m");
+    set.value = bytes_make(long_value, LONG_BYTES);
+    pair->sides[1].store.timeline.offset_ns = pair->sides->store.timeline.offset_ns - CARRY_SAME_TIME_NS * 9 / 10;
+    move_key(pair, "far");
+    assert_int_equal(ask(pair, set), 0);
+    expire_in(pair, "m", 10);
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
+    pair_step(pair);
+    pair->now_ms += 10;
+    assert_true(waits(pair, on_key(KV_OP_GET, "m"))); /* ENOENT would say that the rename has happened */
+    pair_settle(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
+}
+
+static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **state)
+{
+    struct pair *pair = *state;
+    struct kv_request by_name = {.op = KV_OP_STAT};
+    move_key(pair, "far");
+    put(pair, "m/f", "new");
+    by_name.node = kv_ref_name(attr_of(pair, "m").id, bytes_of("f"));
+    expire_in(pair, "m", 10);
+    run_at(pair->sides, on_keys(KV_OP_RENAME, "m/f", "far"));
+    pair->now_ms += 10;
+    for (size_t due = 1, round = 0; round < 2; round++, due = 0) { /* before the directory is detached, and after */
+        assert_true(waits(pair, on_key(KV_OP_GET, "m/f")));
+        assert_true(waits(pair, by_name));
+        assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_GET, "m/other")), -ENOENT);
+        assert_int_equal(store_expire(&pair->sides->store, 10), due);
+    }
+    pair_settle(pair);
+    assert_int_equal(ask(pair, on_key(KV_OP_GET, "m/f")), -ENOENT);
+    assert_int_equal(attr_of(pair, "far").size, 3);
+}
+
+static int run_to_end(struct side *side, struct session *session, struct kv_request request)
+{
+    int rc = run_as(side, session, request);
+    if (!side->pair->outcome.parks)
+        return rc;
+    pair_settle(side->pair);
+    return run_as(side, session, request);
+}
+
+static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
+{
+    struct pair *pair = *state;
+    struct side *side = pair->sides;
+    struct grant grant = {.right = RIGHT_WRITE, .prefix = bytes_of("mine")};
+    const struct user user = {.name = "al", .rights = {&grant, 1}};
+    struct session session;
+    char text[ERROR_TEXT_BYTES];
+    move_key(pair, "far");
+    put(pair, "mine/f", "v");
+    put(pair, "hidden/f", "v");
+    uint64_t hidden = attr_of(pair, "hidden/f").id, missing = attr_of(pair, "hidden").id;
+    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "hidden/f", "kept")), 0);
+    assert_int_equal(ask(pair, on_key(KV_OP_RMDIR, "hidden")), 0);
+    store_session_begin(&side->store, &session);
+    store_session_login(&side->store, &session, &user);
+    for (uint32_t shard = 1; shard <= 2; shard++) {
+        struct kv_request rename = on_key(KV_OP_RENAME, "mine/f");
+        rename.options = KV_OPT_SHARD;
+        rename.shard = shard;
+        rename.target = kv_ref_name(missing, bytes_of("x"));
+        assert_int_equal(run_to_end(side, &session, rename), -ESTALE);
+        strcpy(text, pair->reply.text);
+        rename.target.id = hidden;
+        assert_int_equal(run_to_end(side, &session, rename), -ESTALE);
+        assert_string_equal(pair->reply.text, text);
+    }
+    store_session_end(&side->store, &session);
+}
+
+static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(void **state)
+{
+    struct pair *pair = *state;
+    struct grant grants[] = {{.right = RIGHT_READ, .prefix = bytes_of("{far}r")},
+                             {.right = RIGHT_WRITE, .prefix = bytes_of("{far}w")}};
+    const struct user user = {.name = "al", .rights = {grants, 2}};
+    const struct kv_request write = {
+        .op = KV_OP_WRITE, .node = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
+    put(pair, "{far}r", "v");
+    assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "{far}r", "{far}w")), 0);
+    move_key(pair, "{far}r");
+    for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
+        struct session session;
+        store_session_begin(&side->store, &session);
+        store_session_login(&side->store, &session, &user);
+        assert_int_equal(run_as(side, &session, write), side == pair->sides ? KV_MOVED : 0);
+        store_session_end(&side->store, &session);
+    }
+}
+
+static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void **state)
+{
+    struct pair *pair = *state;
+    struct side *side = pair->sides;
+    struct kv_request rename = on_key(KV_OP_RENAME, "m");
+    put(pair, "far/f", "v");
+    put(pair, "m", "v");
+    move_key(pair, "far");
+    pair->map->version++;
+    assert_int_equal(slot_map_add(pair->map, "c:3"), 3);
+    rename.options = KV_OPT_SHARD;
+    rename.shard = 3;
+    rename.target = kv_ref_name(attr_of(pair, "far").id, bytes_of("x"));
+    assert_int_equal(run_at(side, rename), KV_MOVED);
+    assert_int_equal(pair->reply.stamp, pair->map->version - 1);
+    for (int ms = 0; ms < MOVER_READ_MS / 10; ms++)
+        pair_step(pair);
+    run_at(side, rename);
+    assert_true(pair->outcome.parks);
+    assert_int_equal(side->store.state.placement.intents[0].to, 3);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
+        PAIR_TEST(a_shard_that_begins_anew_is_not_answered_by_its_old_receipts),
+        PAIR_TEST(the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards),
+        PAIR_TEST(a_session_learns_of_its_lapse_although_it_has_come_along_since),
+        PAIR_TEST(a_forgotten_session_is_not_resumed_although_it_has_come_along_since),
+        PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
+        PAIR_TEST(other_keys_expire_and_are_freed_meanwhile),
+        PAIR_TEST(the_file_is_not_packed_again_and_again),
+        PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
+        PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
+        PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
+        PAIR_TEST(a_file_is_not_seen_to_expire_with_its_directory_on_its_way),
+        PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
+        PAIR_TEST(the_last_piece_waits_for_a_cache_that_has_read_meanwhile),
+        PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
+        PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
+        PAIR_TEST(a_hidden_target_is_answered_like_one_that_no_shard_has),
+        PAIR_TEST(a_name_at_another_shard_is_judged_there_with_its_files_other_names),
+        PAIR_TEST(a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map),
+    };
+    return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
+}
