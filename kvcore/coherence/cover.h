@@ -1,5 +1,5 @@
 /* A cover: a small set of areas that contains every node which a session may have cached, or locked. Pure.
- * kvcore/store/exec/exec_cover.c tells what covers are for, and keeps them true.
+ * kvcore/store/session/exec_cover.c tells what covers are for, and keeps them true.
  *
  * An AREA is one of two things, and both are written as an id:
  *

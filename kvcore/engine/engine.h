@@ -19,7 +19,7 @@
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/recovery.h"
 #include "kvcore/store/exec/store.h"
-#include "kvcore/store/exec/watches.h"
+#include "kvcore/store/session/watches.h"
 #include "kvcore/text/progress.h"
 
 #include <stdatomic.h>

@@ -6,7 +6,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
-#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/session/cleanup.h"
 
 #include <stdio.h>
 #include <stdlib.h>

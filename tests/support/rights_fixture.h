@@ -3,7 +3,7 @@
 #define KV_TESTS_SUPPORT_RIGHTS_FIXTURE_H
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/watches.h"
+#include "kvcore/store/session/watches.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

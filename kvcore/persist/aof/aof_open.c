@@ -3,8 +3,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/persist/aof/aof_parts.h"
+#include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/recovery/salt.h"
 
 #include <stdlib.h>
 

@@ -23,7 +23,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/persist/aof/frame.h"
-#include "kvcore/tree/effect_code.h"
+#include "kvcore/tree/mutate/effect_code.h"
 
 enum {
     AT_EFFECT_BYTES = FRAME_HEAD_BYTES,

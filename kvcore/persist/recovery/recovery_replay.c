@@ -3,8 +3,8 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/epoch.h"
+#include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment_read.h"
-#include "kvcore/persist/recovery/salt.h"
 
 #include <inttypes.h>
 #include <stdarg.h>

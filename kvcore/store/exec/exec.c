@@ -1,7 +1,7 @@
 #include "kvcore/store/exec/exec.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/logins.h"
+#include "kvcore/store/session/logins.h"
 #include "kvcore/store/state/export.h"
 
 /* While more directories than this have expired and are not removed yet, a link count may still include some. */

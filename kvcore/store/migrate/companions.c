@@ -4,7 +4,7 @@
 #include "kvcore/store/migrate/companions.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/session/fencing.h"
 #include "kvcore/topology/packed.h"
 
 bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)

@@ -1,7 +1,7 @@
 /* How a shard learns its slot map and tells of it: the operations join, map, slots and ties. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/watches.h"
 #include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/session/watches.h"
 
 enum { TIES_NODES = 16384 /* looked at for one answer: about a millisecond */ };
 

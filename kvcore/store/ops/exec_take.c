@@ -1,10 +1,10 @@
 /* The target's side of a rename between shards (transfer.h). */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/logins.h"
 #include "kvcore/store/migrate/carry.h"
 #include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/logins.h"
 #include "kvcore/store/state/parcel.h"
 
 enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */

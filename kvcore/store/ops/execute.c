@@ -2,9 +2,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/exec/fencing.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/fencing.h"
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,

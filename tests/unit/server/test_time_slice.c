@@ -4,7 +4,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/server/server.h"
 #include "kvcore/server/time_slice.h"
-#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/session/cleanup.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

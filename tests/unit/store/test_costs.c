@@ -3,9 +3,9 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/exec/cleanup.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/exec/watches.h"
+#include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/watches.h"
 #include "kvcore/tree/dir_policy.h"
 #include "tests/support/seed.h"
 

@@ -1,6 +1,6 @@
 /* Tests waiting watchers: each is woken by every change that concerns it, and by no other. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/watches.h"
+#include "kvcore/store/session/watches.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

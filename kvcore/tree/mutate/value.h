@@ -3,8 +3,8 @@
  * Each returns 0, or a negative error with nothing changed. If the node had to move in memory, the function updates the
  * id map and the directory, and puts the new address into *node.
  */
-#ifndef KV_TREE_VALUE_H
-#define KV_TREE_VALUE_H
+#ifndef KV_TREE_MUTATE_VALUE_H
+#define KV_TREE_MUTATE_VALUE_H
 
 #include "kvcore/tree/tree.h"
 

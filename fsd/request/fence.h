@@ -1,5 +1,5 @@
 /* Keeps a process that has lost a lock from reading or writing the file: its calls fail with EIO until it unlocks or
- * closes the file. kvcore/store/exec/fencing.h describes the store's side.
+ * closes the file. kvcore/store/session/fencing.h describes the store's side.
  *
  *   a request ──> the caller has lost a lock on the file ──> EIO
  *             ──> the mount holds locks on the file ──> sent with `locked` ──> rejected twice ──> the locks are lost
@@ -14,8 +14,8 @@
  * CACHED READS. The kernel may cache no attributes of a file with a lost lock. It then sends a getattr before each
  * read(2), also if it has the pages, and that getattr fails.
  */
-#ifndef KV_FSD_LOCKS_FENCE_H
-#define KV_FSD_LOCKS_FENCE_H
+#ifndef KV_FSD_REQUEST_FENCE_H
+#define KV_FSD_REQUEST_FENCE_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"

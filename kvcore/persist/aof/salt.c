@@ -1,4 +1,4 @@
-#include "kvcore/persist/recovery/salt.h"
+#include "kvcore/persist/aof/salt.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/segment.h"

@@ -1,6 +1,6 @@
-#include "kvcore/store/exec/cleanup.h"
+#include "kvcore/store/session/cleanup.h"
 
-#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/session/fencing.h"
 
 void cleanup_set_callback(struct store *store, void (*on_cleanup)(void *user), void *user)
 {

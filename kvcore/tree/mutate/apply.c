@@ -6,10 +6,10 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/tree/dir_policy.h"
-#include "kvcore/tree/names.h"
+#include "kvcore/tree/mutate/names.h"
+#include "kvcore/tree/mutate/value.h"
+#include "kvcore/tree/mutate/watcher.h"
 #include "kvcore/tree/tree.h"
-#include "kvcore/tree/value.h"
-#include "kvcore/tree/watcher.h"
 
 static bool leaves_alone(const struct effect *effect, const struct node *node)
 {

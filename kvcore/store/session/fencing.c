@@ -1,8 +1,8 @@
-#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/session/fencing.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/cleanup.h"
-#include "kvcore/store/exec/logins.h"
+#include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/logins.h"
 
 /* --- requests under a lock --- */
 

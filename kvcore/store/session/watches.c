@@ -1,4 +1,4 @@
-#include "kvcore/store/exec/watches.h"
+#include "kvcore/store/session/watches.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

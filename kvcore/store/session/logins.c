@@ -1,9 +1,9 @@
-#include "kvcore/store/exec/logins.h"
+#include "kvcore/store/session/logins.h"
 
 #include "kvcore/base/hash_set.h"
-#include "kvcore/store/exec/fencing.h"
-#include "kvcore/store/exec/watches.h"
 #include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/watches.h"
 #include "kvcore/store/state/reach.h"
 
 /* Stands in for a user who is no longer in the table. */

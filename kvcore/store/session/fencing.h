@@ -25,8 +25,8 @@
  * Rejected: a notification for each lost lock. An older mount would break the connection on it, and it could be lost
  * with the primary, so the flag would be needed anyway.
  */
-#ifndef KV_STORE_EXEC_FENCING_H
-#define KV_STORE_EXEC_FENCING_H
+#ifndef KV_STORE_SESSION_FENCING_H
+#define KV_STORE_SESSION_FENCING_H
 
 #include "kvcore/store/exec/exec.h"
 

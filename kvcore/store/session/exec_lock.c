@@ -1,10 +1,10 @@
 /* Handlers of the operations on locks. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/cleanup.h"
-#include "kvcore/store/exec/fencing.h"
-#include "kvcore/store/exec/logins.h"
 #include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/logins.h"
 #include "kvcore/store/state/reach.h"
 
 #include <stdlib.h>

@@ -4,8 +4,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/host.h"
-#include "kvcore/store/exec/cleanup.h"
-#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/fencing.h"
 
 #include <sys/random.h>
 

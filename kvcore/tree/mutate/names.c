@@ -1,11 +1,11 @@
-#include "kvcore/tree/names.h"
+#include "kvcore/tree/mutate/names.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/bulk.h"
 #include "kvcore/tree/id_map.h"
-#include "kvcore/tree/value.h"
+#include "kvcore/tree/mutate/value.h"
 
 /* A dentry that has been made but is in no directory yet: a struct link, or a copy of a node with its name inside. */
 struct fresh {

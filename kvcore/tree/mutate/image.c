@@ -1,4 +1,4 @@
-#include "kvcore/tree/image.h"
+#include "kvcore/tree/mutate/image.h"
 
 #include "kvcore/base/limits.h"
 

@@ -3,8 +3,8 @@
  * They take resolved and checked arguments, and do either the whole change or, on -ENOMEM, nothing. The caller updates
  * times and versions.
  */
-#ifndef KV_TREE_NAMES_H
-#define KV_TREE_NAMES_H
+#ifndef KV_TREE_MUTATE_NAMES_H
+#define KV_TREE_MUTATE_NAMES_H
 
 #include "kvcore/tree/tree.h"
 

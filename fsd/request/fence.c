@@ -1,4 +1,4 @@
-#include "fsd/locks/fence.h"
+#include "fsd/request/fence.h"
 
 #include "fsd/locks/closes.h"
 #include "kvcore/base/error.h"

@@ -7,8 +7,8 @@
  * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/store/exec/cleanup.h"
-#include "kvcore/store/exec/fencing.h"
+#include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/fencing.h"
 
 #include <stdio.h>
 

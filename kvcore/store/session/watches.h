@@ -13,8 +13,8 @@
  * A watcher of a quiet key is answered now and then with an index alone, so that the history does not move on without
  * it: at the next change after WATCH_IDLE_INDEXES changes or WATCH_IDLE_MS.
  */
-#ifndef KV_STORE_EXEC_WATCHES_H
-#define KV_STORE_EXEC_WATCHES_H
+#ifndef KV_STORE_SESSION_WATCHES_H
+#define KV_STORE_SESSION_WATCHES_H
 
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/state/history.h"

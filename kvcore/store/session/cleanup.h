@@ -7,8 +7,8 @@
  *   - a lease is abandoned (leases.h), and only takes memory;
  *   - an unlinked inode stays.
  */
-#ifndef KV_STORE_EXEC_CLEANUP_H
-#define KV_STORE_EXEC_CLEANUP_H
+#ifndef KV_STORE_SESSION_CLEANUP_H
+#define KV_STORE_SESSION_CLEANUP_H
 
 #include "kvcore/store/exec/store.h"
 

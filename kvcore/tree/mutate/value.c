@@ -1,4 +1,4 @@
-#include "kvcore/tree/value.h"
+#include "kvcore/tree/mutate/value.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

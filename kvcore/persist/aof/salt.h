@@ -2,8 +2,8 @@
  *
  * A new segment inherits the salt of the one before it. So recovery still knows the salt if a power loss has taken the
  * header of the newest segment. */
-#ifndef KV_PERSIST_RECOVERY_SALT_H
-#define KV_PERSIST_RECOVERY_SALT_H
+#ifndef KV_PERSIST_AOF_SALT_H
+#define KV_PERSIST_AOF_SALT_H
 
 #include "kvcore/os/disk.h"
 
