@@ -7,7 +7,7 @@ load ../lib/expect
 # run_crashing_test TEARDOWN: runs a file whose only test crashes a server and does not notice it.
 run_crashing_test() {
     [[ ${SAN:-} == *address* ]] || skip "needs programs that are built with SAN=address"
-    printf '%s\n' "load $KV_TOP/tests/lib" "teardown() { $1; }" '@test "crash" {' start_server \
+    printf '%s\n' "load $KV_TOP/tests/lib/common" "teardown() { $1; }" '@test "crash" {' start_server \
         'kill -ABRT "$SERVER_PID"' 'wait_until process_ended "$SERVER_PID"' '}' >"$T/crash.bats"
     # A build directory of its own, since tests/run empties the directory of the logs.
     mkdir "$T/build"
