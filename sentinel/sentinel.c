@@ -126,19 +126,10 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     LIST_INSERT_HEAD(&sentinel->callers, caller, list);
     sentinel->open++;
     sentinel->caller_count++;
-    int rc = uv_accept(listener, &caller->conn.stream);
-    if (rc == 0) {
-        door_enter(sentinel->door, &caller->visitor, &caller->conn);
-        door_limit(&caller->visitor, sentinel->caller_count, CONNECTIONS_DEFAULT);
-    }
-    if (caller->conn.closing)
-        return 0;
-    if (rc == 0)
-        rc = conn_start(&caller->conn);
-    if (rc == 0) /* a caller that was cut off makes a new connection, and never closes this one */
-        rc = uv_tcp_keepalive(&caller->conn.tcp, 1, KEEPALIVE_S);
-    if (rc < 0)
-        conn_close(&caller->conn, rc);
+    /* A shorter keepalive than a node's: a client that was partitioned reconnects, and never closes this connection. */
+    if (door_accept(sentinel->door, &caller->visitor, &caller->conn, listener, sentinel->caller_count,
+                    CONNECTIONS_DEFAULT))
+        uv_tcp_keepalive(&caller->conn.tcp, 1, KEEPALIVE_S);
     return 0;
 }
 

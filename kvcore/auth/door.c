@@ -177,6 +177,23 @@ void door_enter(struct door *door, struct visitor *visitor, struct conn *conn)
     door_set_timer(door);
 }
 
+bool door_accept(struct door *door, struct visitor *visitor, struct conn *conn, uv_stream_t *listener,
+                 uint64_t open_count, uint32_t clients_max)
+{
+    int rc = uv_accept(listener, &conn->stream);
+    if (rc == 0) {
+        door_enter(door, visitor, conn);
+        limit_enter(visitor, open_count, clients_max);
+    }
+    if (rc == 0 && !conn->closing) {
+        conn_set_keepalive(conn);
+        rc = conn_start(conn);
+    }
+    if (rc < 0)
+        conn_close(conn, rc);
+    return !conn->closing;
+}
+
 bool door_make_room(struct door *door, const struct visitor *newcomer)
 {
     struct visitor *stranger = TAILQ_FIRST(&door->strangers);

@@ -72,12 +72,17 @@ void door_free(struct door *door);
 /* NULL: there are none. */
 const struct users *door_users(const struct door *door);
 
-/* A connection has been accepted, and is yet to be started. */
+/* The accept path of every server; call it from the listeners' on_connection, after conn_init. Accepts the connection,
+ * begins its authentication, applies the connection limit, enables TCP keepalive and starts reading.
+ *
+ * `open_count` includes this connection. Beyond `clients_max`, only members, sentinels and the operator are served, and
+ * clients get KV_BUSY. Returns false if the connection failed or was rejected; its on_close then follows. */
+bool door_accept(struct door *door, struct visitor *visitor, struct conn *conn, uv_stream_t *listener,
+                 uint64_t open_count, uint32_t clients_max);
+
+/* Only the authentication step of door_accept, for a connection that is open but not yet started. */
 void door_enter(struct door *door, struct visitor *visitor, struct conn *conn);
 
-/* Applies the connection limit; call it after door_enter. `open_count` includes this connection. Beyond the limit, only
- * members, sentinels and the operator are served, and clients get KV_BUSY. May close the connection. */
-void door_limit(struct visitor *visitor, uint64_t open_count, uint32_t clients_max);
 /* The number of connections that were closed at the limit so far. */
 uint64_t door_rejected(const struct door *door);
 /* Logs a warning if the limit of open files allows fewer clients. */

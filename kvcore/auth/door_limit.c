@@ -112,7 +112,7 @@ static void reject(struct visitor *visitor)
     conn_close(visitor->conn, 0);
 }
 
-void door_limit(struct visitor *visitor, uint64_t open_count, uint32_t clients_max)
+void limit_enter(struct visitor *visitor, uint64_t open_count, uint32_t clients_max)
 {
     struct door *door = visitor->door;
     const struct fd_budget budget = read_budget();

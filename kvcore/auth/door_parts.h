@@ -67,6 +67,9 @@ void door_finish(struct door *door);
 
 /* --- door_limit.c --- */
 
+/* Applies the connection limit to a new connection, which it may close. The parameters are those of door_accept. */
+void limit_enter(struct visitor *visitor, uint64_t open_count, uint32_t clients_max);
+
 /* May this authenticated connection send the message? If not, it is rejected and closed. */
 bool limit_examine(struct visitor *visitor, const struct message *message);
 

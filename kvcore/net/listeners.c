@@ -47,7 +47,8 @@ static void free_if_closed(struct listener *listener)
         return;
     free(listener);
     listeners->open--;
-    listeners->on_closed(listeners);
+    if (listeners->on_closed)
+        listeners->on_closed(listeners);
 }
 
 static void on_socket_closed(uv_handle_t *handle)

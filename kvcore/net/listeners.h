@@ -18,7 +18,7 @@ struct listeners {
     uv_loop_t *loop;
     /* A connection waits at this socket for uv_accept. Negative: there is no memory for it. */
     int (*on_connection)(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
-    void (*on_closed)(struct listeners *listeners); /* one of them has closed */
+    void (*on_closed)(struct listeners *listeners); /* one of them has closed; may be NULL */
     size_t open;                                    /* how many have not */
     struct listener *first;                         /* private */
     /* Set by listeners_add_tcp, for each of its addresses. Port 0 is replaced by the port that the system chose. */

@@ -276,13 +276,6 @@ struct guest *guest_new(struct proxy *proxy, bool unix_socket)
     return guest;
 }
 
-int guest_start(struct guest *guest, uint64_t number)
-{
-    guest->number = number;
-    conn_set_keepalive(&guest->conn);
-    return conn_start(&guest->conn);
-}
-
 void guest_dismiss(struct guest *guest)
 {
     seeker_end(guest);

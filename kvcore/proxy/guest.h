@@ -57,9 +57,8 @@ struct asker {
 
 /* --- guest.c --- */
 
-/* NULL: out of memory. The caller accepts on guest->conn.stream, and then starts the guest or closes its connection. */
+/* NULL: out of memory. The caller passes the connection to door_accept. */
 struct guest *guest_new(struct proxy *proxy, bool unix_socket);
-int guest_start(struct guest *guest, uint64_t number);
 
 /* For the door. */
 void guest_on_admit(struct visitor *visitor, const struct kv_request *hello);

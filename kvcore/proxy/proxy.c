@@ -13,19 +13,11 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct guest *guest = guest_new(proxy, unix_socket);
     if (!guest)
         return -ENOMEM;
-    int rc = uv_accept(listener, &guest->conn.stream);
-    if (rc == 0) {
-        door_enter(proxy->door, &guest->visitor, &guest->conn);
-        door_limit(&guest->visitor, proxy->connections + proxy->tunnels.count, proxy->settings->connections_max);
-    }
-    if (rc == 0 && !guest->conn.closing)
-        rc = guest_start(guest, ++proxy->accepted);
-    if (rc < 0)
-        conn_close(&guest->conn, rc);
+    if (door_accept(proxy->door, &guest->visitor, &guest->conn, listener, proxy->connections + proxy->tunnels.count,
+                    proxy->settings->connections_max))
+        guest->number = ++proxy->accepted;
     return 0;
 }
-
-static void on_listener_closed(struct listeners *listeners) { (void)listeners; }
 
 static void on_state(void *user, bool connected, const char *why)
 {
@@ -104,8 +96,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
         conn_hub_close(&proxy->hub);
         return rc;
     }
-    proxy->listeners =
-        (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
+    proxy->listeners = (struct listeners){.loop = loop, .on_connection = on_connection};
     TAILQ_INIT(&proxy->seekers);
     uv_timer_init(loop, &proxy->seek_timer);
     uv_timer_init(loop, &proxy->stop_timer);

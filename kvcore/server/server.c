@@ -707,19 +707,11 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct peer *peer = peer_new(server, unix_socket);
     if (!peer)
         return -ENOMEM;
-    int rc = uv_accept(listener, &peer->conn.stream);
-    if (rc == 0) {
-        door_enter(server->door, &peer->visitor, &peer->conn);
-        door_limit(&peer->visitor, server->peer_count, server->options.connections_max);
-    }
-    if (rc == 0 && !peer->conn.closing) {
+    if (door_accept(server->door, &peer->visitor, &peer->conn, listener, server->peer_count,
+                    server->options.connections_max)) {
         server->accepted += !door_is_limited(&peer->visitor);
         snprintf(peer->own.address, sizeof peer->own.address, "%.47s", peer->visitor.peer);
-        conn_set_keepalive(&peer->conn);
-        rc = conn_start(&peer->conn);
     }
-    if (rc < 0)
-        conn_close(&peer->conn, rc);
     return 0;
 }
 

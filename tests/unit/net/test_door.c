@@ -73,14 +73,10 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct guest *guest = &f.guests[f.guest_count++];
     (void)listeners;
     assert_int_equal(conn_init(&guest->conn, &f.hub, unix_socket, &handler, guest), 0);
-    assert_int_equal(uv_accept(listener, &guest->conn.stream), 0);
-    door_enter(f.door, &guest->visitor, &guest->conn);
-    assert_int_equal(conn_start(&guest->conn), 0);
-    door_limit(&guest->visitor, ++f.open, f.open_max);
+    door_accept(f.door, &guest->visitor, &guest->conn, listener, ++f.open, f.open_max);
     return 0;
 }
 
-static void on_listener_closed(struct listeners *listeners) { (void)listeners; }
 static void on_users(void *owner, const struct users *users) { (void)owner, (void)users, f.tables++; }
 
 /* In place, as an editor may do it. Each %s in the text is the hash of the next password. */
@@ -110,7 +106,7 @@ static int setup(void **state)
     (void)state;
     memset(&f, 0, sizeof f);
     f.open_max = CLIENTS;
-    f.listeners = (struct listeners){.loop = &f.loop, .on_connection = on_connection, .on_closed = on_listener_closed};
+    f.listeners = (struct listeners){.loop = &f.loop, .on_connection = on_connection};
     settings = (struct door_settings){.password = "sesame"};
     strcpy(settings.users_path, certificates_path("users"));
     write_users("alice %s read=a\nbob %s admin=/\n", "apple", "birch");
