@@ -166,14 +166,6 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
     fs_submit(call, first);
 }
 
-static uint64_t field_of(const struct kv_reply *reply, const char *name)
-{
-    for (size_t i = 0; i < reply->count; i++)
-        if (strcmp(reply->fields[i].name, name) == 0)
-            return reply->fields[i].number;
-    return 0;
-}
-
 /* statfs: statfs, or err */
 static const struct kv_request *finish_statfs(struct fs_call *call, const struct kv_reply *reply)
 {
@@ -181,15 +173,15 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         fuse_reply_err(call->req, error_to_errno(reply->error));
         return NULL;
     }
-    uint64_t free_blocks = field_of(reply, "bytes_free") / STATFS_BLOCK_BYTES;
-    uint64_t free_nodes = field_of(reply, "nodes_free");
+    uint64_t free_blocks = kv_reply_number(reply, "bytes_free") / STATFS_BLOCK_BYTES;
+    uint64_t free_nodes = kv_reply_number(reply, "nodes_free");
     struct statvfs stat = {
         .f_bsize = STATFS_BLOCK_BYTES,
         .f_frsize = STATFS_BLOCK_BYTES,
-        .f_blocks = field_of(reply, "bytes_total") / STATFS_BLOCK_BYTES,
+        .f_blocks = kv_reply_number(reply, "bytes_total") / STATFS_BLOCK_BYTES,
         .f_bfree = free_blocks,
         .f_bavail = free_blocks,
-        .f_files = field_of(reply, "nodes_total"),
+        .f_files = kv_reply_number(reply, "nodes_total"),
         .f_ffree = free_nodes,
         .f_favail = free_nodes,
         .f_namemax = NAME_BYTES_MAX,

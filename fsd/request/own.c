@@ -260,12 +260,10 @@ static const struct kv_request *finish_behind(struct fs_call *call, const struct
 {
     struct own *own = &call->fs->own;
     fuse_ino_t ino;
-    own->tells_behind = false;
-    for (size_t i = 0; !reply->error && i < reply->count; i++)
-        if (strcmp(reply->fields[i].name, "replication.behind_ms") == 0) {
-            own->tells_behind = true;
-            own->behind_ms = reply->fields[i].number;
-        }
+    const struct kv_field *behind = reply->error ? NULL : kv_reply_field(reply, "replication.behind_ms");
+    own->tells_behind = behind != NULL;
+    if (behind)
+        own->behind_ms = behind->number;
     int rc = snapshot_new(call->fs, false, &ino);
     if (rc < 0) {
         fuse_reply_err(call->req, -rc);

@@ -83,3 +83,23 @@ int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...)
     va_end(args);
     return code;
 }
+
+const struct kv_field *kv_reply_field(const struct kv_reply *reply, const char *name)
+{
+    for (size_t i = 0; i < reply->count; i++)
+        if (strcmp(reply->fields[i].name, name) == 0)
+            return &reply->fields[i];
+    return NULL;
+}
+
+uint64_t kv_reply_number(const struct kv_reply *reply, const char *name)
+{
+    const struct kv_field *field = kv_reply_field(reply, name);
+    return field && !field->text.data ? field->number : 0;
+}
+
+struct bytes kv_reply_text(const struct kv_reply *reply, const char *name)
+{
+    const struct kv_field *field = kv_reply_field(reply, name);
+    return field && field->text.data ? field->text : bytes_of("");
+}

@@ -233,4 +233,10 @@ static inline struct bytes kv_reply_bytes(const struct kv_reply *reply)
     return reply->count ? reply->pieces[0] : (struct bytes){"", 0};
 }
 
+/* The first field with this name in a MAP or ROWS reply; NULL: there is none. */
+const struct kv_field *kv_reply_field(const struct kv_reply *reply, const char *name);
+/* The value of that field; 0 or "" if the field is missing or has the other type. */
+uint64_t kv_reply_number(const struct kv_reply *reply, const char *name);
+struct bytes kv_reply_text(const struct kv_reply *reply, const char *name);
+
 #endif

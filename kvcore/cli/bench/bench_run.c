@@ -201,10 +201,8 @@ static void on_hello_answer(struct bench_client *client, const struct message *m
         return;
     }
     client->state = CLIENT_READY;
-    for (size_t i = 0; i < reply.count; i++) {
-        bench->has_shards |= bench->ready == 0 && strcmp(reply.fields[i].name, "cluster") == 0;
-        bench->needs_tracker |= !bench->options.replica && strcmp(reply.fields[i].name, "members") == 0;
-    }
+    bench->has_shards |= bench->ready == 0 && kv_reply_field(&reply, "cluster");
+    bench->needs_tracker |= !bench->options.replica && kv_reply_field(&reply, "members");
     if (++bench->ready == bench->options.clients || bench->has_shards)
         uv_stop(&bench->loop);
     else

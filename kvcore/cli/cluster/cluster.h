@@ -86,8 +86,7 @@ bool cluster_pause(struct cluster *cluster, uint32_t pause_ms, int64_t deadline_
 /* One request to one address. The reply is borrowed until the next call; an error is also put into cluster->why. */
 const struct kv_reply *cluster_call(struct cluster *cluster, const char *address, const struct kv_request *request,
                                     uint32_t patience_ms);
-/* A field of a reply: 0 or "" where it is missing. The text is written to `room`. */
-uint64_t reply_number(const struct kv_reply *reply, const char *name);
+/* Copies kv_reply_text to `room` as a C string, and returns `room`. */
 const char *reply_text(const struct kv_reply *reply, const char *name, char *room, size_t room_bytes);
 /* Takes the next of the addresses that have spaces between them. False: there is none. */
 bool addresses_next(const char **addresses, char ret_address[ROSTER_ADDRESS_BYTES]);

@@ -131,24 +131,9 @@ const struct kv_reply *cluster_call(struct cluster *cluster, const char *address
     return call(cluster, &cluster->peers, address, request, patience_ms);
 }
 
-static const struct kv_field *find_field(const struct kv_reply *reply, const char *name)
-{
-    for (size_t i = 0; i < reply->count; i++)
-        if (strcmp(reply->fields[i].name, name) == 0)
-            return &reply->fields[i];
-    return NULL;
-}
-
-uint64_t reply_number(const struct kv_reply *reply, const char *name)
-{
-    const struct kv_field *field = find_field(reply, name);
-    return field && !field->text.data ? field->number : 0;
-}
-
 const char *reply_text(const struct kv_reply *reply, const char *name, char *room, size_t room_bytes)
 {
-    const struct kv_field *field = find_field(reply, name);
-    struct bytes text = field && field->text.data ? field->text : bytes_of("");
+    struct bytes text = kv_reply_text(reply, name);
     snprintf(room, room_bytes, "%.*s", (int)text.len, text.data);
     return room;
 }
@@ -186,27 +171,27 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
 {
     char word[32];
     bool is_alone = strcmp(reply_text(info, "replication.role", word, sizeof word), "alone") == 0;
-    view->serves = (is_alone || view->standing.serves) && !reply_number(info, "persistence.loading");
+    view->serves = (is_alone || view->standing.serves) && !kv_reply_number(info, "persistence.loading");
     reply_text(info, "persistence.mode", word, sizeof word);
     view->has_log = strncmp(word, "log", 3) == 0;
-    view->loads = reply_number(info, "persistence.loading");
+    view->loads = kv_reply_number(info, "persistence.loading");
     view->node_id = strtoull(reply_text(info, "persistence.node", word, sizeof word), NULL, 16);
-    view->nodes = reply_number(info, "keyspace.nodes");
-    view->used_bytes = reply_number(info, "memory.used_bytes");
-    view->max_bytes = reply_number(info, "memory.max_bytes");
-    view->lease_ms = reply_number(info, "leases.term_ms");
-    view->users = reply_number(info, "clients.users");
-    view->users_mark = reply_number(info, "clients.users_mark");
+    view->nodes = kv_reply_number(info, "keyspace.nodes");
+    view->used_bytes = kv_reply_number(info, "memory.used_bytes");
+    view->max_bytes = kv_reply_number(info, "memory.max_bytes");
+    view->lease_ms = kv_reply_number(info, "leases.term_ms");
+    view->users = kv_reply_number(info, "clients.users");
+    view->users_mark = kv_reply_number(info, "clients.users_mark");
     reply_text(info, "clients.users_trouble", view->users_trouble, sizeof view->users_trouble);
-    view->cluster = reply_number(info, "cluster.id");
-    view->number = reply_number(info, "cluster.number");
-    view->map = reply_number(info, "cluster.map");
-    view->move = reply_number(info, "cluster.move");
-    view->sent_nodes = reply_number(info, "cluster.sent_nodes");
-    view->sent_bytes = reply_number(info, "cluster.sent_bytes");
-    view->failed_move = reply_number(info, "cluster.failed_move");
-    view->sweeping = reply_number(info, "cluster.sweeping");
-    view->transfers = reply_number(info, "cluster.transfers");
+    view->cluster = kv_reply_number(info, "cluster.id");
+    view->number = kv_reply_number(info, "cluster.number");
+    view->map = kv_reply_number(info, "cluster.map");
+    view->move = kv_reply_number(info, "cluster.move");
+    view->sent_nodes = kv_reply_number(info, "cluster.sent_nodes");
+    view->sent_bytes = kv_reply_number(info, "cluster.sent_bytes");
+    view->failed_move = kv_reply_number(info, "cluster.failed_move");
+    view->sweeping = kv_reply_number(info, "cluster.sweeping");
+    view->transfers = kv_reply_number(info, "cluster.transfers");
     reply_text(info, "cluster.stage", view->stage, sizeof view->stage);
     reply_text(info, "cluster.failure", view->failure, sizeof view->failure);
     reply_text(info, "cluster.trouble", view->trouble, sizeof view->trouble);

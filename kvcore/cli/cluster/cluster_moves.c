@@ -47,12 +47,12 @@ static uint64_t take_ties(const struct kv_reply *reply, struct ties *ties, json_
         for (end = first; end < reply->count && (end == first || !reply->fields[end].begins); end++)
             key = strcmp(reply->fields[end].name, "key") == 0 ? reply->fields[end].text : key;
         const struct kv_reply row = {.fields = reply->fields + first, .count = end - first};
-        unsigned slot = (unsigned)(reply_number(&row, "slot") % SLOTS);
-        ties_join(ties, slot, (unsigned)(reply_number(&row, "other") % SLOTS));
+        unsigned slot = (unsigned)(kv_reply_number(&row, "slot") % SLOTS);
+        ties_join(ties, slot, (unsigned)(kv_reply_number(&row, "other") % SLOTS));
         if (keys && key.data)
             json_array_append_new(keys, json_pack("[io]", (int)slot, output_json_bytes(key)));
     }
-    return reply_number(reply, "cookie");
+    return kv_reply_number(reply, "cookie");
 }
 
 int cluster_read_ties(struct cluster *cluster, const char *address, struct ties *ties, json_t *keys)

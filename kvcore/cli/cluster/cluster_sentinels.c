@@ -86,7 +86,7 @@ int cluster_meet_sentinels(struct cluster *cluster)
     const struct kv_reply *reply =
         cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_HELLO}, cluster_deadline(cluster));
     if (!reply->error) {
-        id = reply_number(reply, "registers");
+        id = kv_reply_number(reply, "registers");
         reply = cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_SENTINELS}, cluster_deadline(cluster));
     }
     if (reply->error)

@@ -86,23 +86,13 @@ static bool has_totals(struct bytes section)
     return false;
 }
 
-static const struct kv_field *field_of(const struct kv_reply *reply, const char *name)
-{
-    for (size_t i = 0; i < reply->count; i++)
-        if (strcmp(reply->fields[i].name, name) == 0)
-            return &reply->fields[i];
-    return NULL;
-}
-
 static json_t *shard_json(const struct shards *shards, const struct kv_reply *info)
 {
     static const char *const names[] = {"keyspace.nodes", "memory.used_bytes", "memory.max_bytes",
                                         "clients.connections", "stats.requests"};
     json_t *line = json_pack("{ssss}", "address", shards->address, "state", info->error ? "down" : "up");
-    for (size_t i = 0; !info->error && i < sizeof names / sizeof names[0]; i++) {
-        const struct kv_field *field = field_of(info, names[i]);
-        json_object_set_new(line, field_name(names[i]), json_integer(field ? (json_int_t)field->number : 0));
-    }
+    for (size_t i = 0; !info->error && i < sizeof names / sizeof names[0]; i++)
+        json_object_set_new(line, field_name(names[i]), json_integer((json_int_t)kv_reply_number(info, names[i])));
     return line;
 }
 
@@ -134,7 +124,7 @@ static void take_totals(struct reply_copy *own, const struct kv_reply *totals)
 {
     struct kv_field *fields = own->items;
     for (size_t i = 0; i < own->reply.count; i++) {
-        const struct kv_field *total = field_of(totals, fields[i].name);
+        const struct kv_field *total = kv_reply_field(totals, fields[i].name);
         if (total && has_totals(bytes_make(fields[i].name, section_len(fields[i].name))))
             fields[i].number = total->number;
     }

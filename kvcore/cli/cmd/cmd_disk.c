@@ -12,15 +12,6 @@
 
 enum { LOOK_MS = 20, IDLE_POLLS_MAX = 500 / LOOK_MS };
 
-/* A number in the reply of `info persistence`; 0: there is none of this name. */
-static uint64_t figure(const struct kv_reply *info, const char *name)
-{
-    for (size_t i = 0; i < info->count; i++)
-        if (strcmp(info->fields[i].name, name) == 0)
-            return info->fields[i].number;
-    return 0;
-}
-
 static void wait_a_little(void)
 {
     struct timespec wait = {0, LOOK_MS * 1000000L};
@@ -51,17 +42,18 @@ static int await_snapshot(struct tool *tool, uint64_t *index)
     for (bool first = true; exit_code == EXIT_OK; first = false) {
         const struct kv_reply *info = tool_call(tool, &request);
         exit_code = tool_check(tool, NULL, info);
-        if (exit_code || figure(info, "persistence.snapshot_index") >= *index)
+        if (exit_code || kv_reply_number(info, "persistence.snapshot_index") >= *index)
             break;
-        uint64_t failed = figure(info, "persistence.snapshots_failed");
+        uint64_t failed = kv_reply_number(info, "persistence.snapshots_failed");
         failed_before = first || failed < failed_before ? failed : failed_before;
         if (failed > failed_before) {
             progress_clear(&bar);
             tool_complain(tool, "the snapshot failed; the server's log and `kv info persistence` say why");
             return EXIT_FAILED;
         }
-        progress_show_part(&bar, figure(info, "persistence.snapshot_done"), figure(info, "persistence.snapshot_total"));
-        idle_polls = figure(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
+        progress_show_part(&bar, kv_reply_number(info, "persistence.snapshot_done"),
+                           kv_reply_number(info, "persistence.snapshot_total"));
+        idle_polls = kv_reply_number(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
         if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
             exit_code = request_again(tool, index);
         wait_a_little();

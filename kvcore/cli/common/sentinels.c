@@ -35,14 +35,6 @@ static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name
     return EXIT_OK;
 }
 
-static struct bytes info_text(const struct kv_reply *info, const char *name)
-{
-    for (size_t i = 0; i < info->count; i++)
-        if (strcmp(info->fields[i].name, name) == 0 && info->fields[i].text.data)
-            return info->fields[i].text;
-    return bytes_of("");
-}
-
 /* Nobody has named a store, and the default one has no sentinels or does not run. */
 static int use_local_sentinel(struct tool *tool, const char *node_fault)
 {
@@ -92,8 +84,8 @@ static int ask_node(struct tool *tool, enum sentinels_scope scope)
         return use_local_sentinel(tool, "no node at its default address");
     if (info->error)
         return tool_check(tool, NULL, info);
-    struct bytes list = info_text(info, "replication.sentinels");
-    struct bytes name = info_text(info, "replication.monitor");
+    struct bytes list = kv_reply_text(info, "replication.sentinels");
+    struct bytes name = kv_reply_text(info, "replication.monitor");
     char watchers[sizeof tool->address.text], monitor[REGISTER_NAME_BYTES]; /* the next call ends the reply */
     snprintf(watchers, sizeof watchers, "%.*s", (int)list.len, list.data);
     snprintf(monitor, sizeof monitor, "%.*s", (int)name.len, name.data);

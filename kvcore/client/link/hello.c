@@ -35,25 +35,11 @@ int hello_encode(struct buf *out, const struct hello *hello)
     return encode_request(out, HELLO_ID, &request);
 }
 
-static const struct kv_field *field_of(const struct kv_reply *reply, const char *name)
-{
-    for (size_t i = 0; i < reply->count; i++)
-        if (strcmp(reply->fields[i].name, name) == 0)
-            return &reply->fields[i];
-    return NULL;
-}
-
 /* The number in the field `name`; 0 if the field is missing or exceeds `max`. */
 static uint64_t number_of(const struct kv_reply *reply, const char *name, uint64_t max)
 {
-    const struct kv_field *field = field_of(reply, name);
-    return field && field->number <= max ? field->number : 0;
-}
-
-static struct bytes text_of(const struct kv_reply *reply, const char *name)
-{
-    const struct kv_field *field = field_of(reply, name);
-    return field ? field->text : (struct bytes){0};
+    uint64_t number = kv_reply_number(reply, name);
+    return number <= max ? number : 0;
 }
 
 static void take_error(const struct kv_reply *reply, struct welcome *welcome)
@@ -84,32 +70,32 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         snprintf(welcome.why, sizeof welcome.why, "what answers there is no kvfs store");
     } else if (reply.error) {
         take_error(&reply, &welcome);
-    } else if (!while_loading && field_of(&reply, "loading")) {
+    } else if (!while_loading && kv_reply_field(&reply, "loading")) {
         welcome.error = KV_LOADING;
         welcome.loads = true;
         snprintf(welcome.why, sizeof welcome.why, "the server is loading its data, %u %% are done",
-                 (unsigned)field_of(&reply, "loading")->number);
+                 (unsigned)kv_reply_number(&reply, "loading"));
     } else {
-        struct bytes waits = text_of(&reply, "waits");
+        struct bytes waits = kv_reply_text(&reply, "waits");
         welcome.waits = waits.len;
         if (waits.len)
             snprintf(welcome.why, sizeof welcome.why, "%.*s", (int)waits.len, waits.data);
-        welcome.primary = text_of(&reply, "primary");
-        welcome.members = text_of(&reply, "members");
+        welcome.primary = kv_reply_text(&reply, "primary");
+        welcome.members = kv_reply_text(&reply, "members");
         welcome.identity = (struct identity){
             .in_shard = welcome.members.len > 0,
-            .is_replica = bytes_equal(text_of(&reply, "role"), bytes_of("replica")),
-            .shard = number_of(&reply, "shard", UINT64_MAX),
-            .node = number_of(&reply, "node", UINT64_MAX),
-            .epoch = number_of(&reply, "epoch", UINT64_MAX),
-            .is_proxy = bytes_equal(text_of(&reply, "server"), bytes_of("kvproxy")),
+            .is_replica = bytes_equal(kv_reply_text(&reply, "role"), bytes_of("replica")),
+            .shard = kv_reply_number(&reply, "shard"),
+            .node = kv_reply_number(&reply, "node"),
+            .epoch = kv_reply_number(&reply, "epoch"),
+            .is_proxy = bytes_equal(kv_reply_text(&reply, "server"), bytes_of("kvproxy")),
             .lacks_lease = number_of(&reply, "no_lease", 1) || waits.len,
-            .cluster = number_of(&reply, "cluster", UINT64_MAX),
-            .map_version = number_of(&reply, "map", UINT64_MAX),
+            .cluster = kv_reply_number(&reply, "cluster"),
+            .map_version = kv_reply_number(&reply, "map"),
             .number = (uint32_t)number_of(&reply, "number", SHARD_NUMBER_MAX),
         };
         welcome.lease_ms = (int64_t)number_of(&reply, "lease_ms", LEASE_TERM_MS_MAX);
-        welcome.session = number_of(&reply, "session", UINT64_MAX);
+        welcome.session = kv_reply_number(&reply, "session");
         welcome.resumed = number_of(&reply, "resumed", 1);
         welcome.restarted = number_of(&reply, "restarted", 1);
         welcome.takes_rounds = number_of(&reply, "rounds", 1);
