@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3, COLUMNS_MAX = 8 };
+enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3 };
 
 /* --- asking ------------------------------------------------------------------------------------------------------- */
 
@@ -160,65 +160,36 @@ static json_t *sentinels_json(struct cluster *cluster)
 
 /* --- printing ----------------------------------------------------------------------------------------------------- */
 
-struct column {
-    const char *name, *field;
-    enum { CELL_AS_IT_IS, CELL_SIZE, CELL_RANGES } kind;
-};
-
 /* "1.4MiB": a cell is one word. */
-static void size_word(struct buf *out, uint64_t bytes)
+static void format_size(struct buf *out, const json_t *value, const json_t *row)
 {
-    struct size_text size = progress_size(bytes);
+    (void)row;
+    struct size_text size = progress_size((uint64_t)json_integer_value(value));
     int digits = (int)strcspn(size.text, " ");
     CHECK(buf_printf(out, "%.*s%s", digits, size.text, size.text + digits + 1) == 0);
 }
 
-/* What the row does not tell is shown as "-". The cell may borrow `room`. */
-static struct kv_field cell_of(const json_t *row, const struct column *column, struct buf *room)
+static void format_ranges(struct buf *out, const json_t *value, const json_t *row)
 {
-    const json_t *value = json_object_get(row, column->field);
-    struct kv_field cell = {.name = column->name, .number = (uint64_t)json_integer_value(value)};
+    (void)row;
     struct slot_set slots = {0};
-    if (json_is_integer(value) && column->kind == CELL_SIZE)
-        size_word(room, cell.number);
-    else if (column->kind == CELL_RANGES && slots_parse(sentinels_text(row, column->field), &slots))
-        CHECK(slots_text(room, &slots, RANGES_SHOWN) == 0);
-    else if (json_is_boolean(value))
-        cell.text = bytes_of(json_is_true(value) ? "yes" : "no");
-    else if (!json_is_integer(value))
-        cell.text = bytes_of(sentinels_text(row, column->field));
-    if (room->len)
-        cell.text = buf_bytes(room);
-    return cell;
+    if (slots_parse(json_string_value(value), &slots))
+        CHECK(slots_text(out, &slots, RANGES_SHOWN) == 0);
 }
 
-static void print_table(const struct tool *tool, const json_t *list, const struct column *columns)
+static void print_table(const json_t *list, const struct column *columns)
 {
-    struct rows rows = {0};
-    for (size_t i = 0; i < json_array_size(list); i++) {
-        struct kv_field cells[COLUMNS_MAX];
-        struct buf room[COLUMNS_MAX] = {0};
-        struct kv_reply line = {.kind = KV_REPLY_ROWS, .fields = cells};
-        for (; line.count < COLUMNS_MAX && columns[line.count].name; line.count++)
-            cells[line.count] = cell_of(json_array_get(list, i), &columns[line.count], &room[line.count]);
-        cells[0].begins = true;
-        rows_add(&rows, tool, &line);
-        while (line.count)
-            buf_close(&room[--line.count]);
-    }
     if (json_array_size(list))
         puts("");
-    rows_print(&rows);
-    rows_close(&rows);
+    rows_print_columns(list, columns);
 }
 
-static void print_members(const struct tool *tool, const json_t *shards)
+static void print_members(const json_t *shards)
 {
-    static const struct column columns[COLUMNS_MAX] = {{"shard", "shard", CELL_AS_IT_IS},
-                                                       {"member", "address", CELL_AS_IT_IS},
-                                                       {"role", "role", CELL_AS_IT_IS},
-                                                       {"state", "state", CELL_AS_IT_IS},
-                                                       {"in_sync", "in_sync", CELL_AS_IT_IS}};
+    static const struct column columns[] = {
+        {"shard", "shard", NULL}, {"member", "address", NULL},  {"role", "role", NULL},
+        {"state", "state", NULL}, {"in_sync", "in_sync", NULL}, {0},
+    };
     json_t *all = json_array();
     for (size_t i = 0; i < json_array_size(shards); i++) {
         const json_t *shard = json_array_get(shards, i), *members = json_object_get(shard, "members");
@@ -228,7 +199,7 @@ static void print_members(const struct tool *tool, const json_t *shards)
             json_array_append_new(all, row);
         }
     }
-    print_table(tool, all, columns);
+    print_table(all, columns);
     json_decref(all);
 }
 
@@ -249,47 +220,47 @@ static void print_ties(const json_t *groups)
     }
 }
 
-static void print_note(const json_t *row, unsigned *count)
-{
-    const char *about = sentinels_text(row, "address"), *note = sentinels_text(row, "note");
-    if (note[0])
-        printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
-}
-
 static void print_status(const struct cluster *cluster, const json_t *status)
 {
-    static const struct column shard_columns[COLUMNS_MAX] = {
-        {"shard", "shard", CELL_AS_IT_IS},      {"state", "state", CELL_AS_IT_IS},
-        {"primary", "primary", CELL_AS_IT_IS},  {"files", "nodes", CELL_AS_IT_IS},
-        {"memory", "used_bytes", CELL_SIZE},    {"of", "max_bytes", CELL_SIZE},
-        {"slots", "slot_count", CELL_AS_IT_IS}, {"ranges", "slots", CELL_RANGES},
+    static const struct column shard_columns[] = {
+        {"shard", "shard", NULL},
+        {"state", "state", NULL},
+        {"primary", "primary", NULL},
+        {"files", "nodes", NULL},
+        {"memory", "used_bytes", format_size},
+        {"of", "max_bytes", format_size},
+        {"slots", "slot_count", NULL},
+        {"ranges", "slots", format_ranges},
+        {0},
     };
-    static const struct column move_columns[COLUMNS_MAX] = {
-        {"move", "number", CELL_AS_IT_IS},
-        {"from", "from", CELL_AS_IT_IS},
-        {"to", "to", CELL_AS_IT_IS},
-        {"stage", "stage", CELL_AS_IT_IS},
-        {"sent_files", "sent_nodes", CELL_AS_IT_IS},
-        {"sent", "sent_bytes", CELL_SIZE},
-        {"slots", "slot_count", CELL_AS_IT_IS},
-        {"ranges", "slots", CELL_RANGES},
+    static const struct column move_columns[] = {
+        {"move", "number", NULL},
+        {"from", "from", NULL},
+        {"to", "to", NULL},
+        {"stage", "stage", NULL},
+        {"sent_files", "sent_nodes", NULL},
+        {"sent", "sent_bytes", format_size},
+        {"slots", "slot_count", NULL},
+        {"ranges", "slots", format_ranges},
+        {0},
     };
-    static const struct column sentinel_columns[COLUMNS_MAX] = {{"sentinel", "address", CELL_AS_IT_IS},
-                                                                {"state", "state", CELL_AS_IT_IS}};
+    static const struct column sentinel_columns[] = {
+        {"sentinel", "address", NULL},
+        {"state", "state", NULL},
+        {0},
+    };
     const json_t *shards = json_object_get(status, "shards"), *sentinels = json_object_get(status, "sentinels");
     unsigned notes = 0;
     printf("cluster %llu, map %llu\n", (unsigned long long)cluster->map->cluster,
            (unsigned long long)cluster->map->version);
-    print_table(cluster->tool, shards, shard_columns);
-    print_members(cluster->tool, shards);
-    print_table(cluster->tool, json_object_get(status, "moves"), move_columns);
-    print_table(cluster->tool, sentinels, sentinel_columns);
+    print_table(shards, shard_columns);
+    print_members(shards);
+    print_table(json_object_get(status, "moves"), move_columns);
+    print_table(sentinels, sentinel_columns);
     print_ties(json_object_get(status, "ties"));
-    print_note(status, &notes);
-    for (size_t i = 0; i < json_array_size(shards); i++)
-        print_note(json_array_get(shards, i), &notes);
-    for (size_t i = 0; i < json_array_size(sentinels); i++)
-        print_note(json_array_get(sentinels, i), &notes);
+    rows_print_note(status, "address", &notes);
+    rows_print_notes(shards, "address", &notes);
+    rows_print_notes(sentinels, "address", &notes);
 }
 
 int cluster_status(struct cluster *cluster, const char *unread)

@@ -11,92 +11,63 @@
 
 /* --- status ------------------------------------------------------------------------------------------------------- */
 
-enum { COLUMNS_MAX = 8, CELL_BYTES = 32 };
-
-struct column {
-    const char *name, *field;
-    enum { CELL_AS_IT_IS, CELL_YES_OR_NO, CELL_MS, CELL_OF_MEMBERS } kind;
-};
-
-/* What the row does not tell is shown as "-". The cell may borrow `room`. */
-static struct kv_field cell_of(const json_t *row, const struct column *column, char room[CELL_BYTES])
+static void format_duration(struct buf *out, const json_t *value, const json_t *row)
 {
-    const json_t *value = json_object_get(row, column->field);
-    long long number = json_integer_value(value);
-    struct kv_field cell = {.name = column->name, .number = (uint64_t)number};
-    if (!json_is_integer(value))
-        cell.text = bytes_of(sentinels_text(row, column->field));
-    if (!json_is_integer(value) || column->kind == CELL_AS_IT_IS)
-        return cell;
-    if (column->kind == CELL_YES_OR_NO)
-        snprintf(room, CELL_BYTES, "%s", number ? "yes" : "no");
-    else if (column->kind == CELL_OF_MEMBERS)
-        snprintf(room, CELL_BYTES, "%lld/%d", number, (int)json_integer_value(json_object_get(row, "members")));
-    else if (number >= 10000 || (number && number % 1000 == 0))
-        snprintf(room, CELL_BYTES, "%llds", number / 1000);
-    else
-        snprintf(room, CELL_BYTES, "%lldms", number);
-    cell.text = bytes_of(room);
-    return cell;
+    (void)row;
+    long long ms = json_integer_value(value);
+    bool in_seconds = ms >= 10000 || (ms && ms % 1000 == 0);
+    CHECK(buf_printf(out, "%lld%s", in_seconds ? ms / 1000 : ms, in_seconds ? "s" : "ms") == 0);
 }
 
-static void print_table(const struct tool *tool, const json_t *list, const struct column *columns)
+/* "2/3" */
+static void format_of_members(struct buf *out, const json_t *value, const json_t *row)
 {
-    struct rows rows = {0};
-    for (size_t i = 0; i < json_array_size(list); i++) {
-        struct kv_field cells[COLUMNS_MAX];
-        char room[COLUMNS_MAX][CELL_BYTES];
-        struct kv_reply line = {.kind = KV_REPLY_ROWS, .fields = cells};
-        for (; columns[line.count].name; line.count++)
-            cells[line.count] = cell_of(json_array_get(list, i), &columns[line.count], room[line.count]);
-        cells[0].begins = true;
-        rows_add(&rows, tool, &line);
-    }
-    rows_print(&rows);
-    rows_close(&rows);
+    long long members = json_integer_value(json_object_get(row, "members"));
+    CHECK(buf_printf(out, "%lld/%lld", (long long)json_integer_value(value), members) == 0);
 }
 
-/* `subject`: the field that says what a note is about. `*count`: how many notes stand before. */
-static void print_notes(const json_t *list, const char *subject, unsigned *count)
+static void print_status(const json_t *status)
 {
-    for (size_t i = 0; i < json_array_size(list); i++) {
-        const json_t *row = json_array_get(list, i);
-        const char *about = sentinels_text(row, subject), *note = sentinels_text(row, "note");
-        if (note[0])
-            printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
-    }
-}
-
-static void print_status(const struct tool *tool, const json_t *status)
-{
-    static const struct column shard_columns[COLUMNS_MAX] = {
-        {"shard", "name", CELL_AS_IT_IS},         {"state", "state", CELL_AS_IT_IS},
-        {"primary", "primary", CELL_AS_IT_IS},    {"in_sync", "in_sync", CELL_OF_MEMBERS},
-        {"epoch", "epoch", CELL_AS_IT_IS},        {"quorum", "quorum", CELL_AS_IT_IS},
-        {"down_after", "down_after_ms", CELL_MS},
+    static const struct column shard_columns[] = {
+        {"shard", "name", NULL},
+        {"state", "state", NULL},
+        {"primary", "primary", NULL},
+        {"in_sync", "in_sync", format_of_members},
+        {"epoch", "epoch", NULL},
+        {"quorum", "quorum", NULL},
+        {"down_after", "down_after_ms", format_duration},
+        {0},
     };
-    static const struct column node_columns[COLUMNS_MAX + 1] = {
-        {"shard", "name", CELL_AS_IT_IS},        {"node", "address", CELL_AS_IT_IS},
-        {"role", "role", CELL_AS_IT_IS},         {"state", "state", CELL_AS_IT_IS},
-        {"in_sync", "in_sync", CELL_YES_OR_NO},  {"index", "index", CELL_AS_IT_IS},
-        {"priority", "priority", CELL_AS_IT_IS}, {"heard", "heard_ms", CELL_MS},
+    static const struct column node_columns[] = {
+        {"shard", "name", NULL},
+        {"node", "address", NULL},
+        {"role", "role", NULL},
+        {"state", "state", NULL},
+        {"in_sync", "in_sync", rows_format_yes_no},
+        {"index", "index", NULL},
+        {"priority", "priority", NULL},
+        {"heard", "heard_ms", format_duration},
+        {0},
     };
-    static const struct column sentinel_columns[COLUMNS_MAX] = {{"sentinel", "address", CELL_AS_IT_IS},
-                                                                {"state", "state", CELL_AS_IT_IS}};
+    static const struct column sentinel_columns[] = {
+        {"sentinel", "address", NULL},
+        {"state", "state", NULL},
+        {0},
+    };
     const json_t *shards = json_object_get(status, "shards"), *nodes = json_object_get(status, "nodes");
     const json_t *sentinels = json_object_get(status, "sentinels");
     unsigned notes = 0;
-    print_table(tool, shards, shard_columns);
+    rows_print_columns(shards, shard_columns);
     puts(json_array_size(shards) ? ""
                                  : "No shard is watched: kvsentinel.conf has no `monitor NAME { ... }`, and no shard "
                                    "of a cluster has a replica.\n");
-    print_table(tool, nodes, node_columns);
+    rows_print_columns(nodes, node_columns);
     if (json_array_size(nodes))
         puts("");
-    print_table(tool, sentinels, sentinel_columns);
-    print_notes(shards, "name", &notes);
-    print_notes(nodes, "address", &notes);
-    print_notes(sentinels, "address", &notes);
+    rows_print_columns(sentinels, sentinel_columns);
+    rows_print_notes(shards, "name", &notes);
+    rows_print_notes(nodes, "address", &notes);
+    rows_print_notes(sentinels, "address", &notes);
 }
 
 static int run_status(struct tool *tool, int argc, char **argv)
@@ -112,7 +83,7 @@ static int run_status(struct tool *tool, int argc, char **argv)
     if (exit_code == EXIT_OK && tool->json)
         output_json(json_incref(status));
     else if (exit_code == EXIT_OK)
-        print_status(tool, status);
+        print_status(status);
     json_decref(status);
     return exit_code;
 }

@@ -1,5 +1,6 @@
 /* Commands about a node as a member of a shard: replicas, replicaof, promote, sentinel release; and failover and
  * forget, about the whole shard. */
+#include "kvcore/base/check.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
@@ -11,90 +12,60 @@
 
 /* --- replicas ----------------------------------------------------------------------------------------------------- */
 
-/* The columns of the table, and the fields of a row in the reply that they show. */
-static const struct {
-    const char *name, *field;
-    enum { CELL_AS_IT_IS, CELL_YES_OR_NO, CELL_PERCENT } kind;
-} columns[] = {
-    {"node", "node", CELL_AS_IT_IS},
-    {"address", "address", CELL_AS_IT_IS},
-    {"role", "role", CELL_AS_IT_IS},
-    {"state", "state", CELL_AS_IT_IS},
-    {"in_sync", "in_sync", CELL_YES_OR_NO},
-    {"index", "index", CELL_AS_IT_IS},
-    {"behind", "behind_records", CELL_AS_IT_IS},
-    {"behind_ms", "behind_ms", CELL_AS_IT_IS},
-    {"copied", "copied_percent", CELL_PERCENT},
+static void format_percent(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    CHECK(buf_printf(out, "%lld%%", (long long)json_integer_value(value)) == 0);
+}
+
+static const struct column columns[] = {
+    {"node", "node", NULL},
+    {"address", "address", NULL},
+    {"role", "role", NULL},
+    {"state", "state", NULL},
+    {"in_sync", "in_sync", rows_format_yes_no},
+    {"index", "index", NULL},
+    {"behind", "behind_records", NULL},
+    {"behind_ms", "behind_ms", NULL},
+    {"copied", "copied_percent", format_percent},
+    {0},
 };
-enum { COLUMNS = sizeof columns / sizeof columns[0], PERCENT_BYTES = 24 };
 
-/* The field of this name in a row, which ends where the next one begins. NULL: it has none. */
-static const struct kv_field *find_field(const struct kv_field *row, const struct kv_field *end, const char *name)
-{
-    for (const struct kv_field *field = row; field < end && (field == row || !field->begins); field++)
-        if (strcmp(field->name, name) == 0)
-            return field;
-    return NULL;
-}
-
-/* Adds a line to the table. What the row does not tell is shown as "-". */
-static void add_line(struct rows *rows, const struct tool *tool, const struct kv_field *row, const struct kv_field *end)
-{
-    struct kv_field cells[COLUMNS];
-    char percent[PERCENT_BYTES];
-    for (int i = 0; i < COLUMNS; i++) {
-        const struct kv_field *field = find_field(row, end, columns[i].field);
-        struct kv_field cell = field ? *field : (struct kv_field){.text = bytes_of("")};
-        if (field && columns[i].kind == CELL_YES_OR_NO)
-            cell.text = bytes_of(field->number ? "yes" : "no");
-        if (field && columns[i].kind == CELL_PERCENT) {
-            snprintf(percent, sizeof percent, "%llu%%", (unsigned long long)field->number);
-            cell.text = bytes_of(percent);
-        }
-        cell.name = columns[i].name;
-        cell.begins = i == 0;
-        cells[i] = cell;
-    }
-    const struct kv_reply line = {.kind = KV_REPLY_ROWS, .fields = cells, .count = COLUMNS};
-    rows_add(rows, tool, &line);
-}
-
+/* Not rows_print_notes: a note may quote a replica's error message, which need not be UTF-8 as JSON requires. */
 static void print_notes(const struct kv_reply *reply)
 {
-    const struct kv_field *end = reply->fields + reply->count;
+    struct bytes address = bytes_of("");
     unsigned count = 0;
-    for (const struct kv_field *row = reply->fields; row < end; row++) {
-        const struct kv_field *address = row->begins ? find_field(row, end, "address") : NULL;
-        const struct kv_field *note = address ? find_field(row, end, "note") : NULL;
-        if (note)
-            printf("%s%.*s: %.*s\n", count++ ? "" : "\n", (int)address->text.len, address->text.data,
-                   (int)note->text.len, note->text.data);
+    for (size_t i = 0; i < reply->count; i++) {
+        const struct kv_field *field = &reply->fields[i];
+        if (strcmp(field->name, "address") == 0)
+            address = field->text;
+        else if (strcmp(field->name, "note") == 0)
+            printf("%s%.*s: %.*s\n", count++ ? "" : "\n", (int)address.len, address.data, (int)field->text.len,
+                   field->text.data);
     }
 }
 
 int run_replicas(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    struct rows rows = {0};
     args_words(&args, tool, argc, argv, 0, 0);
     const struct kv_request request = {.op = KV_OP_REPLICAS};
     const struct kv_reply *reply = tool_call(tool, &request);
     int exit_code = tool_check(tool, NULL, reply);
     if (exit_code != EXIT_OK)
         return exit_code;
-    const struct kv_field *end = reply->fields + reply->count;
-    if (tool->json)
-        rows_add(&rows, tool, reply);
-    for (const struct kv_field *field = reply->fields; !tool->json && field < end; field++)
-        if (field->begins)
-            add_line(&rows, tool, field, end);
-    if (!tool->json && !reply->count)
+    json_t *rows = rows_json(reply);
+    if (tool->json) {
+        output_json(rows);
+        return EXIT_OK;
+    }
+    if (!reply->count)
         tool_complain(tool, "this node has no replicas, and is none; `kv replicaof`, asked of another node, makes that "
                             "one a replica of this");
-    rows_print(&rows);
-    rows_close(&rows);
-    if (!tool->json)
-        print_notes(reply);
+    rows_print_columns(rows, columns);
+    print_notes(reply);
+    json_decref(rows);
     return EXIT_OK;
 }
 

@@ -39,23 +39,10 @@ static char *cell_name(const struct kv_field *field)
     return name;
 }
 
-static void add_cells(struct rows *rows, const struct kv_reply *reply, size_t count,
-                      char *(*text)(const struct kv_field *field))
+static void add_cell(struct rows *rows, const struct kv_field *field, char *(*text)(const struct kv_field *field))
 {
-    for (size_t i = 0; i < count; i++) {
-        const struct kv_field *field = &reply->fields[i];
-        struct cell cell = {.text = text(field), .number = !field->text.data, .begins = field->begins};
-        CHECK(buf_append(&rows->cells, &cell, sizeof cell) == 0);
-    }
-}
-
-/* The number of fields in the first row. */
-static size_t row_len(const struct kv_reply *reply)
-{
-    size_t end = 1;
-    while (end < reply->count && !reply->fields[end].begins)
-        end++;
-    return end;
+    struct cell cell = {.text = text(field), .number = !field->text.data, .begins = field->begins};
+    CHECK(buf_append(&rows->cells, &cell, sizeof cell) == 0);
 }
 
 static void print_cell(const struct cell *cell, int width, bool last)
@@ -119,9 +106,11 @@ void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply 
         add_json(rows->json, reply);
         return;
     }
-    if (reply->count && !rows->cells.len)
-        add_cells(rows, reply, row_len(reply), cell_name);
-    add_cells(rows, reply, reply->count, cell_text);
+    bool needs_titles = !rows->cells.len;
+    for (size_t i = 0; needs_titles && i < reply->count && (i == 0 || !reply->fields[i].begins); i++)
+        add_cell(rows, &reply->fields[i], cell_name);
+    for (size_t i = 0; i < reply->count; i++)
+        add_cell(rows, &reply->fields[i], cell_text);
 }
 
 static size_t count_cells(const struct rows *rows) { return rows->cells.len / sizeof(struct cell); }
@@ -141,4 +130,65 @@ void rows_close(struct rows *rows)
         free(cells[i].text);
     buf_close(&rows->cells);
     json_decref(rows->json);
+}
+
+/* --- selected columns of JSON rows -------------------------------------------------------------------------------- */
+
+static const char *string_or_empty(const json_t *value)
+{
+    return json_is_string(value) ? json_string_value(value) : "";
+}
+
+void rows_format_yes_no(struct buf *out, const json_t *value, const json_t *row)
+{
+    (void)row;
+    CHECK(buf_printf(out, "%s", json_integer_value(value) ? "yes" : "no") == 0);
+}
+
+/* Adds one row's cells; with cell_name, the titles, each aligned like the cell of that row. */
+static void add_columns(struct rows *rows, const json_t *row, const struct column *columns,
+                        char *(*text)(const struct kv_field *field))
+{
+    for (const struct column *column = columns; column->title; column++) {
+        const json_t *value = json_object_get(row, column->field);
+        struct kv_field field = {.name = column->title, .begins = column == columns};
+        struct buf formatted = {0};
+        if (value && column->format)
+            column->format(&formatted, value, row);
+        if (formatted.len)
+            field.text = buf_bytes(&formatted);
+        else if (json_is_integer(value))
+            field.number = (uint64_t)json_integer_value(value);
+        else if (json_is_boolean(value))
+            field.text = bytes_of(json_is_true(value) ? "yes" : "no");
+        else
+            field.text = bytes_of(string_or_empty(value));
+        add_cell(rows, &field, text);
+        buf_close(&formatted);
+    }
+}
+
+void rows_print_columns(const json_t *array, const struct column *columns)
+{
+    struct rows rows = {0};
+    if (json_array_size(array))
+        add_columns(&rows, json_array_get(array, 0), columns, cell_name);
+    for (size_t i = 0; i < json_array_size(array); i++)
+        add_columns(&rows, json_array_get(array, i), columns, cell_text);
+    rows_print(&rows);
+    rows_close(&rows);
+}
+
+void rows_print_note(const json_t *row, const char *subject, unsigned *count)
+{
+    const char *about = string_or_empty(json_object_get(row, subject));
+    const char *note = string_or_empty(json_object_get(row, "note"));
+    if (note[0])
+        printf("%s%s%s%s\n", (*count)++ ? "" : "\n", about, about[0] ? ": " : "", note);
+}
+
+void rows_print_notes(const json_t *array, const char *subject, unsigned *count)
+{
+    for (size_t i = 0; i < json_array_size(array); i++)
+        rows_print_note(json_array_get(array, i), subject, count);
 }
