@@ -2,6 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/hash_table.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -10,34 +11,11 @@ enum { CAPACITY_MIN = 64 };
 
 static_assert(sizeof(struct inode_slot) == 24, "as inodes.h says");
 
-/* The slot where the search for an id begins. Ids differ in their low bits (below one top-level name they count up) or
- * only in their high ones (top-level names are spread over the slots): a multiplication carries upwards alone, so the
- * high half is folded down before and after. */
-static size_t home_of(const struct inodes *inodes, uint64_t id)
-{
-    id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
-    return (size_t)(id ^ id >> 32) & (inodes->capacity - 1);
-}
+static struct hash_table table_of(const struct inodes *inodes) { return HASH_TABLE(inodes->slots, inodes->capacity); }
 
 static struct inode_slot *find(const struct inodes *inodes, uint64_t id)
 {
-    if (!inodes->capacity)
-        return NULL;
-    for (size_t i = home_of(inodes, id);; i = (i + 1) & (inodes->capacity - 1)) {
-        if (inodes->slots[i].id == id)
-            return &inodes->slots[i];
-        if (!inodes->slots[i].id)
-            return NULL;
-    }
-}
-
-/* The first free slot for an id that is not in the table. */
-static struct inode_slot *vacancy(const struct inodes *inodes, uint64_t id)
-{
-    size_t i = home_of(inodes, id);
-    while (inodes->slots[i].id)
-        i = (i + 1) & (inodes->capacity - 1);
-    return &inodes->slots[i];
+    return hash_table_find(table_of(inodes), id);
 }
 
 static int resize(struct inodes *inodes, size_t capacity)
@@ -47,27 +25,16 @@ static int resize(struct inodes *inodes, size_t capacity)
     resized.capacity = capacity;
     if (!resized.slots)
         return -ENOMEM;
-    for (size_t i = 0; i < inodes->capacity; i++)
-        if (inodes->slots[i].id)
-            *vacancy(&resized, inodes->slots[i].id) = inodes->slots[i];
+    hash_table_rehash(table_of(&resized), table_of(inodes));
     struct inode_slot *old = inodes->slots;
     *inodes = resized; /* before free: if kvfs is stopped here, the guard reads this table */
     free(old);
     return 0;
 }
 
-/* Empties the slot, and moves back the entries that stand behind it only because it was taken. */
 static void take_out(struct inodes *inodes, struct inode_slot *slot)
 {
-    size_t mask = inodes->capacity - 1, gap = (size_t)(slot - inodes->slots);
-    for (size_t i = (gap + 1) & mask; inodes->slots[i].id; i = (i + 1) & mask) {
-        size_t home = home_of(inodes, inodes->slots[i].id);
-        if (((i - home) & mask) < ((i - gap) & mask))
-            continue; /* this entry's home lies behind the gap */
-        inodes->slots[gap] = inodes->slots[i];
-        gap = i;
-    }
-    inodes->slots[gap] = (struct inode_slot){0};
+    hash_table_remove(table_of(inodes), slot);
     inodes->count--;
     if (inodes->capacity > CAPACITY_MIN && inodes->count < inodes->capacity / 8)
         (void)resize(inodes, inodes->capacity / 2); /* without memory the table stays as large as it is */
@@ -89,7 +56,7 @@ int inodes_add(struct inodes *inodes, uint64_t id)
             if (rc < 0)
                 return rc;
         }
-        slot = vacancy(inodes, id);
+        slot = hash_table_probe(table_of(inodes), id);
         *slot = (struct inode_slot){.id = id};
         inodes->count++;
     }

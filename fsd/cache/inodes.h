@@ -9,8 +9,8 @@
  *           take out again (direct.h).
  *   attr    what is known of the attributes in the kernel's own inode (kernel_attr.h).
  *
- * Open addressing with linear probing, 24 bytes a slot, at most 3/4 full; a removal closes the gap behind it, so there
- * are no tombstones. It shrinks when the kernel has dropped its caches.
+ * A hash table (hash_table.h) with 24 bytes an entry, at most 3/4 full. It shrinks when the kernel has dropped its
+ * caches.
  */
 #ifndef KV_FSD_CACHE_INODES_H
 #define KV_FSD_CACHE_INODES_H

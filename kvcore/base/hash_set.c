@@ -1,19 +1,13 @@
-/* Open addressing with linear probing; 0 marks an empty place; at most 3/4 full. A removal closes its gap, so there are
- * no tombstones. */
+/* A hash table (hash_table.h) whose entries are the keys alone; at most 3/4 full. */
 #include "kvcore/base/hash_set.h"
+
+#include "kvcore/base/hash_table.h"
 
 #include <stdlib.h>
 
 enum { CAPACITY_FIRST = 4 };
 
-/* The place of the hash, or the one where it would go. */
-static uint32_t find(const struct hash_set *set, uint64_t hash)
-{
-    uint32_t i = (uint32_t)hash & (set->capacity - 1);
-    while (set->hashes[i] && set->hashes[i] != hash)
-        i = (i + 1) & (set->capacity - 1);
-    return i;
-}
+static struct hash_table table_of(const struct hash_set *set) { return HASH_TABLE(set->hashes, set->capacity); }
 
 static bool resize(struct hash_set **set, uint32_t capacity)
 {
@@ -21,16 +15,15 @@ static bool resize(struct hash_set **set, uint32_t capacity)
     if (!resized)
         return false;
     resized->capacity = capacity;
-    for (uint32_t i = 0; old && i < old->capacity; i++)
-        if (old->hashes[i])
-            resized->hashes[find(resized, old->hashes[i])] = old->hashes[i];
+    if (old)
+        hash_table_rehash(table_of(resized), table_of(old));
     resized->count = old ? old->count : 0;
     free(old);
     *set = resized;
     return true;
 }
 
-bool hash_set_has(const struct hash_set *set, uint64_t hash) { return set && set->hashes[find(set, hash)] == hash; }
+bool hash_set_has(const struct hash_set *set, uint64_t hash) { return set && hash_table_find(table_of(set), hash); }
 
 bool hash_set_add(struct hash_set **set, uint64_t hash)
 {
@@ -40,7 +33,7 @@ bool hash_set_add(struct hash_set **set, uint64_t hash)
         return false;
     if (((*set)->count + 1) * 4ull > (*set)->capacity * 3ull && !resize(set, (*set)->capacity * 2))
         return false;
-    (*set)->hashes[find(*set, hash)] = hash;
+    *(uint64_t *)hash_table_probe(table_of(*set), hash) = hash;
     (*set)->count++;
     return true;
 }
@@ -48,16 +41,10 @@ bool hash_set_add(struct hash_set **set, uint64_t hash)
 void hash_set_remove(struct hash_set **ref, uint64_t hash)
 {
     struct hash_set *set = *ref;
-    if (!hash_set_has(set, hash))
+    uint64_t *entry = set ? hash_table_find(table_of(set), hash) : NULL;
+    if (!entry)
         return;
-    uint32_t mask = set->capacity - 1, gap = find(set, hash);
-    for (uint32_t i = (gap + 1) & mask; set->hashes[i]; i = (i + 1) & mask) {
-        if (((i - (uint32_t)set->hashes[i]) & mask) < ((i - gap) & mask))
-            continue; /* this hash belongs behind the gap, so it cannot move there */
-        set->hashes[gap] = set->hashes[i];
-        gap = i;
-    }
-    set->hashes[gap] = 0;
+    hash_table_remove(table_of(set), entry);
     if (--set->count == 0)
         hash_set_free(ref);
 }

@@ -1,25 +1,13 @@
 #include "kvcore/client/route/places.h"
 
+#include "kvcore/base/hash_table.h"
+
 #include <stdbool.h>
 #include <stdlib.h>
 
 enum { CAPACITY_FIRST = 64 };
 
-static size_t home_of(const struct places *places, uint64_t id)
-{
-    return (size_t)((id ^ id >> 32) * 0x9e3779b97f4a7c15ull >> 32) & (places->capacity - 1);
-}
-
-static size_t next_of(const struct places *places, size_t at) { return (at + 1) & (places->capacity - 1); }
-
-/* The entry of the id, or the free one that it would get. */
-static struct place *probe(const struct places *places, uint64_t id)
-{
-    size_t at = home_of(places, id);
-    while (places->entries[at].id && places->entries[at].id != id)
-        at = next_of(places, at);
-    return &places->entries[at];
-}
+static struct hash_table table_of(const struct places *places) { return HASH_TABLE(places->entries, places->capacity); }
 
 void places_clear(struct places *places)
 {
@@ -29,8 +17,7 @@ void places_clear(struct places *places)
 
 struct place *places_find(const struct places *places, uint64_t id)
 {
-    struct place *place = places->count ? probe(places, id) : NULL;
-    return place && place->id ? place : NULL;
+    return places->count ? hash_table_find(table_of(places), id) : NULL;
 }
 
 static bool grow(struct places *places)
@@ -40,9 +27,7 @@ static bool grow(struct places *places)
     grown.entries = calloc(grown.capacity, sizeof *grown.entries);
     if (!grown.entries)
         return false;
-    for (size_t i = 0; i < places->capacity; i++)
-        if (places->entries[i].id)
-            *probe(&grown, places->entries[i].id) = places->entries[i];
+    hash_table_rehash(table_of(&grown), table_of(places));
     free(places->entries);
     *places = grown;
     return true;
@@ -51,9 +36,9 @@ static bool grow(struct places *places)
 /* The victim is the newcomer's neighbour, so that the table stays evenly filled. */
 static void evict_near(struct places *places, uint64_t id)
 {
-    size_t at = home_of(places, id);
+    size_t at = hash_table_bucket(table_of(places), id);
     while (!places->entries[at].id)
-        at = next_of(places, at);
+        at = (at + 1) & (places->capacity - 1);
     places_remove(places, &places->entries[at]);
 }
 
@@ -66,23 +51,16 @@ struct place *places_add(struct places *places, uint64_t id)
         evict_near(places, id);
     if (places->count * 2 >= places->capacity && !grow(places))
         return NULL;
-    place = probe(places, id);
+    place = hash_table_probe(table_of(places), id);
     *place = (struct place){.id = id};
     places->count++;
     return place;
 }
 
-/* Entries behind the gap move up unless that would put them before their home. */
 void places_remove(struct places *places, struct place *place)
 {
     if (!place)
         return;
-    size_t gap = (size_t)(place - places->entries), mask = places->capacity - 1;
-    for (size_t at = next_of(places, gap); places->entries[at].id; at = next_of(places, at))
-        if (((at - home_of(places, places->entries[at].id)) & mask) >= ((at - gap) & mask)) {
-            places->entries[gap] = places->entries[at];
-            gap = at;
-        }
-    places->entries[gap].id = 0;
+    hash_table_remove(table_of(places), place);
     places->count--;
 }
