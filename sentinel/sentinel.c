@@ -135,16 +135,6 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 /* --- the start ---------------------------------------------------------------------------------------------------- */
 
-static int listen_everywhere(struct sentinel *sentinel, char *why, size_t why_bytes)
-{
-    const struct settings *settings = sentinel->settings;
-    int rc = listeners_add_tcp(&sentinel->listeners, settings->listen, settings->listen_count, why, why_bytes);
-    if (rc == 0)
-        rc = listeners_print_tcp(&sentinel->listeners, settings->listen, settings->listen_count,
-                                 door_settings_scheme(&settings->door), &sentinel->addresses);
-    return rc;
-}
-
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, char *why, size_t why_bytes)
 {
     static const struct door_events door_events = {.what = "sentinel"};
@@ -155,7 +145,8 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     if (rc == 0)
         rc = door_guard(sentinel->door, &settings->door, why, why_bytes);
     if (rc == 0)
-        rc = listen_everywhere(sentinel, why, why_bytes);
+        rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
+                               door_settings_scheme(&settings->door), &sentinel->addresses, why, why_bytes);
     if (rc == 0)
         rc = registers_new(sentinel->loop, settings, &sentinel->registers, why, why_bytes);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)

@@ -10,7 +10,6 @@
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/command_line.h"
-#include "kvcore/net/endpoint.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/standard.h"
 #include "kvcore/server/server.h"
@@ -85,23 +84,14 @@ static void on_signal(void *user)
 static int listen_everywhere(struct daemon *daemon, const struct config *config, struct buf *ready, char *why,
                              size_t why_bytes)
 {
-    char socket_path[sizeof config->dir + 16], named[sizeof config->unix_path];
-    const struct listeners *listeners = server_listeners(daemon->server);
-    int rc = server_listen_tcp(daemon->server, config->listen, config->listen_count, why, why_bytes);
-    if (rc == 0)
-        rc = listeners_print_tcp(listeners, config->listen, config->listen_count, door_settings_scheme(&config->door),
-                                 ready);
+    char socket_path[sizeof config->dir + 16];
+    struct listeners *listeners = server_listeners(daemon->server);
+    int rc = listeners_add_all(listeners, config->listen, config->listen_count, config->unix_path,
+                               door_settings_scheme(&config->door), ready, why, why_bytes);
     daemon->port = socket_address_port(&listeners->bound[0]);
-    if (rc == 0 && config->unix_path[0]) {
-        rc = server_listen_unix(daemon->server, config->unix_path, why, why_bytes);
-        if (rc == 0)
-            rc = endpoint_absolute(config->unix_path, named, sizeof named);
-        if (rc == 0)
-            rc = buf_printf(ready, " kv+unix://%s", named);
-    }
     if (rc == 0 && config->dir[0]) { /* some file systems have no sockets */
         snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
-        if (server_listen_unix(daemon->server, socket_path, why, why_bytes) < 0)
+        if (listeners_add_unix(listeners, socket_path, why, why_bytes) < 0)
             log_warning("`kv -s %s` does not work, only the addresses of the ready line do: %s", config->dir, why);
     }
     return rc;

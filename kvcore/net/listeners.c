@@ -202,16 +202,6 @@ int listeners_add_tcp(struct listeners *listeners, const struct address *address
     return 0;
 }
 
-int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
-                        const char *scheme, struct buf *out)
-{
-    int rc = 0;
-    for (unsigned i = 0; rc == 0 && i < count; i++)
-        rc = buf_printf(out, strchr(addresses[i].host, ':') ? " %s://[%s]:%d" : " %s://%s:%d", scheme,
-                        addresses[i].host, socket_address_port(&listeners->bound[i]));
-    return rc;
-}
-
 int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes)
 {
     int rc = endpoint_clear(path, why, why_bytes);
@@ -229,4 +219,20 @@ int listeners_add_unix(struct listeners *listeners, const char *path, char *why,
     if (rc < 0)
         snprintf(why, why_bytes, "cannot listen on '%s': %s", path, uv_strerror(rc));
     return rc;
+}
+
+int listeners_add_all(struct listeners *listeners, const struct address *addresses, unsigned count,
+                      const char *unix_path, const char *scheme, struct buf *urls, char *why, size_t why_bytes)
+{
+    char absolute[PATH_MAX];
+    int rc = listeners_add_tcp(listeners, addresses, count, why, why_bytes);
+    for (unsigned i = 0; rc == 0 && i < count; i++)
+        rc = buf_printf(urls, strchr(addresses[i].host, ':') ? " %s://[%s]:%d" : " %s://%s:%d", scheme,
+                        addresses[i].host, socket_address_port(&listeners->bound[i]));
+    if (rc < 0 || !unix_path[0])
+        return rc;
+    rc = listeners_add_unix(listeners, unix_path, why, why_bytes);
+    if (rc == 0)
+        rc = endpoint_absolute(unix_path, absolute, sizeof absolute);
+    return rc < 0 ? rc : buf_printf(urls, " kv+unix://%s", absolute);
 }

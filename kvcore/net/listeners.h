@@ -28,14 +28,17 @@ struct listeners {
 /* Listens on all TCP addresses of a server. Call it once, at start-up: it blocks while it resolves host names.
  *
  * [::] accepts IPv4 too, unless the list has an IPv4 address with the same port. An address that another one in the
- * list already covers gets no socket of its own. Both functions return a negative code with a message in `why`. */
+ * list already covers gets no socket of its own. Each listeners_add_* function returns a negative code with a
+ * message in `why`. */
 int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
                       size_t why_bytes);
+/* Listens on a Unix socket that only this user may open. Replaces a stale socket file. */
 int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes);
 
-/* Appends " SCHEME://HOST:PORT" for each of the addresses that listeners_add_tcp was given. -ENOMEM. */
-int listeners_print_tcp(const struct listeners *listeners, const struct address *addresses, unsigned count,
-                        const char *scheme, struct buf *out);
+/* Listens on a daemon's configured addresses: the TCP ones, and `unix_path` unless it is "". Appends each address to
+ * `urls` for the ready line, as " SCHEME://HOST:PORT" or " kv+unix://PATH". */
+int listeners_add_all(struct listeners *listeners, const struct address *addresses, unsigned count,
+                      const char *unix_path, const char *scheme, struct buf *urls, char *why, size_t why_bytes);
 
 /* Closes all. */
 void listeners_close(struct listeners *listeners);

@@ -5,7 +5,6 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/net/endpoint.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/standard.h"
 #include "kvcore/proxy/proxy.h"
@@ -46,36 +45,21 @@ static int meet_store(struct daemon *daemon, char *why, size_t why_bytes)
     return 0;
 }
 
-/* Listens on all addresses, and writes them to `ready` as a client would name them. */
-static int listen_everywhere(struct daemon *daemon, struct buf *ready, char *why, size_t why_bytes)
-{
-    const struct proxy_settings *settings = &daemon->settings;
-    char named[sizeof settings->unix_path];
-    int rc = listeners_add_tcp(&daemon->proxy.listeners, settings->listen, settings->listen_count, why, why_bytes);
-    if (rc == 0)
-        rc = listeners_print_tcp(&daemon->proxy.listeners, settings->listen, settings->listen_count,
-                                 door_settings_scheme(&settings->door), ready);
-    if (rc < 0 || !settings->unix_path[0])
-        return rc;
-    rc = listeners_add_unix(&daemon->proxy.listeners, settings->unix_path, why, why_bytes);
-    if (rc == 0)
-        rc = endpoint_absolute(settings->unix_path, named, sizeof named);
-    return rc < 0 ? rc : buf_printf(ready, " kv+unix://%s", named);
-}
-
 /* After a failure, everything that was opened is closed when the loop has run. */
 static int start(struct daemon *daemon, char *why, size_t why_bytes)
 {
     struct buf ready = {0};
+    const struct proxy_settings *settings = &daemon->settings;
     struct address *store = &daemon->settings.store;
-    int rc = store->is_secure ? tls_new(&daemon->settings.door.tls, TLS_CLIENT, &store->login.tls, why, why_bytes) : 0;
+    int rc = store->is_secure ? tls_new(&settings->door.tls, TLS_CLIENT, &store->login.tls, why, why_bytes) : 0;
     if (rc == 0)
-        rc = proxy_start(&daemon->proxy, &daemon->loop, &daemon->settings, why, why_bytes);
+        rc = proxy_start(&daemon->proxy, &daemon->loop, settings, why, why_bytes);
     if (rc < 0)
         return rc;
     rc = meet_store(daemon, why, why_bytes);
     if (rc == 0)
-        rc = listen_everywhere(daemon, &ready, why, why_bytes);
+        rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
+                               door_settings_scheme(&settings->door), &ready, why, why_bytes);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)

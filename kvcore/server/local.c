@@ -284,7 +284,7 @@ static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
     if (rc < 0)
         return rc;
     snprintf(path, sizeof path, "%s/%s", dir, DATADIR_SOCKET);
-    if (server_listen_unix(local->server, path, why, sizeof why) < 0)
+    if (listeners_add_unix(server_listeners(local->server), path, why, sizeof why) < 0)
         log_warning("`kv -s %s` does not work while the store is mounted, the mount does: %s", dir, why);
     return 0;
 }

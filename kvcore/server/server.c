@@ -715,15 +715,4 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     return 0;
 }
 
-int server_listen_tcp(struct server *server, const struct address *addresses, unsigned count, char *why,
-                      size_t why_bytes)
-{
-    return listeners_add_tcp(&server->listeners, addresses, count, why, why_bytes);
-}
-
-const struct listeners *server_listeners(const struct server *server) { return &server->listeners; }
-
-int server_listen_unix(struct server *server, const char *path, char *why, size_t why_bytes)
-{
-    return listeners_add_unix(&server->listeners, path, why, why_bytes);
-}
+struct listeners *server_listeners(struct server *server) { return &server->listeners; }

@@ -45,14 +45,8 @@ void server_lease_back(struct server *server);
  * store then has no session with a connection. Those that the service has set apart stay. */
 void server_close_clients(struct server *server);
 
-/* Listens on all TCP addresses (listeners_add_tcp), or on a Unix socket that only this user may open. Replaces a stale
- * socket file. Negative with a message in `why`. */
-int server_listen_tcp(struct server *server, const struct address *addresses, unsigned count, char *why,
-                      size_t why_bytes);
-int server_listen_unix(struct server *server, const char *path, char *why, size_t why_bytes);
-
-/* For the addresses that the server is bound to. */
-const struct listeners *server_listeners(const struct server *server);
+/* The caller adds the addresses to listen on; server_free closes the listeners. */
+struct listeners *server_listeners(struct server *server);
 
 /* While the server rests, it reads no more requests of clients. Answers go on leaving. */
 void server_rest(struct server *server, bool rests);

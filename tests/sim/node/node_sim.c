@@ -95,7 +95,7 @@ int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
     }
     assert_int_equal(server_new(&node->loop, &node->engine.store, &server, &node->server), 0);
     server_use_journal(node->server, engine_journal(&node->engine));
-    assert_int_equal(server_listen_unix(node->server, address.sun_path, why, why_bytes), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(node->server), address.sun_path, why, why_bytes), 0);
     return 0;
 }
 

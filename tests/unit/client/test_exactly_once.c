@@ -167,7 +167,7 @@ static void server_start(void)
     if (engine_open(&f.engine, &f.loop, &engine, why, sizeof why) < 0 ||
         engine_load_now(&f.engine, why, sizeof why) < 0 ||
         server_new(&f.loop, &f.engine.store, &server, &f.server) < 0 ||
-        server_listen_tcp(f.server, &address, 1, why, sizeof why) < 0)
+        listeners_add_tcp(server_listeners(f.server), &address, 1, why, sizeof why) < 0)
         fail_msg("%s", why);
     f.port = socket_address_port(&server_listeners(f.server)->bound[0]);
     server_use_journal(f.server, engine_journal(&f.engine));

@@ -49,7 +49,7 @@ static int setup_for(uint32_t connections_max)
     uv_loop_init(&f.loop);
     assert_int_equal(engine_open(&f.engine, &f.loop, &engine, why, sizeof why), 0);
     assert_int_equal(server_new(&f.loop, &f.engine.store, &server, &f.server), 0);
-    assert_int_equal(server_listen_unix(f.server, f.address.sun_path, why, sizeof why), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, why, sizeof why), 0);
     return 0;
 }
 

@@ -58,7 +58,7 @@ static int setup(void **state)
     assert_int_equal(engine_open(&f.engine, &f.loop, &engine, errmsg, sizeof errmsg), 0);
     f.engine.store.options.clock = &f.clock;
     assert_int_equal(server_new(&f.loop, &f.engine.store, &server, &f.server), 0);
-    assert_int_equal(server_listen_unix(f.server, f.address.sun_path, errmsg, sizeof errmsg), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, errmsg, sizeof errmsg), 0);
     f.client = connect_client();
     f.other = connect_client();
     return 0;
