@@ -20,8 +20,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
-#include "kvcore/os/ignored.h"
-#include "kvcore/os/standard.h"
+#include "kvcore/os/signal_state.h"
+#include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/local.h"
 #include "kvcore/tls/tls.h"
 

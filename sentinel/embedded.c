@@ -1,7 +1,7 @@
 #include "sentinel/embedded.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "sentinel/paxos/builtin.h"
 #include "sentinel/sentinel.h"
 

@@ -1,6 +1,6 @@
 /* The other sentinels: their votes when a primary is missed, and a roll call for `kv sentinel status` and `check`. */
 #include "kvcore/base/error.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdio.h>

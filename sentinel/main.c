@@ -5,7 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/standard.h"
+#include "kvcore/os/stdio_fds.h"
 #include "sentinel/etcd/etcd.h"
 #include "sentinel/paxos/builtin.h"
 #include "sentinel/sentinel.h"

@@ -10,7 +10,7 @@
 #include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/finding.h"
-#include "kvcore/os/standard.h"
+#include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"
 

@@ -6,7 +6,7 @@
 #include "kvcore/client/lease.h"
 #include "kvcore/client/link/uplink.h"
 #include "kvcore/client/pending.h"
-#include "kvcore/os/alarm.h"
+#include "kvcore/os/boottime_timer.h"
 
 /* Two invariants between turns of the loop. While the uplink is up, a request waits only if may_send forbids appending
  * it to the connection. A request that has ended, but whose caller has not been told, is in table.ending, and the

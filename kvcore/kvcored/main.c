@@ -11,7 +11,7 @@
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/command_line.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/standard.h"
+#include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
 #include "replica/migrate/courier.h"
 #include "sentinel/duty.h"

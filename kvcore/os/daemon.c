@@ -1,7 +1,7 @@
 #include "kvcore/os/daemon.h"
 
 #include "kvcore/base/log.h"
-#include "kvcore/os/ignored.h"
+#include "kvcore/os/signal_state.h"
 
 #include <string.h>
 #include <sys/resource.h>

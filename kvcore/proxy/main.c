@@ -6,7 +6,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/daemon.h"
-#include "kvcore/os/standard.h"
+#include "kvcore/os/stdio_fds.h"
 #include "kvcore/proxy/proxy.h"
 #include "kvcore/tls/tls.h"
 

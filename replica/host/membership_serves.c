@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/socket_address.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>

@@ -11,7 +11,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/watch/events.h"
 #include "kvcore/client/watch/watch_place.h"
-#include "kvcore/os/ignored.h"
+#include "kvcore/os/signal_state.h"
 
 #include <inttypes.h>
 #include <signal.h>

@@ -1,7 +1,7 @@
 #include "kvcore/client/link/hello.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/fencing.h"
 

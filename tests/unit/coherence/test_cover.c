@@ -4,7 +4,7 @@
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/writer/recorder.h"
 #include "kvcore/engine/writer/session_log.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/store/exec/exec.h"
 

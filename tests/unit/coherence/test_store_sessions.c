@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/engine/writer/session_walk.h"
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"

@@ -1,4 +1,4 @@
-#include "kvcore/os/host.h"
+#include "kvcore/os/host_id.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "kvcore/os/standard.h"
+#include "kvcore/os/stdio_fds.h"
 
 #include <fcntl.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-#include "kvcore/os/alarm.h"
+#include "kvcore/os/boottime_timer.h"
 
 #include "kvcore/base/check.h"
 

@@ -1,6 +1,6 @@
 /* Signals that were ignored when the program started. */
-#ifndef KV_OS_IGNORED_H
-#define KV_OS_IGNORED_H
+#ifndef KV_OS_SIGNAL_STATE_H
+#define KV_OS_SIGNAL_STATE_H
 
 #include <stdbool.h>
 

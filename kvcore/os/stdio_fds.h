@@ -1,6 +1,6 @@
 /* Makes sure that the descriptors 0, 1 and 2 are open. */
-#ifndef KV_OS_STANDARD_H
-#define KV_OS_STANDARD_H
+#ifndef KV_OS_STDIO_FDS_H
+#define KV_OS_STDIO_FDS_H
 
 /* Call it before anything else is opened. If the program was started with one of these descriptors closed, the next
  * socket, log or FUSE device would get its number, and messages would be written there. So /dev/null takes the closed

@@ -4,8 +4,8 @@
  * An alarm is set to a time of clock_mono_ms. If that time passes while the machine sleeps, the alarm rings as soon as
  * the machine wakes.
  */
-#ifndef KV_OS_ALARM_H
-#define KV_OS_ALARM_H
+#ifndef KV_OS_BOOTTIME_TIMER_H
+#define KV_OS_BOOTTIME_TIMER_H
 
 #include <uv.h>
 

@@ -1,7 +1,7 @@
 /* Identifies the running kernel. Two programs that get the same id are on the same host, whatever containers and
  * network namespaces they are in, and however they are connected. */
-#ifndef KV_OS_HOST_H
-#define KV_OS_HOST_H
+#ifndef KV_OS_HOST_ID_H
+#define KV_OS_HOST_ID_H
 
 #include <stdint.h>
 

@@ -1,4 +1,4 @@
-#include "kvcore/os/ignored.h"
+#include "kvcore/os/signal_state.h"
 
 #include <signal.h>
 #include <stddef.h>
