@@ -495,7 +495,7 @@ int main(int argc, char **argv)
         return guard_main();
     if (argc == 3 && strcmp(argv[0], DEVICE_UNMOUNT_NAME) == 0)
         return device_unmount_main(argv[1], argv[2]);
-    standard_open();
+    stdio_fds_ensure_open();
     struct kvfs *kvfs = calloc(1, sizeof *kvfs);
     char why[1024];
     if (!kvfs)

@@ -29,7 +29,7 @@ void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, st
                                     .misses = watching && monitor_misses(&watching->monitor, inquiry->epoch)};
     if (inquiry->name[0])
         return;
-    ret_opinion->host = host_number();
+    ret_opinion->host = host_id();
     ret_opinion->time_ms = sentinel_wall_ms();
     memcpy(ret_opinion->trouble, sentinel->registers->trouble, sizeof ret_opinion->trouble);
     for (uint32_t i = 0; i < sentinel->settings->monitor_count; i++)

@@ -87,7 +87,7 @@ int main(int argc, char **argv)
 {
     static struct daemon daemon;
     char why[ERROR_TEXT_BYTES + 256] = "";
-    standard_open();
+    stdio_fds_ensure_open();
     settings_init(&daemon.settings);
     int rc = settings_read(&daemon.settings, read_command_line(argc, argv), why, sizeof why);
     if (rc == 0)

@@ -468,7 +468,7 @@ int main(int argc, char **argv)
     static struct tool tool = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
     static struct given given;
     tool.argv = argv;
-    standard_open();
+    stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
     /* A broken pipe must be an error that can be handled, on stdout and on the socket. */
     signal(SIGPIPE, SIG_IGN);

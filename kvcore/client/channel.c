@@ -634,7 +634,7 @@ static void closed(struct channel *channel)
 
 static void on_handle_closed(uv_handle_t *handle) { closed(handle->data); }
 
-static void on_alarm_closed(struct alarm *alarm) { closed(alarm->data); }
+static void on_alarm_closed(struct boottime_timer *alarm) { closed(alarm->data); }
 
 static void on_uplink_closed(struct uplink *uplink) { closed(uplink->owner); }
 
@@ -647,7 +647,7 @@ static const struct uplink_events uplink_events = {.on_up = on_up,
                                                    .on_identity = on_identity,
                                                    .on_closed = on_uplink_closed};
 
-static void on_unused_alarm_closed(struct alarm *alarm) { channel_discard(alarm->data); }
+static void on_unused_alarm_closed(struct boottime_timer *alarm) { channel_discard(alarm->data); }
 
 int channel_new(uv_loop_t *loop, const struct address *address, const struct channel_options *all_options,
                 struct channel **ret_channel)
@@ -661,7 +661,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->text = strdup(all_options->text ? all_options->text : address->text);
     int rc = channel->text ? 0 : -ENOMEM;
     if (rc == 0 && wants_lease)
-        rc = alarm_init(&channel->lease_alarm, loop, channel_on_lease_alarm);
+        rc = boottime_timer_init(&channel->lease_alarm, loop, channel_on_lease_alarm);
     if (rc < 0) {
         channel_discard(channel);
         return rc;
@@ -670,7 +670,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     rc = uplink_start(&channel->uplink, loop, address, options->name, &uplink_events, channel);
     if (rc < 0) {
         if (wants_lease)
-            alarm_close(&channel->lease_alarm, on_unused_alarm_closed);
+            boottime_timer_close(&channel->lease_alarm, on_unused_alarm_closed);
         else
             channel_discard(channel);
         return rc;
@@ -718,7 +718,7 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
     uplink_close(&channel->uplink);
     uv_close((uv_handle_t *)&channel->deadline, on_handle_closed);
     if (channel->uplink.wants_lease)
-        alarm_close(&channel->lease_alarm, on_alarm_closed);
+        boottime_timer_close(&channel->lease_alarm, on_alarm_closed);
     uv_timer_start(&channel->teller, on_tell, 0, 0);
 }
 

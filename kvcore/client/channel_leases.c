@@ -8,7 +8,7 @@ static int64_t lease_now_ms(void) { return clock_mono_ms(clock_system()); }
 static void lease_alarm_set(struct channel *channel)
 {
     if (channel->lease.term_ms && !channel->closing)
-        alarm_set(&channel->lease_alarm, lease_next_ms(&channel->lease));
+        boottime_timer_set(&channel->lease_alarm, lease_next_ms(&channel->lease));
 }
 
 static void tell_trust(const struct channel *channel)
@@ -55,7 +55,7 @@ void channel_check_lease(struct channel *channel)
     tell_trust(channel);
 }
 
-void channel_on_lease_alarm(struct alarm *alarm)
+void channel_on_lease_alarm(struct boottime_timer *alarm)
 {
     struct channel *channel = alarm->data;
     channel_check_lease(channel);
@@ -82,7 +82,7 @@ void channel_lease_down(struct channel *channel)
     bool held = channel->lease.held;
     lease_end(&channel->lease);
     if (channel->uplink.wants_lease)
-        alarm_stop(&channel->lease_alarm);
+        boottime_timer_stop(&channel->lease_alarm);
     if (held) {
         channel->options.on_lease(channel->options.user, false);
         tell_trust(channel);

@@ -27,7 +27,7 @@ struct channel {
     struct pending_table table;
     uv_timer_t deadline; /* set while any request has a deadline; may fire too early, never too late */
     uv_timer_t teller;
-    struct alarm lease_alarm; /* only used if the channel asks for leases */
+    struct boottime_timer lease_alarm; /* only used if the channel asks for leases */
     struct lease lease;
     struct kv_call ping; /* in flight while ping_sent_ms is not 0 */
     int64_t ping_sent_ms;
@@ -57,6 +57,6 @@ void channel_lease_down(struct channel *channel);
 bool channel_lease_is_over(const struct channel *channel);
 /* Renews the leases, unless a renewal is in flight. */
 void channel_lease_ping(struct channel *channel);
-void channel_on_lease_alarm(struct alarm *alarm);
+void channel_on_lease_alarm(struct boottime_timer *alarm);
 
 #endif

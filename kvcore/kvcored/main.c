@@ -248,7 +248,7 @@ int main(int argc, char **argv)
     static struct daemon daemon;
     static struct config config;
     char why[ERROR_TEXT_BYTES + 256] = "";
-    standard_open();
+    stdio_fds_ensure_open();
     config_init(&config);
     command_line_read(argc, argv, &config);
     log_open("kvcored", config.log_level);

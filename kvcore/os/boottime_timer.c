@@ -11,52 +11,54 @@ static void on_readable(uv_poll_t *poll, int status, int events)
 {
     (void)status;
     (void)events;
-    struct alarm *alarm = poll->data;
-    uint64_t rings;
-    if (read(alarm->fd, &rings, sizeof rings) == sizeof rings) /* the read fails if the alarm was set again meanwhile */
-        alarm->on_ring(alarm);
+    struct boottime_timer *timer = poll->data;
+    uint64_t expirations;
+    /* The read fails if the timer was set again after the descriptor became readable, in which case nothing has
+     * expired. */
+    if (read(timer->fd, &expirations, sizeof expirations) == sizeof expirations)
+        timer->on_expiry(timer);
 }
 
-int alarm_init(struct alarm *alarm, uv_loop_t *loop, void (*on_ring)(struct alarm *alarm))
+int boottime_timer_init(struct boottime_timer *timer, uv_loop_t *loop, void (*on_expiry)(struct boottime_timer *timer))
 {
-    *alarm = (struct alarm){.on_ring = on_ring, .data = alarm->data};
-    alarm->fd = timerfd_create(CLOCK_BOOTTIME, TFD_NONBLOCK | TFD_CLOEXEC);
-    if (alarm->fd < 0)
+    *timer = (struct boottime_timer){.on_expiry = on_expiry, .data = timer->data};
+    timer->fd = timerfd_create(CLOCK_BOOTTIME, TFD_NONBLOCK | TFD_CLOEXEC);
+    if (timer->fd < 0)
         return -errno;
-    int rc = uv_poll_init(loop, &alarm->poll, alarm->fd);
+    int rc = uv_poll_init(loop, &timer->poll, timer->fd);
     if (rc < 0) {
-        close(alarm->fd);
+        close(timer->fd);
         return rc;
     }
-    alarm->poll.data = alarm;
-    CHECK(uv_poll_start(&alarm->poll, UV_READABLE, on_readable) == 0);
+    timer->poll.data = timer;
+    CHECK(uv_poll_start(&timer->poll, UV_READABLE, on_readable) == 0);
     return 0;
 }
 
-static void set(struct alarm *alarm, struct timespec at)
+static void set(struct boottime_timer *timer, struct timespec at)
 {
     struct itimerspec when = {.it_value = at};
-    CHECK(timerfd_settime(alarm->fd, TFD_TIMER_ABSTIME, &when, NULL) == 0);
+    CHECK(timerfd_settime(timer->fd, TFD_TIMER_ABSTIME, &when, NULL) == 0);
 }
 
-void alarm_set(struct alarm *alarm, int64_t at_ms)
+void boottime_timer_set(struct boottime_timer *timer, int64_t at_ms)
 {
     at_ms = at_ms > 0 ? at_ms : 1; /* a time of zero would stop the timer */
-    set(alarm, (struct timespec){at_ms / 1000, at_ms % 1000 * 1000000});
+    set(timer, (struct timespec){at_ms / 1000, at_ms % 1000 * 1000000});
 }
 
-void alarm_stop(struct alarm *alarm) { set(alarm, (struct timespec){0}); }
+void boottime_timer_stop(struct boottime_timer *timer) { set(timer, (struct timespec){0}); }
 
 static void on_poll_closed(uv_handle_t *handle)
 {
-    struct alarm *alarm = handle->data;
-    alarm->on_closed(alarm);
+    struct boottime_timer *timer = handle->data;
+    timer->on_closed(timer);
 }
 
-void alarm_close(struct alarm *alarm, void (*on_closed)(struct alarm *alarm))
+void boottime_timer_close(struct boottime_timer *timer, void (*on_closed)(struct boottime_timer *timer))
 {
-    alarm->on_closed = on_closed;
-    uv_poll_stop(&alarm->poll);
-    close(alarm->fd);
-    uv_close((uv_handle_t *)&alarm->poll, on_poll_closed);
+    timer->on_closed = on_closed;
+    uv_poll_stop(&timer->poll);
+    close(timer->fd);
+    uv_close((uv_handle_t *)&timer->poll, on_poll_closed);
 }

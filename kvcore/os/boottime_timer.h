@@ -1,31 +1,31 @@
-/* A timer for a libuv loop that goes on while the machine sleeps. uv_timer_t counts by CLOCK_MONOTONIC, which stands
- * still then: a timer with a second left when a laptop was closed still has a second left when the laptop is opened,
- * hours later.
- * An alarm is set to a time of clock_mono_ms. If that time passes while the machine sleeps, the alarm rings as soon as
- * the machine wakes.
+/* A libuv timer that keeps counting while the machine is suspended.
+ *
+ * uv_timer_t uses CLOCK_MONOTONIC, which stops during suspend: a timer with one second left when a laptop is closed
+ * still has one second left hours later. This timer takes a deadline on clock_mono_ms. If the deadline passes during
+ * suspend, the timer fires as soon as the machine resumes.
  */
 #ifndef KV_OS_BOOTTIME_TIMER_H
 #define KV_OS_BOOTTIME_TIMER_H
 
 #include <uv.h>
 
-struct alarm {
+struct boottime_timer {
     uv_poll_t poll;
     int fd; /* a timerfd(2) */
-    void (*on_ring)(struct alarm *alarm);
-    void (*on_closed)(struct alarm *alarm);
-    void *data; /* for the owner */
+    void (*on_expiry)(struct boottime_timer *timer);
+    void (*on_closed)(struct boottime_timer *timer);
+    void *data; /* user data */
 };
 
-/* Prepares an alarm that is not set yet. After an error (-errno) there is nothing to close. */
-int alarm_init(struct alarm *alarm, uv_loop_t *loop, void (*on_ring)(struct alarm *alarm));
+/* Initializes a stopped timer. Returns -errno on failure, and the timer then needs no close. */
+int boottime_timer_init(struct boottime_timer *timer, uv_loop_t *loop, void (*on_expiry)(struct boottime_timer *timer));
 
-/* Rings once, at `at_ms` or, if that has passed, at the loop's next turn; never inside this call. Replaces an earlier
- * time. */
-void alarm_set(struct alarm *alarm, int64_t at_ms);
-void alarm_stop(struct alarm *alarm);
+/* Fires once at `at_ms`, or in the next loop iteration if that time has passed, but never inside this call. Replaces
+ * any earlier deadline. */
+void boottime_timer_set(struct boottime_timer *timer, int64_t at_ms);
+void boottime_timer_stop(struct boottime_timer *timer);
 
-/* on_closed fires when the loop no longer uses the alarm. */
-void alarm_close(struct alarm *alarm, void (*on_closed)(struct alarm *alarm));
+/* Calls on_closed when the loop no longer uses the timer. */
+void boottime_timer_close(struct boottime_timer *timer, void (*on_closed)(struct boottime_timer *timer));
 
 #endif

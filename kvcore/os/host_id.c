@@ -16,7 +16,7 @@ const char *host_boot_id(void)
     return id;
 }
 
-uint64_t host_number(void)
+uint64_t host_id(void)
 {
     unsigned first, second, third;
     if (sscanf(host_boot_id(), "%8x-%4x-%4x", &first, &second, &third) != 3)

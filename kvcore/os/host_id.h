@@ -1,13 +1,14 @@
-/* Identifies the running kernel. Two programs that get the same id are on the same host, whatever containers and
- * network namespaces they are in, and however they are connected. */
+/* Identifies the running kernel. Two processes with the same id run on the same host, even in different containers or
+ * network namespaces.
+ */
 #ifndef KV_OS_HOST_ID_H
 #define KV_OS_HOST_ID_H
 
 #include <stdint.h>
 
-/* Linux's boot id (random(4)), 36 characters; "" if it cannot be read. Static. */
+/* Returns the Linux boot id (random(4)), 36 characters in a static buffer, or "" if the id cannot be read. */
 const char *host_boot_id(void);
-/* Its first 64 bits; 0 if it cannot be read. */
-uint64_t host_number(void);
+/* Returns the first 64 bits of the boot id, or 0 if the id cannot be read. */
+uint64_t host_id(void);
 
 #endif

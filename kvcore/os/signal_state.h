@@ -4,8 +4,8 @@
 
 #include <stdbool.h>
 
-/* Was the program started with this signal ignored? nohup(1) does that with SIGHUP, and a shell without job control
- * with SIGINT of its background commands. The program must then leave the signal ignored. Ask before setting a
+/* Returns whether the program inherited SIG_IGN for this signal, in which case the signal must stay ignored. nohup(1)
+ * ignores SIGHUP, and a shell without job control ignores SIGINT for background commands. Call this before installing a
  * handler. */
 bool signal_is_ignored(int number);
 

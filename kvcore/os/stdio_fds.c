@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-void standard_open(void)
+void stdio_fds_ensure_open(void)
 {
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
         if (fcntl(fd, F_GETFD) < 0 && open("/dev/null", fd == STDIN_FILENO ? O_WRONLY : O_RDONLY) != fd)

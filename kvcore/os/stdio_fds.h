@@ -1,11 +1,10 @@
-/* Makes sure that the descriptors 0, 1 and 2 are open. */
+/* Ensures that file descriptors 0, 1 and 2 are open. */
 #ifndef KV_OS_STDIO_FDS_H
 #define KV_OS_STDIO_FDS_H
 
-/* Call it before anything else is opened. If the program was started with one of these descriptors closed, the next
- * socket, log or FUSE device would get its number, and messages would be written there. So /dev/null takes the closed
- * ones, opened in the wrong direction, so that reading or writing them stays an error. If /dev/null cannot be opened,
- * the program ends. */
-void standard_open(void);
+/* Call this before opening any file. If the program was started with one of these descriptors closed, the next socket,
+ * log or FUSE device would reuse the number and receive the program's output. Each closed descriptor is therefore
+ * opened on /dev/null in the opposite direction, so that using it still fails. Exits if /dev/null cannot be opened. */
+void stdio_fds_ensure_open(void);
 
 #endif

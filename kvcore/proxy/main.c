@@ -78,7 +78,7 @@ int main(int argc, char **argv)
 {
     static struct daemon daemon;
     char why[ERROR_TEXT_BYTES + 256] = "";
-    standard_open();
+    stdio_fds_ensure_open();
     proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
     daemon_raise_file_limit();

@@ -136,7 +136,7 @@ static void on_question(struct membership *membership, struct conn *conn, const 
     membership_settle(membership);
     membership_search_request(membership, conn, &question);
     membership_seek(membership);
-    standing.host = host_number();
+    standing.host = host_id();
     standing.time_ms = clock_real_ns(clock_system()) / 1000000;
     standing.is_loading = engine_is_loading(membership->engine);
     member_address(membership, conn, standing.address);
