@@ -213,7 +213,7 @@ static struct fuse_session *session_new(struct fs *fs, const char *name, const c
 }
 
 int device_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const char *mountpoint, const char *name,
-                 const char *options, bool debug, char *ret_why, size_t why_bytes)
+                 const char *options, bool debug, struct errmsg *errmsg)
 {
     static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
     device->fs = fs;
@@ -237,8 +237,8 @@ int device_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const ch
 err_mount:
     fuse_session_unmount(device->session);
 err:
-    snprintf(ret_why, why_bytes, "cannot mount on %s: %s", mountpoint,
-             fuse_said[0] ? fuse_said : "fusermount3 refuses, see the line above");
+    errmsg_set(errmsg, -EIO, "cannot mount on %s: %s", mountpoint,
+               fuse_said[0] ? fuse_said : "fusermount3 refuses, see the line above");
     if (device->session)
         fuse_session_destroy(device->session);
     device->session = NULL;

@@ -11,6 +11,7 @@
 #define KV_FSD_DEVICE_H
 
 #include "fsd/request/fs.h"
+#include "kvcore/base/errmsg.h"
 
 enum {
     DEVICE_TURN_MAX = 64,
@@ -45,9 +46,9 @@ struct device {
 };
 
 /* Mounts and begins to serve. `name` is what mount(8) shows as the source; `options` are for libfuse, each with a comma
- * before it. on_ready, on_end and user are set by the caller. -EIO with a sentence in ret_why. */
+ * before it. on_ready, on_end and user are set by the caller. -EIO with a sentence in `errmsg`. */
 int device_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const char *mountpoint, const char *name,
-                 const char *options, bool debug, char *ret_why, size_t why_bytes);
+                 const char *options, bool debug, struct errmsg *errmsg);
 
 /* Begins to unmount; on_end follows. May be called again. */
 void device_unmount(struct device *device);

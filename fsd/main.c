@@ -246,21 +246,22 @@ static void on_signal(uv_signal_t *signal, int number)
 static int await_server(const struct options *options, struct client *client)
 {
     bool is_part = options->store.kind == ADDRESS_TCP && options->store.path[0];
-    char why[ERROR_TEXT_BYTES * 2 + PATH_MAX];
-    int rc = client_await(client, FIRST_ATTEMPT_MS, why, sizeof why);
+    struct errmsg errmsg;
+    int rc = client_await(client, FIRST_ATTEMPT_MS, &errmsg);
     if (rc == KV_NOAUTH)
         return fail(rc,
                     "%s; it is given by -o password-file=FILE, as kv://:PASSWORD@HOST or in $KV_PASSWORD, and a user "
                     "by -o user=NAME or as kv://NAME@HOST",
-                    why);
+                    errmsg.text);
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT && rc != KV_LOADING)
-        return fail(rc, "%s", why);
+        return fail(rc, "%s", errmsg.text);
     if (rc < 0 && is_part)
-        fail(rc, "warning: %s; waiting for it, to find the directory there", why);
+        fail(rc, "warning: %s; waiting for it, to find the directory there", errmsg.text);
     else if (rc < 0)
-        fail(rc, "warning: %s; requests %s", why, options->timeout_ms ? "fail until it is there" : "wait for it");
-    rc = is_part ? part_find(client, &options->store, why, sizeof why) : 0;
-    return rc < 0 ? fail(rc, "%s", why) : 0;
+        fail(rc, "warning: %s; requests %s", errmsg.text,
+             options->timeout_ms ? "fail until it is there" : "wait for it");
+    rc = is_part ? part_find(client, &options->store, &errmsg) : 0;
+    return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
 
 static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
@@ -269,12 +270,10 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     struct client_options client_options = {
         .name = "kvfs", .timeout_ms = options->timeout_ms, .for_mount = true, .root_wait_ms = options->timeo_ms};
     struct client *client = NULL;
-    char why[2 * PATH_MAX];
-    int rc = options->store.is_secure
-                 ? tls_new(&options->tls, TLS_CLIENT, &kvfs->options.store.login.tls, why, sizeof why)
-                 : 0;
+    struct errmsg errmsg;
+    int rc = options->store.is_secure ? tls_new(&options->tls, TLS_CLIENT, &kvfs->options.store.login.tls, &errmsg) : 0;
     if (rc < 0) {
-        fail(rc, "%s", why);
+        fail(rc, "%s", errmsg.text);
         return rc;
     }
     feed_from_server(&kvfs->feed, &kvfs->fs, &kvfs->loop, &client_options);
@@ -302,7 +301,7 @@ err_feed:
 }
 
 /* Reads the options that say how an embedded store keeps its data. */
-static int read_keeping(const struct options *options, struct keeping *ret_keeping, char *why, size_t why_bytes)
+static int read_keeping(const struct options *options, struct keeping *ret_keeping, struct errmsg *errmsg)
 {
     char word[64];
     int rc = 0;
@@ -310,7 +309,7 @@ static int read_keeping(const struct options *options, struct keeping *ret_keepi
     for (size_t at = 0; rc == 0 && at < options->keeping.len; at += strlen(options->keeping.data + at) + 1) {
         const char *option = options->keeping.data + at, *equals = strchr(option, '=');
         snprintf(word, sizeof word, "%.*s", (int)(equals - option), option);
-        rc = keeping_set(ret_keeping, word, equals + 1, why, why_bytes);
+        rc = keeping_set(ret_keeping, word, equals + 1, errmsg);
     }
     return rc;
 }
@@ -318,17 +317,17 @@ static int read_keeping(const struct options *options, struct keeping *ret_keepi
 static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
 {
     struct options *options = &kvfs->options;
-    char why[PATH_MAX] = "out of memory";
+    struct errmsg errmsg = {"out of memory"};
     int rc;
     if (options->store.kind == ADDRESS_DIRECTORY) {
         struct keeping keeping;
-        rc = read_keeping(options, &keeping, why, sizeof why);
+        rc = read_keeping(options, &keeping, &errmsg);
         if (rc == 0)
-            rc = local_open(&kvfs->loop, options->store.path, &keeping, &kvfs->local, why, sizeof why);
+            rc = local_open(&kvfs->loop, options->store.path, &keeping, &kvfs->local, &errmsg);
         if (rc == -EBUSY)
-            in_use_explain(options->store.text, why, sizeof why);
+            in_use_explain(options->store.text, &errmsg);
         if (rc < 0) {
-            fail(1, "%s", why);
+            fail(1, "%s", errmsg.text);
             return rc;
         }
         feed_from_local(&kvfs->feed, &kvfs->fs, hold_answers, kvfs);
@@ -355,7 +354,7 @@ static int mount_store(struct kvfs *kvfs)
     struct options *options = &kvfs->options;
     struct backend *backend;
     struct utsname kernel;
-    char why[1024];
+    struct errmsg errmsg;
     int rc = open_store(kvfs, &backend);
     if (rc < 0)
         return rc;
@@ -377,9 +376,9 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->device.on_end = on_end;
     kvfs->device.user = kvfs;
     rc = device_mount(&kvfs->device, &kvfs->loop, &kvfs->fs, options->mountpoint, options->store.text,
-                      options->mount_options.data ? options->mount_options.data : "", options->debug, why, sizeof why);
+                      options->mount_options.data ? options->mount_options.data : "", options->debug, &errmsg);
     if (rc < 0) {
-        fail(1, "%s", why);
+        fail(1, "%s", errmsg.text);
         goto err_fs;
     }
     for (int i = 0; i < END_SIGNALS; i++) {
@@ -454,18 +453,18 @@ static void warn_of_request_timeout(const struct options *options)
 static int start(struct kvfs *kvfs)
 {
     struct options *options = &kvfs->options;
-    char why[1024];
+    struct errmsg errmsg;
     if (options->help)
         return fputs(usage, stdout) < 0;
     if (options->version)
         return printf("kvfs %s, FUSE library %s\n", KVFS_VERSION, fuse_pkgversion()) < 0;
     if (options->remount && !options->fake) {
-        int rc = mounted_remount(options->mountpoint, options->mount_flags, why, sizeof why);
-        return rc < 0 ? fail(1, "%s", why) : 0;
+        int rc = mounted_remount(options->mountpoint, options->mount_flags, &errmsg);
+        return rc < 0 ? fail(1, "%s", errmsg.text) : 0;
     }
-    if (mountpoint_check(options->mountpoint, options->nonempty, options->mountpoint, sizeof options->mountpoint, why,
-                         sizeof why) < 0)
-        return fail(1, "%s", why);
+    if (mountpoint_check(options->mountpoint, options->nonempty, options->mountpoint, sizeof options->mountpoint,
+                         &errmsg) < 0)
+        return fail(1, "%s", errmsg.text);
     if (covers_itself(options))
         return fail(1,
                     "%s is the data directory: mounted there, the store would hide its own files; name another place",
@@ -497,14 +496,14 @@ int main(int argc, char **argv)
         return device_unmount_main(argv[1], argv[2]);
     stdio_fds_ensure_open();
     struct kvfs *kvfs = calloc(1, sizeof *kvfs);
-    char why[1024];
+    struct errmsg errmsg;
     if (!kvfs)
         return fail(1, "out of memory");
     kvfs->background.ready_fd = -1;
-    int rc = options_parse(argc, argv, geteuid() == 0, &kvfs->options, why, sizeof why);
+    int rc = options_parse(argc, argv, geteuid() == 0, &kvfs->options, &errmsg);
     int exit_code = 2;
     if (rc < 0)
-        fail(2, "%s", why);
+        fail(2, "%s", errmsg.text);
     else
         exit_code = start(kvfs);
     options_close(&kvfs->options);

@@ -5,7 +5,6 @@
 
 #include <limits.h>
 #include <pwd.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -26,8 +25,7 @@ struct parse {
     bool wants_tls;
     const char *names[2];
     int name_count;
-    char *why;
-    size_t why_bytes;
+    struct errmsg *errmsg;
 };
 
 enum action {
@@ -151,15 +149,6 @@ static const struct rule *rule_of(const struct rule *rule, const char *option)
     return NULL;
 }
 
-static int __attribute__((format(printf, 2, 3))) refuse(struct parse *parse, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(parse->why, parse->why_bytes, format, args);
-    va_end(args);
-    return -EINVAL;
-}
-
 /* Reads the number behind '=' in `option`, which must be all of that text. */
 static int number_of(struct parse *parse, const char *option, int base, uint32_t max, uint32_t *ret_number)
 {
@@ -168,8 +157,9 @@ static int number_of(struct parse *parse, const char *option, int base, uint32_t
     errno = 0;
     unsigned long number = strtoul(text, &end, base);
     if (text[0] < '0' || text[0] > '9' || *end || errno || number > max)
-        return refuse(parse, base == 8 ? "option %s: not an octal number up to %o" : "option %s: not a number up to %u",
-                      option, max);
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          base == 8 ? "option %s: not an octal number up to %o" : "option %s: not a number up to %u",
+                          option, max);
     *ret_number = (uint32_t)number;
     return 0;
 }
@@ -177,8 +167,11 @@ static int number_of(struct parse *parse, const char *option, int base, uint32_t
 static int refuse_unknown(struct parse *parse, const char *option)
 {
     if (!parse->sloppy && strncmp(option, "password=", 9) == 0)
-        return refuse(parse, "unknown option: password=; others could see it there: write password-file=FILE");
-    return parse->sloppy ? 0 : refuse(parse, "unknown option: %s; kvfs -h lists what there is", option);
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "unknown option: password=; others could see it there: write password-file=FILE");
+    return parse->sloppy
+               ? 0
+               : errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; kvfs -h lists what there is", option);
 }
 
 /* Where fstab lets users mount, mount(8) itself adds user=NAME, with the name of who calls it. */
@@ -188,7 +181,8 @@ static int take_user(struct parse *parse, const char *name)
     if (caller && strcmp(caller->pw_name, name) == 0)
         return 0;
     if ((size_t)snprintf(parse->user, sizeof parse->user, "%s", name) >= sizeof parse->user)
-        return refuse(parse, "option user: the name is longer than %zu bytes", sizeof parse->user - 1);
+        return errmsg_set(parse->errmsg, -EINVAL, "option user: the name is longer than %zu bytes",
+                          sizeof parse->user - 1);
     return 0;
 }
 
@@ -200,7 +194,7 @@ static int take_tls_word(struct parse *parse, const char *option)
     const struct tls_word *word = tls_word_find(name, TLS_FOR_CLIENTS);
     if (!word)
         return refuse_unknown(parse, option);
-    return tls_settings_set(&parse->options->tls, word, equals + (*equals == '='), parse->why, parse->why_bytes);
+    return tls_settings_set(&parse->options->tls, word, equals + (*equals == '='), parse->errmsg);
 }
 
 static int take_option(struct parse *parse, const struct rule *rules, const char *option)
@@ -237,7 +231,8 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
         return 0;
     case SET_TIMEO: {
         int rc = number_of(parse, option, 10, TIMEO_MAX_S, &parse->timeo_s);
-        return rc == 0 && !parse->timeo_s ? refuse(parse, "option %s: at least 1 second", option) : rc;
+        return rc == 0 && !parse->timeo_s ? errmsg_set(parse->errmsg, -EINVAL, "option %s: at least 1 second", option)
+                                          : rc;
     }
     case SET_UID:
         options->view.has_uid = true;
@@ -257,8 +252,9 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
         return take_tls_word(parse, option);
     case SET_PASSWORD_FILE: {
         int len = snprintf(parse->password_file, sizeof parse->password_file, "%s", strchr(option, '=') + 1);
-        return len > 0 && (size_t)len < sizeof parse->password_file ? 0
-                                                                    : refuse(parse, "option %s: not a path", option);
+        return len > 0 && (size_t)len < sizeof parse->password_file
+                   ? 0
+                   : errmsg_set(parse->errmsg, -EINVAL, "option %s: not a path", option);
     }
     }
     return 0;
@@ -284,7 +280,8 @@ static int take_options(struct parse *parse, const char *text)
 static int take_name(struct parse *parse, const char *name)
 {
     if (parse->name_count == 2)
-        return refuse(parse, "%s: one name too many; usage: kvfs [STORE] MOUNTPOINT [-o option,...]", name);
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "%s: one name too many; usage: kvfs [STORE] MOUNTPOINT [-o option,...]", name);
     parse->names[parse->name_count++] = name;
     return 0;
 }
@@ -309,7 +306,7 @@ static int take_arguments(struct parse *parse, int argc, char **argv)
         else if (i + 1 < argc)
             rc = take_options(parse, argv[++i]);
         else
-            rc = refuse(parse, "-o: options are missing behind it");
+            rc = errmsg_set(parse->errmsg, -EINVAL, "-o: options are missing behind it");
         if (rc < 0)
             return rc;
     }
@@ -323,7 +320,7 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
     const char *store = getenv("KV_STORE"), *data = getenv("XDG_DATA_HOME"), *home = getenv("HOME");
     int len;
     if (store && !store[0])
-        return refuse(parse, "$KV_STORE is empty; name a directory or an address, or unset it");
+        return errmsg_set(parse->errmsg, -EINVAL, "$KV_STORE is empty; name a directory or an address, or unset it");
     if (store)
         len = snprintf(ret_path, path_bytes, "%s", store);
     else if (data && data[0] == '/')
@@ -331,9 +328,10 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
     else if (home && home[0] == '/')
         len = snprintf(ret_path, path_bytes, "%s/.local/share/kvfs", home);
     else
-        return refuse(parse,
-                      "no store given and neither XDG_DATA_HOME nor HOME is set; name a directory or an address");
-    return (size_t)len < path_bytes ? 0 : refuse(parse, "the path of the default store is too long");
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "no store given and neither XDG_DATA_HOME nor HOME is set; name a directory or an address");
+    return (size_t)len < path_bytes ? 0
+                                    : errmsg_set(parse->errmsg, -EINVAL, "the path of the default store is too long");
 }
 
 /* Makes `path` absolute, since a daemon's working directory is the root. */
@@ -341,9 +339,9 @@ static int absolute(struct parse *parse, const char *path, char *ret_path, size_
 {
     char here[PATH_MAX] = "";
     if (path[0] != '/' && !getcwd(here, sizeof here))
-        return refuse(parse, "%s: the working directory has no name: %s", path, strerror(errno));
+        return errmsg_set(parse->errmsg, -EINVAL, "%s: the working directory has no name: %s", path, strerror(errno));
     int len = snprintf(ret_path, path_bytes, "%s%s%s", here, path[0] == '/' ? "" : "/", path);
-    return (size_t)len < path_bytes ? 0 : refuse(parse, "%s: the path is too long", path);
+    return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
 /* Finds the password, if the address has none. */
@@ -351,12 +349,12 @@ static int take_password(struct parse *parse, struct address *store)
 {
     const char *given = getenv("KV_PASSWORD");
     if (parse->password_file[0] && store->kind == ADDRESS_DIRECTORY)
-        return refuse(parse, "option password-file: a store in a directory has no password");
+        return errmsg_set(parse->errmsg, -EINVAL, "option password-file: a store in a directory has no password");
     if (parse->password_file[0] && !store->login.password[0])
-        return password_read(parse->password_file, store->login.password, sizeof store->login.password, parse->why,
-                             parse->why_bytes);
+        return password_read(parse->password_file, store->login.password, sizeof store->login.password, parse->errmsg);
     if (given && address_set_password(store, given) < 0)
-        return refuse(parse, "$KV_PASSWORD is longer than %zu bytes", sizeof store->login.password - 1);
+        return errmsg_set(parse->errmsg, -EINVAL, "$KV_PASSWORD is longer than %zu bytes",
+                          sizeof store->login.password - 1);
     return 0;
 }
 
@@ -366,7 +364,7 @@ static int take_login(struct parse *parse, struct address *store)
     const char *user = parse->user[0] || store->login.password[0] ? parse->user : getenv("KV_USER");
     int rc = take_password(parse, store);
     if (rc == 0 && user && store->login.password[0] && address_set_user(store, user) < 0)
-        return refuse(parse, "$KV_USER is longer than %d bytes", USER_NAME_BYTES - 1);
+        return errmsg_set(parse->errmsg, -EINVAL, "$KV_USER is longer than %d bytes", USER_NAME_BYTES - 1);
     return rc;
 }
 
@@ -375,13 +373,14 @@ static int take_tls(struct parse *parse, struct address *store)
     struct tls_settings *tls = &parse->options->tls;
     const char *asking = parse->wants_tls ? "tls" : tls->first_word;
     if (asking && store->kind != ADDRESS_TCP)
-        return refuse(parse, "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
     if (asking)
         address_make_secure(store);
     if (store->is_secure && parse->user[0] && !store->login.password[0])
-        return refuse(parse, "option user: a user needs a password: give password-file");
-    int rc = store->is_secure ? tls_settings_from_environment(tls, parse->why, parse->why_bytes) : 0;
-    return rc < 0 ? rc : tls_settings_check(tls, true, parse->why, parse->why_bytes);
+        return errmsg_set(parse->errmsg, -EINVAL, "option user: a user needs a password: give password-file");
+    int rc = store->is_secure ? tls_settings_from_environment(tls, parse->errmsg) : 0;
+    return rc < 0 ? rc : tls_settings_check(tls, true, parse->errmsg);
 }
 
 static int take_store(struct parse *parse)
@@ -391,16 +390,18 @@ static int take_store(struct parse *parse)
     int rc = parse->name_count == 2 ? 0 : default_store(parse, text, sizeof text);
     if (rc < 0)
         return rc;
-    rc = address_parse(parse->name_count == 2 ? parse->names[0] : text, store, parse->why, parse->why_bytes);
+    rc = address_parse(parse->name_count == 2 ? parse->names[0] : text, store, parse->errmsg);
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->keeping.len)
-        return refuse(parse, "option %s: applies only to an embedded store; set it on kvcored",
-                      parse->options->keeping.data);
+        return errmsg_set(parse->errmsg, -EINVAL, "option %s: applies only to an embedded store; set it on kvcored",
+                          parse->options->keeping.data);
     if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->from_replica)
-        return refuse(parse, "option replica: a store in a directory has no replicas; name a server's address");
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option replica: a store in a directory has no replicas; name a server's address");
     /* The kernel unmounts whatever is mounted on a name when a lookup of that name fails. */
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->soft && parse->options->submounts)
-        return refuse(parse, "option submounts: not with soft, since the kernel unmounts what is mounted inside when a "
-                             "request fails; leave out one of them");
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "option submounts: not with soft, since the kernel unmounts what is mounted inside when a "
+                          "request fails; leave out one of them");
     if (rc == 0)
         rc = take_login(parse, store);
     if (rc == 0)
@@ -413,7 +414,9 @@ static int take_store(struct parse *parse)
         return rc;
     const char *scheme = store->kind == ADDRESS_DIRECTORY ? "" : "kv+unix://";
     int len = snprintf(store->text, sizeof store->text, "%s%s", scheme, store->path);
-    return (size_t)len < sizeof store->text ? 0 : refuse(parse, "%s: the path is too long", store->path);
+    return (size_t)len < sizeof store->text
+               ? 0
+               : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", store->path);
 }
 
 /* [STORE] MOUNTPOINT. The address of a store cannot be the mount point. The error does not repeat it, since it may hold
@@ -423,22 +426,23 @@ static int take_names(struct parse *parse)
     static const char usage[] = "usage: kvfs [STORE] MOUNTPOINT [-o option,...]";
     const char *mountpoint = parse->name_count ? parse->names[parse->name_count - 1] : NULL;
     if (!mountpoint)
-        return refuse(parse, "where to mount is missing; %s", usage);
+        return errmsg_set(parse->errmsg, -EINVAL, "where to mount is missing; %s", usage);
     if (parse->name_count == 2 && !parse->names[0][0])
-        return refuse(parse, "the store's name is empty; %s", usage);
+        return errmsg_set(parse->errmsg, -EINVAL, "the store's name is empty; %s", usage);
     if (!mountpoint[0])
-        return refuse(parse, "the mount point's name is empty; %s", usage);
+        return errmsg_set(parse->errmsg, -EINVAL, "the mount point's name is empty; %s", usage);
     if (strstr(mountpoint, "://") && parse->name_count == 1)
-        return refuse(parse, "where to mount is missing: only a store is given; %s", usage);
+        return errmsg_set(parse->errmsg, -EINVAL, "where to mount is missing: only a store is given; %s", usage);
     if (strstr(mountpoint, "://"))
-        return refuse(parse, "the mount point is the address of a store: the store comes first; %s", usage);
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "the mount point is the address of a store: the store comes first; %s", usage);
     int rc = parse->options->remount ? 0 : take_store(parse);
     if (rc < 0)
         return rc;
     return absolute(parse, mountpoint, parse->options->mountpoint, sizeof parse->options->mountpoint);
 }
 
-int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, char *ret_why, size_t why_bytes)
+int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, struct errmsg *errmsg)
 {
     struct options options = {.allow_other = is_root, .mount_flags = MS_NOSUID | MS_NODEV}; /* FUSE's default */
     const char *slash = argc ? strrchr(argv[0], '/') : NULL;
@@ -447,10 +451,9 @@ int options_parse(int argc, char **argv, bool is_root, struct options *ret_optio
         .options = &options,
         .from_mount = strncmp(program, "mount.", 6) == 0,
         .timeo_s = TIMEO_DEFAULT_S,
-        .why = ret_why,
-        .why_bytes = why_bytes,
+        .errmsg = errmsg,
     };
-    snprintf(ret_why, why_bytes, "out of memory");
+    errmsg_set(errmsg, -ENOMEM, "out of memory");
     int rc = take_arguments(&parse, argc, argv);
     if (rc < 0)
         goto err_options;

@@ -11,6 +11,7 @@
 
 #include "fsd/cache/attr.h"
 #include "kvcore/base/buf.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
@@ -36,10 +37,10 @@ struct options {
     struct buf mount_options; /* for libfuse: each with a comma before it */
 };
 
-/* 0, or -EINVAL or -ENOMEM with a sentence in ret_why. Relative paths become absolute, since a daemon leaves the
+/* 0, or -EINVAL or -ENOMEM with a sentence in `errmsg`. Relative paths become absolute, since a daemon leaves the
  * working directory. A mount by root lets other users in, unless told not to. If help or the version is asked for,
  * nothing else is checked. */
-int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, char *ret_why, size_t why_bytes);
+int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, struct errmsg *errmsg);
 void options_close(struct options *options);
 
 /* The options in force, one "name: value" a line, in heap memory that the caller frees; NULL: out of memory. */

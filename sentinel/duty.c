@@ -15,7 +15,7 @@
 
 #define DUTY_FILE "duty"
 
-enum { RETRY_MS = 1000, PORT_TRIES = 8, WHY_BYTES = ERROR_TEXT_BYTES };
+enum { RETRY_MS = 1000, PORT_TRIES = 8 };
 
 /* What the file says. */
 struct post {
@@ -30,7 +30,7 @@ struct duty {
     char dir[4096], gone[4096 + 8]; /* of the sentinel, and its name while it is being removed */
     struct post post;
     struct embedded_sentinel *sentinel; /* NULL: none runs */
-    char failure[WHY_BYTES];            /* why the one of the post does not */
+    struct errmsg failure;              /* why the one of the post does not */
     uv_timer_t retry;
 };
 
@@ -135,19 +135,17 @@ static void listen_as_node(const struct duty_options *options, int port, struct 
     }
 }
 
-static int run_sentinel(struct duty *duty, const struct post *post, char why[WHY_BYTES])
+static int run_sentinel(struct duty *duty, const struct post *post, struct errmsg *errmsg)
 {
     struct settings *settings = malloc(sizeof *settings);
-    if (!settings) {
-        snprintf(why, WHY_BYTES, "%s", error_text(-ENOMEM));
-        return -ENOMEM;
-    }
+    if (!settings)
+        return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
     settings_init(settings);
     listen_as_node(&duty->options, post->listen_port, settings);
     snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
     settings->door = *duty->options.door;
     settings->sentinels = post->sentinels;
-    int rc = embedded_sentinel_with(settings, &duty->sentinel, why, WHY_BYTES);
+    int rc = embedded_sentinel_with(settings, &duty->sentinel, errmsg);
     free(settings);
     return rc;
 }
@@ -155,14 +153,14 @@ static int run_sentinel(struct duty *duty, const struct post *post, char why[WHY
 static void on_retry(uv_timer_t *timer)
 {
     struct duty *duty = timer->data;
-    char why[WHY_BYTES];
-    if (run_sentinel(duty, &duty->post, why) == 0) {
-        duty->failure[0] = '\0';
+    struct errmsg errmsg;
+    if (run_sentinel(duty, &duty->post, &errmsg) == 0) {
+        duty->failure.text[0] = '\0';
         return;
     }
-    if (strcmp(why, duty->failure) != 0)
-        log_warning("the sentinel of this node cannot start, and is tried again each second: %s", why);
-    memcpy(duty->failure, why, sizeof why);
+    if (strcmp(errmsg.text, duty->failure.text) != 0)
+        log_warning("the sentinel of this node cannot start, and is tried again each second: %s", errmsg.text);
+    duty->failure = errmsg;
     uv_timer_start(timer, on_retry, RETRY_MS, 0);
 }
 
@@ -192,17 +190,17 @@ static int preferred_port(const struct duty_options *options)
 }
 
 /* The file comes first: votes without it would keep the node from founding registers at another port. */
-static int take_post(struct duty *duty, struct post post, const char *host, char why[WHY_BYTES])
+static int take_post(struct duty *duty, struct post post, const char *host, struct errmsg *errmsg)
 {
     bool founds = !post.sentinels.count;
     int rc = -EADDRINUSE;
-    snprintf(why, WHY_BYTES, "no port is free for the sentinel");
+    errmsg_set(errmsg, rc, "no port is free for the sentinel");
     const struct duty_options *options = &duty->options;
     for (int tries = 0; rc == -EADDRINUSE && tries < (has_fixed_port(options) ? 1 : PORT_TRIES); tries++) {
         int port = try_port(options->bound[0], tries ? 0 : preferred_port(options));
         if (port < 0 && has_fixed_port(options))
-            snprintf(why, WHY_BYTES, "the sentinel cannot listen on port %d: %s; set sentinel-port to a free port",
-                     preferred_port(options), uv_strerror(port));
+            errmsg_set(errmsg, port, "the sentinel cannot listen on port %d: %s; set sentinel-port to a free port",
+                       preferred_port(options), uv_strerror(port));
         if (port < 0)
             continue;
         post.listen_port = port;
@@ -213,9 +211,9 @@ static int take_post(struct duty *duty, struct post post, const char *host, char
             memcpy(post.sentinels.addresses[0], post.address, sizeof post.address);
         }
         if ((rc = save_post(duty->dir, &post)) < 0)
-            snprintf(why, WHY_BYTES, "cannot write to '%.200s': %s", duty->dir, error_text(rc));
+            errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", duty->dir, error_text(rc));
         else
-            rc = run_sentinel(duty, &post, why);
+            rc = run_sentinel(duty, &post, errmsg);
     }
     if (rc == 0) {
         duty->post = post;
@@ -229,48 +227,44 @@ static int take_post(struct duty *duty, struct post post, const char *host, char
 
 /* --- the operation ------------------------------------------------------------------------------------------------ */
 
-static int parse_sentinels(struct bytes text, struct sentinel_list *list, char why[WHY_BYTES])
+static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct errmsg *errmsg)
 {
     char word[ROSTER_ADDRESS_BYTES];
     for (size_t at = 0, end; at < text.len; at = end + 1) {
         for (end = at; end < text.len && text.data[end] != ' ';)
             end++;
-        if (list->count == SENTINELS_MAX || end - at >= sizeof word) {
-            snprintf(why, WHY_BYTES, "name at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
-            return -EINVAL;
-        }
+        if (list->count == SENTINELS_MAX || end - at >= sizeof word)
+            return errmsg_set(errmsg, -EINVAL, "name at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
         snprintf(word, sizeof word, "%.*s", (int)(end - at), text.data + at);
-        int rc =
-            member_address_with_port(word, KV_SENTINEL_PORT_DEFAULT, list->addresses[list->count++], why, WHY_BYTES);
+        int rc = member_address_with_port(word, KV_SENTINEL_PORT_DEFAULT, list->addresses[list->count++], errmsg);
         if (rc < 0)
             return rc;
     }
     return 0;
 }
 
-static int begin(struct duty *duty, const struct kv_request *request, char why[WHY_BYTES])
+static int begin(struct duty *duty, const struct kv_request *request, struct errmsg *errmsg)
 {
     char given[ROSTER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
     struct post post = {0};
     struct address parsed;
     if (duty->post.address[0])
         return 0;
-    if (!duty->options.dir[0] || !duty->options.listen_count) {
-        snprintf(why, WHY_BYTES, "a sentinel needs a disk and a port: start the node with `dir` and `listen`");
-        return -ENOTSUP;
-    }
+    if (!duty->options.dir[0] || !duty->options.listen_count)
+        return errmsg_set(errmsg, -ENOTSUP,
+                          "a sentinel needs a disk and a port: start the node with `dir` and `listen`");
     snprintf(given, sizeof given, "%.*s", (int)request->name.len, request->name.data);
-    int rc = member_address_parse(given, node, why, WHY_BYTES);
+    int rc = member_address_parse(given, node, errmsg);
     if (rc < 0)
         return rc;
     member_address_normalize(node);
-    rc = address_parse_host_port(node, &parsed, why, WHY_BYTES);
+    rc = address_parse_host_port(node, &parsed, errmsg);
     if (rc == 0)
-        rc = parse_sentinels(request->value, &post.sentinels, why);
-    return rc < 0 ? rc : take_post(duty, post, parsed.host, why);
+        rc = parse_sentinels(request->value, &post.sentinels, errmsg);
+    return rc < 0 ? rc : take_post(duty, post, parsed.host, errmsg);
 }
 
-static int end(struct duty *duty, char why[WHY_BYTES])
+static int end(struct duty *duty, struct errmsg *errmsg)
 {
     if (!duty->post.address[0])
         return 0;
@@ -279,25 +273,24 @@ static int end(struct duty *duty, char why[WHY_BYTES])
     duty->sentinel = NULL;
     int rc = remove_directory(duty);
     if (rc < 0) {
-        snprintf(why, WHY_BYTES, "cannot remove '%.200s': %s", duty->dir, error_text(rc));
-        memcpy(duty->failure, why, WHY_BYTES);
+        errmsg_set(errmsg, rc, "cannot remove '%.200s': %s", duty->dir, error_text(rc));
+        duty->failure = *errmsg;
         return rc;
     }
     log_info("this node runs no sentinel any more");
     duty->post = (struct post){0};
-    duty->failure[0] = '\0';
+    duty->failure.text[0] = '\0';
     return 0;
 }
 
-static int obey(struct duty *duty, const struct kv_request *request, char why[WHY_BYTES])
+static int obey(struct duty *duty, const struct kv_request *request, struct errmsg *errmsg)
 {
     if (!request->name.len)
         return 0;
-    if (duty->options.settings[0]) {
-        snprintf(why, WHY_BYTES, "this node runs the sentinel of its configuration, %.200s", duty->options.settings);
-        return -EEXIST;
-    }
-    return bytes_equal(request->name, bytes_of("none")) ? end(duty, why) : begin(duty, request, why);
+    if (duty->options.settings[0])
+        return errmsg_set(errmsg, -EEXIST, "this node runs the sentinel of its configuration, %.200s",
+                          duty->options.settings);
+    return bytes_equal(request->name, bytes_of("none")) ? end(duty, errmsg) : begin(duty, request, errmsg);
 }
 
 static const char *state_of(const struct duty *duty)
@@ -312,15 +305,15 @@ static void answer(struct duty *duty, struct conn *conn, const struct message *m
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
-    char why[WHY_BYTES] = "";
-    int rc = obey(duty, &message->request, why);
+    struct errmsg errmsg = {0};
+    int rc = obey(duty, &message->request, &errmsg);
     fields_text(&fields, "state", "%s", state_of(duty));
     fields_bytes(&fields, "address", bytes_of(duty->post.address));
-    fields_bytes(&fields, "note", bytes_of(duty->failure));
+    fields_bytes(&fields, "note", bytes_of(duty->failure.text));
     if (rc == 0)
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
-        kv_reply_fail(&reply, rc, "duty: %s", why[0] ? why : error_text(rc));
+        kv_reply_fail(&reply, rc, "duty: %s", errmsg.text[0] ? errmsg.text : error_text(rc));
     conn->apart = true; /* the answer tells nothing of the store */
     rc = encode_reply(&conn->out, message->id, &reply);
     if (rc < 0)
@@ -376,20 +369,18 @@ static void recall_post(struct duty *duty)
                     duty->dir, error_text(rc));
 }
 
-int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, char *why, size_t why_bytes)
+int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, struct errmsg *errmsg)
 {
     struct duty *duty = calloc(1, sizeof *duty);
-    if (!duty) {
-        snprintf(why, why_bytes, "%s", error_text(-ENOMEM));
-        return -ENOMEM;
-    }
+    if (!duty)
+        return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
     duty->service = (struct service){on_message, on_close};
     duty->options = *options;
     snprintf(duty->dir, sizeof duty->dir, "%.4000s/sentinel", options->dir);
     snprintf(duty->gone, sizeof duty->gone, "%s.gone", duty->dir);
-    int rc = options->settings[0] ? embedded_sentinel_new(options->settings, options->dir, options->door,
-                                                          &duty->sentinel, why, why_bytes)
-                                  : 0;
+    int rc = options->settings[0]
+                 ? embedded_sentinel_new(options->settings, options->dir, options->door, &duty->sentinel, errmsg)
+                 : 0;
     if (rc < 0) {
         free(duty);
         return rc;

@@ -11,6 +11,7 @@
 #define KV_SENTINEL_DUTY_H
 
 #include "kvcore/auth/door_settings.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/net/service.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/topology/address.h"
@@ -33,9 +34,9 @@ struct duty_options {
     struct service *other;             /* gets all other operations */
 };
 
-/* Starts the sentinel that is configured or remembered. Negative with a sentence in `why`. A remembered one that cannot
- * start is no error: it is tried again each second, while the node serves. */
-int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, char *why, size_t why_bytes);
+/* Starts the sentinel that is configured or remembered. Negative with a sentence in `errmsg`. A remembered one that
+ * cannot start is no error: it is tried again each second, while the node serves. */
+int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, struct errmsg *errmsg);
 struct service *duty_service(struct duty *duty);
 
 /* Lets the loop end; the sentinel goes on in its own thread. Accepts NULL. */

@@ -17,17 +17,15 @@ struct embedded_sentinel {
 };
 
 static int read_settings(struct settings *settings, const char *path, const char *dir, const struct door_settings *door,
-                         char *why, size_t why_bytes)
+                         struct errmsg *errmsg)
 {
     settings_init(settings);
-    int rc = settings_read(settings, path, why, why_bytes);
+    int rc = settings_read(settings, path, errmsg);
     if (rc < 0)
         return rc;
-    if (settings->etcd_count) {
-        snprintf(why, why_bytes, "%s names etcd, which a sentinel inside a node cannot use: run kvsentinel with it",
-                 path);
-        return -ENOTSUP;
-    }
+    if (settings->etcd_count)
+        return errmsg_set(errmsg, -ENOTSUP,
+                          "%s names etcd, which a sentinel inside a node cannot use: run kvsentinel with it", path);
     if (!settings->dir[0] && dir[0])
         snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
     if (!settings->door.password[0])
@@ -55,7 +53,7 @@ static void run(void *user)
 }
 
 /* After a failure the loop is closed. */
-static int start(struct embedded_sentinel *embedded, char *why, size_t why_bytes)
+static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
 {
     int rc = uv_async_init(&embedded->loop, &embedded->stop, on_stop);
     if (rc < 0) {
@@ -64,11 +62,11 @@ static int start(struct embedded_sentinel *embedded, char *why, size_t why_bytes
     }
     embedded->stop.data = embedded;
     (void)host_boot_id(); /* its first call is not for two threads at once */
-    rc = sentinel_new(&embedded->loop, &embedded->settings, builtin_registers_new, &embedded->sentinel, why, why_bytes);
+    rc = sentinel_new(&embedded->loop, &embedded->settings, builtin_registers_new, &embedded->sentinel, errmsg);
     if (rc == 0) {
         struct bytes addresses = sentinel_addresses(embedded->sentinel);
         log_info("the sentinel listens on%.*s", (int)addresses.len, addresses.data);
-        why[0] = '\0';
+        errmsg->text[0] = '\0';
         rc = uv_thread_create(&embedded->thread, run, embedded);
     }
     if (rc < 0) {
@@ -78,20 +76,20 @@ static int start(struct embedded_sentinel *embedded, char *why, size_t why_bytes
     return rc;
 }
 
-int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded, char *why,
-                           size_t why_bytes)
+int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded,
+                           struct errmsg *errmsg)
 {
     struct embedded_sentinel *embedded = calloc(1, sizeof *embedded);
-    why[0] = '\0';
-    int rc = embedded ? settings_check(settings, why, why_bytes) : -ENOMEM;
+    errmsg->text[0] = '\0';
+    int rc = embedded ? settings_check(settings, errmsg) : -ENOMEM;
     if (rc == 0)
         embedded->settings = *settings;
     if (rc == 0)
         rc = uv_loop_init(&embedded->loop);
     if (rc == 0)
-        rc = start(embedded, why, why_bytes);
-    if (rc < 0 && !why[0])
-        snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(rc));
+        rc = start(embedded, errmsg);
+    if (rc < 0 && !errmsg->text[0])
+        errmsg_set(errmsg, rc, "the sentinel cannot start: %s", error_text(rc));
     if (rc < 0)
         free(embedded);
     else
@@ -100,13 +98,13 @@ int embedded_sentinel_with(const struct settings *settings, struct embedded_sent
 }
 
 int embedded_sentinel_new(const char *path, const char *dir, const struct door_settings *door,
-                          struct embedded_sentinel **ret_embedded, char *why, size_t why_bytes)
+                          struct embedded_sentinel **ret_embedded, struct errmsg *errmsg)
 {
     struct settings *settings = malloc(sizeof *settings);
-    snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
-    int rc = settings ? read_settings(settings, path, dir, door, why, why_bytes) : -ENOMEM;
+    errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
+    int rc = settings ? read_settings(settings, path, dir, door, errmsg) : -ENOMEM;
     if (rc == 0)
-        rc = embedded_sentinel_with(settings, ret_embedded, why, why_bytes);
+        rc = embedded_sentinel_with(settings, ret_embedded, errmsg);
     free(settings);
     return rc;
 }

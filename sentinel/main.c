@@ -2,6 +2,7 @@
  *
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/daemon.h"
@@ -64,16 +65,16 @@ static void stop(void *user)
     sentinel_free(daemon->sentinel);
 }
 
-static int start(struct daemon *daemon, char *why, size_t why_bytes)
+static int start(struct daemon *daemon, struct errmsg *errmsg)
 {
     const struct settings *settings = &daemon->settings;
     int rc = sentinel_new(&daemon->loop, settings, settings->etcd_count ? etcd_registers_new : builtin_registers_new,
-                          &daemon->sentinel, why, why_bytes);
+                          &daemon->sentinel, errmsg);
     if (rc < 0)
         return rc;
     rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     if (rc < 0) {
-        snprintf(why, why_bytes, "signals cannot be watched: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "signals cannot be watched: %s", error_text(rc));
         stop(daemon);
         return rc;
     }
@@ -86,19 +87,19 @@ static int start(struct daemon *daemon, char *why, size_t why_bytes)
 int main(int argc, char **argv)
 {
     static struct daemon daemon;
-    char why[ERROR_TEXT_BYTES + 256] = "";
+    struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
     settings_init(&daemon.settings);
-    int rc = settings_read(&daemon.settings, read_command_line(argc, argv), why, sizeof why);
+    int rc = settings_read(&daemon.settings, read_command_line(argc, argv), &errmsg);
     if (rc == 0)
-        rc = settings_check(&daemon.settings, why, sizeof why);
+        rc = settings_check(&daemon.settings, &errmsg);
     log_open("kvsentinel", daemon.settings.log_level);
     daemon_raise_file_limit();
     uv_loop_init(&daemon.loop);
     if (rc == 0)
-        rc = start(&daemon, why, sizeof why);
+        rc = start(&daemon, &errmsg);
     if (rc < 0)
-        fprintf(stderr, "kvsentinel: %s\n", why[0] ? why : error_text(rc));
+        fprintf(stderr, "kvsentinel: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     bool is_tidy = uv_loop_close(&daemon.loop) == 0;
     if (rc == 0)

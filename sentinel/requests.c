@@ -247,13 +247,14 @@ static void on_change_members(struct caller *caller, const struct message *messa
 {
     struct registers *registers = caller->sentinel->registers;
     struct bytes name = message->request.name;
-    char given[MEMBER_ADDRESS_BYTES + 1], address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
+    char given[MEMBER_ADDRESS_BYTES + 1], address[MEMBER_ADDRESS_BYTES];
+    struct errmsg errmsg;
     struct pending *pending = pending_new(caller, message->id);
     if (!pending)
         return;
     snprintf(given, sizeof given, "%.*s", (int)name.len, name.len ? name.data : "");
-    if (member_address_parse(given, address, why, sizeof why) < 0) {
-        on_changed(pending, -EINVAL, why);
+    if (member_address_parse(given, address, &errmsg) < 0) {
+        on_changed(pending, -EINVAL, errmsg.text);
         return;
     }
     int rc = message->request.op == KV_OP_ENROLL ? registers->ops->add(registers, address, on_changed, pending)

@@ -4,7 +4,6 @@
 #include "kvcore/base/error.h"
 #include "sentinel/sentinel_parts.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <sys/random.h>
 
@@ -135,7 +134,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 /* --- the start ---------------------------------------------------------------------------------------------------- */
 
-static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, char *why, size_t why_bytes)
+static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)
 {
     static const struct door_events door_events = {.what = "sentinel"};
     const struct settings *settings = sentinel->settings;
@@ -143,12 +142,12 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     if (rc == 0)
         rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
     if (rc == 0)
-        rc = door_guard(sentinel->door, &settings->door, why, why_bytes);
+        rc = door_guard(sentinel->door, &settings->door, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
-                               door_settings_scheme(&settings->door), &sentinel->addresses, why, why_bytes);
+                               door_settings_scheme(&settings->door), &sentinel->addresses, errmsg);
     if (rc == 0)
-        rc = registers_new(sentinel->loop, settings, &sentinel->registers, why, why_bytes);
+        rc = registers_new(sentinel->loop, settings, &sentinel->registers, errmsg);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)
         rc = watching_add(sentinel, &settings->monitors[i]);
     if (rc == 0)
@@ -159,14 +158,14 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
 }
 
 int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
-                 struct sentinel **ret_sentinel, char *why, size_t why_bytes)
+                 struct sentinel **ret_sentinel, struct errmsg *errmsg)
 {
-    snprintf(why, why_bytes, "the sentinel cannot start: %s", error_text(-ENOMEM));
+    errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
     struct sentinel *sentinel = calloc(1, sizeof *sentinel);
     int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
-    rc = door_settings_login(&settings->door, &sentinel->login, why, why_bytes);
+    rc = door_settings_login(&settings->door, &sentinel->login, errmsg);
     if (rc == 0)
         rc = peers_open(&sentinel->peers, loop, "kvsentinel", &sentinel->login);
     if (rc < 0)
@@ -178,7 +177,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
     uv_timer_init(loop, &sentinel->roll_call);
     uv_timer_init(loop, &sentinel->charting.timer);
-    rc = start(sentinel, registers_new, why, why_bytes);
+    rc = start(sentinel, registers_new, errmsg);
     if (rc < 0)
         sentinel_free(sentinel);
     else

@@ -10,6 +10,7 @@
 #ifndef KV_SENTINEL_SENTINEL_H
 #define KV_SENTINEL_SENTINEL_H
 
+#include "kvcore/base/errmsg.h"
 #include "sentinel/core/registers.h"
 #include "sentinel/core/settings.h"
 
@@ -17,14 +18,14 @@
 
 struct sentinel;
 
-/* Makes registers of one implementation. Negative with a sentence in `why`. */
+/* Makes registers of one implementation. Negative with a sentence in `errmsg`. */
 typedef int sentinel_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
-                                   char *why, size_t why_bytes);
+                                   struct errmsg *errmsg);
 
-/* Starts a sentinel; `settings` are borrowed until it is freed. Negative with a sentence in `why`: then the loop has to
- * run until it ends, which frees what was begun. */
+/* Starts a sentinel; `settings` are borrowed until it is freed. Negative with a sentence in `errmsg`: then the loop has
+ * to run until it ends, which frees what was begun. */
 int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
-                 struct sentinel **ret_sentinel, char *why, size_t why_bytes);
+                 struct sentinel **ret_sentinel, struct errmsg *errmsg);
 
 /* Where it listens: " kv://HOST:PORT" for each address. Borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);

@@ -18,20 +18,19 @@ static void name_of(pid_t process, char *ret_name, size_t name_bytes)
         fclose(file);
 }
 
-void in_use_explain(const char *store, char *why, size_t why_bytes)
+void in_use_explain(const char *store, struct errmsg *errmsg)
 {
     char path[PATH_MAX], name[64];
-    size_t len = strlen(why);
     if (mounted_store_now(store, path, sizeof path)) {
-        snprintf(why + len, why_bytes - len, "; it is mounted at %s", path);
+        errmsg_append(errmsg, "; it is mounted at %s", path);
         return;
     }
     pid_t keeper = mounted_elsewhere(store, path, sizeof path);
     if (!keeper)
         return;
     name_of(keeper, name, sizeof name);
-    snprintf(
-        why + len, why_bytes - len,
+    errmsg_append(
+        errmsg,
         "; it is not mounted here any more, but process %d (%s) has a copy of the mount in a mount namespace of its "
         "own: end that process, or say: nsenter -t %d -m umount %s",
         (int)keeper, name, (int)keeper, path);

@@ -6,10 +6,12 @@
 #ifndef KV_FSD_HOST_IN_USE_H
 #define KV_FSD_HOST_IN_USE_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stddef.h>
 
-/* Appends to the sentence in `why` where this store is mounted. If that is only in another mount namespace, appends
+/* Appends to the sentence in `errmsg` where this store is mounted. If that is only in another mount namespace, appends
  * which process keeps the mount there, and what helps. */
-void in_use_explain(const char *store, char *why, size_t why_bytes);
+void in_use_explain(const char *store, struct errmsg *errmsg);
 
 #endif

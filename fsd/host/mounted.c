@@ -92,10 +92,10 @@ bool mounted_follow(const char *device, const char *mountinfo, char *path, size_
 static bool overlap(const char *a, const char *b)
 {
     struct address first, second;
-    char why[256];
+    struct errmsg errmsg;
     if (!address_is_tcp(a) || !address_is_tcp(b))
         return strcmp(a, b) == 0;
-    return address_parse(a, &first, why, sizeof why) == 0 && address_parse(b, &second, why, sizeof why) == 0 &&
+    return address_parse(a, &first, &errmsg) == 0 && address_parse(b, &second, &errmsg) == 0 &&
            address_overlap(&first, &second);
 }
 
@@ -114,11 +114,11 @@ bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size
 {
     struct entry entry;
     struct address wanted, shown;
-    char why[256];
+    struct errmsg errmsg;
     while (next_entry(&mountinfo, &entry)) {
         if (strcmp(entry.type, "fuse.kvfs") != 0 || !overlap(entry.source, store) ||
-            address_parse(store, &wanted, why, sizeof why) < 0 ||
-            address_parse(entry.source, &shown, why, sizeof why) < 0 || strlen(shown.path) > strlen(wanted.path))
+            address_parse(store, &wanted, &errmsg) < 0 || address_parse(entry.source, &shown, &errmsg) < 0 ||
+            strlen(shown.path) > strlen(wanted.path))
             continue;
         const char *below = wanted.path + strlen(shown.path);
         snprintf(ret_path, path_bytes, "%s%s%s", entry.path, *below && *below != '/' ? "/" : "", below);
@@ -254,16 +254,13 @@ uint64_t mounted_number(const char *mountpoint)
     return makedev(file.stx_dev_major, file.stx_dev_minor);
 }
 
-int mounted_remount(const char *path, unsigned long flags, char *ret_why, size_t why_bytes)
+int mounted_remount(const char *path, unsigned long flags, struct errmsg *errmsg)
 {
     char real[PATH_MAX], device[32];
-    if (!realpath(path, real) || !mounted_device(real, device, sizeof device)) {
-        snprintf(ret_why, why_bytes, "%s: there is no kvfs to remount", path);
-        return -EINVAL;
-    }
+    if (!realpath(path, real) || !mounted_device(real, device, sizeof device))
+        return errmsg_set(errmsg, -EINVAL, "%s: there is no kvfs to remount", path);
     if (mount(NULL, real, NULL, MS_REMOUNT | MS_NOATIME | flags, NULL) == 0)
         return 0;
     int error = errno;
-    snprintf(ret_why, why_bytes, "%s: the mount cannot be changed: %s", path, strerror(error));
-    return -error;
+    return errmsg_set(errmsg, -error, "%s: the mount cannot be changed: %s", path, strerror(error));
 }

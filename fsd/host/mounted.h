@@ -3,6 +3,8 @@
 #ifndef KV_FSD_HOST_MOUNTED_H
 #define KV_FSD_HOST_MOUNTED_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -46,7 +48,8 @@ pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes);
 uint64_t mounted_number(const char *mountpoint);
 
 /* Gives the kvfs mounted at `path` these flags of mount(2), such as MS_RDONLY, and takes all others off. Or a negative
- * code, with a sentence in ret_why: -EINVAL (no kvfs is mounted there), -EBUSY (a file is open for writing), -EPERM. */
-int mounted_remount(const char *path, unsigned long flags, char *ret_why, size_t why_bytes);
+ * code, with a sentence in `errmsg`: -EINVAL (no kvfs is mounted there), -EBUSY (a file is open for writing),
+ * -EPERM. */
+int mounted_remount(const char *path, unsigned long flags, struct errmsg *errmsg);
 
 #endif

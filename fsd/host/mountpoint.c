@@ -59,35 +59,28 @@ static bool is_alive(const char *path)
     return statvfs(path, &of_system) == 0 || errno != ENOTCONN;
 }
 
-int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, char *ret_why,
-                     size_t why_bytes)
+int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
 {
     char real[PATH_MAX];
     struct stat stat_of;
     char device[32];
     bool found = realpath(path, real) && stat(real, &stat_of) == 0;
     int error = found ? 0 : errno;
-    if (error == ENOTCONN || (found && mounted_device(real, device, sizeof device))) {
-        snprintf(ret_why, why_bytes, "%s: %s; unmount it first: umount %s", path,
-                 found && is_alive(real) ? "kvfs is already mounted here" : "a mount whose daemon is gone", path);
-        return -EBUSY;
-    }
-    if (error) {
-        snprintf(ret_why, why_bytes,
-                 error == ENOENT ? "%s: the mount point does not exist; make the directory first"
-                                 : "%s: the mount point: %s",
-                 path, strerror(error));
-        return -error;
-    }
-    if (!S_ISDIR(stat_of.st_mode)) {
-        snprintf(ret_why, why_bytes, "%s: the mount point is not a directory", path);
-        return -ENOTDIR;
-    }
-    if (!nonempty && !is_empty(real)) {
-        snprintf(ret_why, why_bytes,
-                 "%s: the mount point is not empty; what is in it would be hidden (-o nonempty allows it)", path);
-        return -ENOTEMPTY;
-    }
+    if (error == ENOTCONN || (found && mounted_device(real, device, sizeof device)))
+        return errmsg_set(errmsg, -EBUSY, "%s: %s; unmount it first: umount %s", path,
+                          found && is_alive(real) ? "kvfs is already mounted here" : "a mount whose daemon is gone",
+                          path);
+    if (error)
+        return errmsg_set(errmsg, -error,
+                          error == ENOENT ? "%s: the mount point does not exist; make the directory first"
+                                          : "%s: the mount point: %s",
+                          path, strerror(error));
+    if (!S_ISDIR(stat_of.st_mode))
+        return errmsg_set(errmsg, -ENOTDIR, "%s: the mount point is not a directory", path);
+    if (!nonempty && !is_empty(real))
+        return errmsg_set(errmsg, -ENOTEMPTY,
+                          "%s: the mount point is not empty; what is in it would be hidden (-o nonempty allows it)",
+                          path);
     snprintf(ret_path, path_bytes, "%s", real);
     return 0;
 }

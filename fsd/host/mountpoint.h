@@ -2,13 +2,14 @@
 #ifndef KV_FSD_HOST_MOUNTPOINT_H
 #define KV_FSD_HOST_MOUNTPOINT_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 
 /* Puts the mount point's real path in ret_path. -ENOENT, -ENOTDIR, -ENOTEMPTY (unless `nonempty`), -EBUSY (a kvfs is
- * mounted there already), or the error of reading it, with a sentence in ret_why. */
-int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, char *ret_why,
-                     size_t why_bytes);
+ * mounted there already), or the error of reading it, with a sentence in `errmsg`. */
+int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg);
 
 /* Opens the file `name` below the mount point, and closes it. */
 void mountpoint_open(const char *path, const char *name);

@@ -4,18 +4,19 @@
 
 #include <sys/stat.h>
 
-int part_find(struct client *client, const struct address *store, char *ret_why, size_t why_bytes)
+int part_find(struct client *client, const struct address *store, struct errmsg *errmsg)
 {
     const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(store->path))};
     const struct kv_reply *reply = client_call(client, &stat);
     int server_len = (int)address_store_len(store);
     if (reply->error == -ENOENT)
-        snprintf(ret_why, why_bytes, "%s: the store has no directory '%s'; to make it, say: kv -s %.*s mkdir -p '%s'",
-                 store->text, store->path, server_len, store->text, store->path);
+        errmsg_set(errmsg, -ENOENT, "%s: the store has no directory '%s'; to make it, say: kv -s %.*s mkdir -p '%s'",
+                   store->text, store->path, server_len, store->text, store->path);
     else if (reply->error)
-        snprintf(ret_why, why_bytes, "%s: %s", store->text, reply->text[0] ? reply->text : error_text(reply->error));
+        errmsg_set(errmsg, reply->error, "%s: %s", store->text,
+                   reply->text[0] ? reply->text : error_text(reply->error));
     else if (!S_ISDIR(reply->attr.mode))
-        snprintf(ret_why, why_bytes, "%s: '%s' is not a directory", store->text, store->path);
+        errmsg_set(errmsg, -ENOTDIR, "%s: '%s' is not a directory", store->text, store->path);
     else
         client_set_root(client, reply->attr.id);
     return reply->error ? reply->error : S_ISDIR(reply->attr.mode) ? 0 : -ENOTDIR;

@@ -7,12 +7,13 @@
 #ifndef KV_FSD_REQUEST_PART_H
 #define KV_FSD_REQUEST_PART_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/client/watch/events.h"
 
 /* Finds the directory that the address names, and makes it the client's root. Waits for the server, as each request
- * does. Or a negative code, with a sentence in ret_why. */
-int part_find(struct client *client, const struct address *store, char *ret_why, size_t why_bytes);
+ * does. Or a negative code, with a sentence in `errmsg`. */
+int part_find(struct client *client, const struct address *store, struct errmsg *errmsg);
 
 /* Turns an event of the whole store into what a mount of the directory `part` sees: a rename that leads out of the
  * directory is a removal, one that leads into it makes a key. False: the event changes nothing in the directory. */

@@ -345,20 +345,18 @@ void door_add_info(const struct door *door, struct kv_fields *fields)
 
 /* --- life --- */
 
-int door_guard(struct door *door, const struct door_settings *settings, char *why, size_t why_bytes)
+int door_guard(struct door *door, const struct door_settings *settings, struct errmsg *errmsg)
 {
     int rc = 0;
     if (getrandom(door->secret, sizeof door->secret, 0) != sizeof door->secret ||
-        getrandom(&door->seed, sizeof door->seed, 0) != sizeof door->seed) {
-        snprintf(why, why_bytes, "there are no random numbers: %s", strerror(errno));
-        return -EIO;
-    }
+        getrandom(&door->seed, sizeof door->seed, 0) != sizeof door->seed)
+        return errmsg_set(errmsg, -EIO, "there are no random numbers: %s", strerror(errno));
     memcpy(door->password, settings->password, sizeof door->password);
     door->plaintext = settings->tls.plaintext;
     if (settings->tls.cert[0])
-        rc = tls_new(&settings->tls, TLS_SERVER, &door->tls, why, why_bytes);
+        rc = tls_new(&settings->tls, TLS_SERVER, &door->tls, errmsg);
     if (rc == 0 && settings->users_path[0])
-        rc = users_file_new(door->loop, settings->users_path, on_users, door, &door->users_file, why, why_bytes);
+        rc = users_file_new(door->loop, settings->users_path, on_users, door, &door->users_file, errmsg);
     door->users_mark = mark_of(door_users(door));
     return rc;
 }

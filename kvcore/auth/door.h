@@ -21,6 +21,7 @@
 
 #include "kvcore/auth/door_settings.h"
 #include "kvcore/auth/users.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/net/conn.h"
 
 #include <sys/queue.h>
@@ -63,8 +64,8 @@ struct door_events {
 int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, struct door **ret_door);
 
 /* From now on the door goes by these settings, which are copied; once for a door. Loads the certificate and the users.
- * Negative with a sentence in `why`. */
-int door_guard(struct door *door, const struct door_settings *settings, char *why, size_t why_bytes);
+ * Negative with a sentence in `errmsg`. */
+int door_guard(struct door *door, const struct door_settings *settings, struct errmsg *errmsg);
 
 /* After the last door_leave. The loop must turn until the door's handles have closed. Accepts NULL. */
 void door_free(struct door *door);

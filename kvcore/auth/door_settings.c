@@ -6,27 +6,26 @@
 #include "kvcore/topology/password.h"
 
 #include <errno.h>
-#include <stdio.h>
 
-int door_settings_read_password(struct door_settings *settings, const char *path, char *why, size_t why_bytes)
+int door_settings_read_password(struct door_settings *settings, const char *path, struct errmsg *errmsg)
 {
     char passed[PATH_MAX];
-    return password_read(credential_path(path, passed), settings->password, sizeof settings->password, why, why_bytes);
+    return password_read(credential_path(path, passed), settings->password, sizeof settings->password, errmsg);
 }
 
 /* Not by credential_path: changes of the file would not reach systemd's copy. */
-int door_settings_set_users(struct door_settings *settings, const char *path, char *why, size_t why_bytes)
+int door_settings_set_users(struct door_settings *settings, const char *path, struct errmsg *errmsg)
 {
-    return config_words_path(settings->users_path, sizeof settings->users_path, "users-file", path, why, why_bytes);
+    return config_words_path(settings->users_path, sizeof settings->users_path, "users-file", path, errmsg);
 }
 
-int door_settings_check(const struct door_settings *settings, bool calls, char *why, size_t why_bytes)
+int door_settings_check(const struct door_settings *settings, bool calls, struct errmsg *errmsg)
 {
     if (!settings->users_path[0] || settings->password[0])
-        return tls_settings_check(&settings->tls, calls, why, why_bytes);
-    snprintf(why, why_bytes,
-             "users-file needs a password beside it, or whoever names no user could do everything: give password-file");
-    return -EINVAL;
+        return tls_settings_check(&settings->tls, calls, errmsg);
+    return errmsg_set(
+        errmsg, -EINVAL,
+        "users-file needs a password beside it, or whoever names no user could do everything: give password-file");
 }
 
 const struct address *door_settings_exposed(const struct door_settings *settings, const struct address *listen,
@@ -41,11 +40,11 @@ const struct address *door_settings_exposed(const struct door_settings *settings
     return NULL;
 }
 
-int door_settings_login(const struct door_settings *settings, struct login *ret_login, char *why, size_t why_bytes)
+int door_settings_login(const struct door_settings *settings, struct login *ret_login, struct errmsg *errmsg)
 {
     struct login login = {0};
     bool is_secure = settings->tls.cert[0] && !settings->tls.calls_in_plaintext;
-    int rc = is_secure ? tls_new(&settings->tls, TLS_CLIENT, &login.tls, why, why_bytes) : 0;
+    int rc = is_secure ? tls_new(&settings->tls, TLS_CLIENT, &login.tls, errmsg) : 0;
     memcpy(login.password, settings->password, sizeof login.password);
     if (rc == 0)
         *ret_login = login;

@@ -2,6 +2,7 @@
 #ifndef KV_AUTH_DOOR_SETTINGS_H
 #define KV_AUTH_DOOR_SETTINGS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
@@ -12,12 +13,12 @@ struct door_settings {
     struct tls_settings tls;
 };
 
-/* Each takes a value. Negative with a sentence in `why`. */
-int door_settings_read_password(struct door_settings *settings, const char *path, char *why, size_t why_bytes);
-int door_settings_set_users(struct door_settings *settings, const char *path, char *why, size_t why_bytes);
+/* Each takes a value. Negative with a sentence in `errmsg`. */
+int door_settings_read_password(struct door_settings *settings, const char *path, struct errmsg *errmsg);
+int door_settings_set_users(struct door_settings *settings, const char *path, struct errmsg *errmsg);
 
-/* Do the settings fit together? `calls`: as for tls_settings_check. -EINVAL with a sentence in `why`. */
-int door_settings_check(const struct door_settings *settings, bool calls, char *why, size_t why_bytes);
+/* Do the settings fit together? `calls`: as for tls_settings_check. -EINVAL with a sentence in `errmsg`. */
+int door_settings_check(const struct door_settings *settings, bool calls, struct errmsg *errmsg);
 
 /* The first of these addresses at which a stranger on another host would be let in; NULL: there is none. */
 const struct address *door_settings_exposed(const struct door_settings *settings, const struct address *listen,
@@ -30,7 +31,7 @@ static inline const char *door_settings_scheme(const struct door_settings *setti
 }
 
 /* How a node or a sentinel with these settings calls the others. The caller frees ret_login->tls (tls_free). Negative
- * with a sentence in `why`. */
-int door_settings_login(const struct door_settings *settings, struct login *ret_login, char *why, size_t why_bytes);
+ * with a sentence in `errmsg`. */
+int door_settings_login(const struct door_settings *settings, struct login *ret_login, struct errmsg *errmsg);
 
 #endif

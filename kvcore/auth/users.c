@@ -30,17 +30,15 @@ struct parser {
     char *rest;   /* of the line */
     char *prefix; /* where the next decoded prefix goes */
     size_t line;
-    char *why;
-    size_t why_bytes;
+    struct errmsg *errmsg;
 };
 
 __attribute__((format(printf, 2, 3))) static int refuse(struct parser *parser, const char *format, ...)
 {
-    int len = snprintf(parser->why, parser->why_bytes, "line %zu: ", parser->line);
+    errmsg_set(parser->errmsg, -EINVAL, "line %zu: ", parser->line);
     va_list arguments;
     va_start(arguments, format);
-    if (len >= 0 && (size_t)len < parser->why_bytes)
-        vsnprintf(parser->why + len, parser->why_bytes - (size_t)len, format, arguments);
+    errmsg_vappend(parser->errmsg, format, arguments);
     va_end(arguments);
     return -EINVAL;
 }
@@ -261,10 +259,10 @@ static int sort(struct parser *parser)
 
 /* --- the table --- */
 
-int users_parse(struct bytes text, struct users **ret_users, char *why, size_t why_bytes)
+int users_parse(struct bytes text, struct users **ret_users, struct errmsg *errmsg)
 {
     struct users *users = calloc(1, sizeof *users);
-    struct parser parser = {.users = users, .why = why, .why_bytes = why_bytes};
+    struct parser parser = {.users = users, .errmsg = errmsg};
     int rc = users && (users->text = calloc(1, text.len + 1)) && (users->prefixes = malloc(text.len + 1)) ? 0 : -ENOMEM;
     if (rc == 0 && text.len) {
         memcpy(users->text, text.data, text.len);

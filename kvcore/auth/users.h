@@ -6,6 +6,7 @@
 #define KV_AUTH_USERS_H
 
 #include "kvcore/auth/rights.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 
 struct user {
@@ -16,9 +17,9 @@ struct user {
 
 struct users;
 
-/* -EINVAL with a sentence in `why` that begins with "line N: " and repeats nothing that may be a password; -ENOMEM. The
- * table does not point into the text. */
-int users_parse(struct bytes text, struct users **ret_users, char *why, size_t why_bytes);
+/* -EINVAL with a sentence in `errmsg` that begins with "line N: " and repeats nothing that may be a password; -ENOMEM.
+ * The table does not point into the text. */
+int users_parse(struct bytes text, struct users **ret_users, struct errmsg *errmsg);
 /* Accepts NULL. */
 void users_free(struct users *users);
 

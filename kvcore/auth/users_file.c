@@ -23,12 +23,12 @@ enum {
 struct users_file {
     char path[PATH_MAX];
     struct users *users;
-    struct buf text;                             /* of `users` */
-    struct file_stamp stamp;                     /* when the file was last read */
-    uint64_t writer_until_ms;                    /* somebody is writing it; 0: nobody is known to */
-    bool is_unsettled;                           /* it is to be read again, even if the stamp is the same */
-    bool is_unread;                              /* the last read has failed */
-    char complaint[PATH_MAX + ERROR_TEXT_BYTES]; /* the last one in the log; "": the file is fine */
+    struct buf text;          /* of `users` */
+    struct file_stamp stamp;  /* when the file was last read */
+    uint64_t writer_until_ms; /* somebody is writing it; 0: nobody is known to */
+    bool is_unsettled;        /* it is to be read again, even if the stamp is the same */
+    bool is_unread;           /* the last read has failed */
+    struct errmsg complaint;  /* the last one in the log; "": the file is fine */
     users_file_on_change *on_change;
     void *owner;
     int inotify; /* negative: there is none, and no `watch` */
@@ -40,32 +40,29 @@ struct users_file {
 /* --- reading --- */
 
 /* Does not wait for the writer of a pipe. */
-static int read_text(const char *path, struct buf *text, char *why, size_t why_bytes)
+static int read_text(const char *path, struct buf *text, struct errmsg *errmsg)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     int rc = fd < 0 ? -errno : lseek(fd, 0, SEEK_SET) < 0 ? -ESPIPE : buf_read_all(text, fd, USERS_FILE_BYTES_MAX);
     if (fd >= 0)
         close(fd);
-    if (rc < 0)
-        snprintf(why, why_bytes, "users file %s: %s", path,
-                 rc == -ESPIPE ? "a pipe cannot be read again; name a file" : strerror(-rc));
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "users file %s: %s", path,
+                               rc == -ESPIPE ? "a pipe cannot be read again; name a file" : strerror(-rc))
+                  : rc;
 }
 
-static int parse(const char *path, const struct buf *text, struct users **ret_users, char *why, size_t why_bytes)
+static int parse(const char *path, const struct buf *text, struct users **ret_users, struct errmsg *errmsg)
 {
-    char reason[ERROR_TEXT_BYTES] = "out of memory";
-    int rc = users_parse(buf_bytes(text), ret_users, reason, sizeof reason);
-    if (rc < 0)
-        snprintf(why, why_bytes, "users file %s: %s", path, reason);
-    return rc;
+    struct errmsg cause = {"out of memory"};
+    int rc = users_parse(buf_bytes(text), ret_users, &cause);
+    return rc < 0 ? errmsg_set(errmsg, rc, "users file %s: %s", path, cause.text) : rc;
 }
 
 /* Takes the text, if it is a table. */
-static int adopt(struct users_file *file, struct buf *text, char *why, size_t why_bytes)
+static int adopt(struct users_file *file, struct buf *text, struct errmsg *errmsg)
 {
     struct users *before = file->users;
-    int rc = parse(file->path, text, &file->users, why, why_bytes);
+    int rc = parse(file->path, text, &file->users, errmsg);
     if (rc < 0)
         return rc;
     buf_close(&file->text);
@@ -107,15 +104,15 @@ static void on_timer(uv_timer_t *timer);
 static void read_again(struct users_file *file, bool is_settled)
 {
     struct buf text = {0};
-    char why[sizeof file->complaint] = "";
+    struct errmsg errmsg = {0};
     file->is_unsettled = true;
     if (uv_now(file->timer.loop) < file->writer_until_ms)
         return;
-    int rc = read_text(file->path, &text, why, sizeof why);
+    int rc = read_text(file->path, &text, &errmsg);
     for (int i = 0; i < READS_MAX && take_events(file); i++) { /* it has changed under the read */
         text.len = 0;
-        why[0] = '\0';
-        rc = read_text(file->path, &text, why, sizeof why);
+        errmsg.text[0] = '\0';
+        rc = read_text(file->path, &text, &errmsg);
     }
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
     bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
@@ -125,10 +122,10 @@ static void read_again(struct users_file *file, bool is_settled)
     if (file->is_unsettled) {
         uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
     } else {
-        rc = differs ? adopt(file, &text, why, sizeof why) : rc;
-        if (rc < 0 && strcmp(why, file->complaint) != 0)
-            log_error("%s; the users stay as they were", why);
-        memcpy(file->complaint, why, sizeof why);
+        rc = differs ? adopt(file, &text, &errmsg) : rc;
+        if (rc < 0 && strcmp(errmsg.text, file->complaint.text) != 0)
+            log_error("%s; the users stay as they were", errmsg.text);
+        file->complaint = errmsg;
     }
     buf_close(&text);
 }
@@ -196,20 +193,18 @@ static void free_memory(struct users_file *file)
 }
 
 int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
-                   struct users_file **ret_file, char *why, size_t why_bytes)
+                   struct users_file **ret_file, struct errmsg *errmsg)
 {
     struct users_file *file = calloc(1, sizeof *file);
-    if (!file) {
-        snprintf(why, why_bytes, "users file %s: out of memory", path);
-        return -ENOMEM;
-    }
+    if (!file)
+        return errmsg_set(errmsg, -ENOMEM, "users file %s: out of memory", path);
     snprintf(file->path, sizeof file->path, "%s", path);
     file->on_change = on_change;
     file->owner = owner;
     file_stamp_renew(&file->stamp, path);
-    int rc = read_text(path, &file->text, why, why_bytes);
+    int rc = read_text(path, &file->text, errmsg);
     if (rc == 0)
-        rc = parse(path, &file->text, &file->users, why, why_bytes);
+        rc = parse(path, &file->text, &file->users, errmsg);
     if (rc < 0) {
         free_memory(file);
         return rc;
@@ -239,4 +234,4 @@ void users_file_free(struct users_file *file)
 
 const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }
 
-const char *users_file_complaint(const struct users_file *file) { return file ? file->complaint : ""; }
+const char *users_file_complaint(const struct users_file *file) { return file ? file->complaint.text : ""; }

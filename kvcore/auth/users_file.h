@@ -12,6 +12,7 @@
 #define KV_AUTH_USERS_FILE_H
 
 #include "kvcore/auth/users.h"
+#include "kvcore/base/errmsg.h"
 
 #include <uv.h>
 
@@ -20,9 +21,9 @@ struct users_file;
 /* There is a new table. The one before is freed after the call. */
 typedef void users_file_on_change(void *owner, const struct users *users);
 
-/* Reads the file; on_change is not called for that. Negative with a sentence in `why`. */
+/* Reads the file; on_change is not called for that. Negative with a sentence in `errmsg`. */
 int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
-                   struct users_file **ret_file, char *why, size_t why_bytes);
+                   struct users_file **ret_file, struct errmsg *errmsg);
 
 /* The table stays until the loop has turned. Accepts NULL. */
 void users_file_free(struct users_file *file);

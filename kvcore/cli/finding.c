@@ -8,7 +8,7 @@
 static int find_tls(struct tool *tool, struct given *given)
 {
     struct address *address = &tool->address;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     bool is_asked = given->wants_tls || given->tls.first_word;
     if (is_asked && address->kind != ADDRESS_TCP) {
         tool_complain(tool, "--%s: %s is a Unix socket, and has no TLS",
@@ -19,10 +19,9 @@ static int find_tls(struct tool *tool, struct given *given)
         address_make_secure(address);
     if (!address->is_secure)
         return EXIT_OK;
-    if (tls_settings_from_environment(&given->tls, why, sizeof why) == 0 &&
-        tls_settings_check(&given->tls, true, why, sizeof why) == 0)
+    if (tls_settings_from_environment(&given->tls, &errmsg) == 0 && tls_settings_check(&given->tls, true, &errmsg) == 0)
         return secure_begin(tool, &given->tls);
-    tool_complain(tool, "%s", why);
+    tool_complain(tool, "%s", errmsg.text);
     return EXIT_USAGE;
 }
 
@@ -30,14 +29,14 @@ static int find_password(struct tool *tool, const char *file)
 {
     struct login *login = &tool->address.login;
     const char *from_environment = getenv("KV_PASSWORD");
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (login->password[0] || (!file && !from_environment))
         return EXIT_OK;
-    if (file ? password_read(file, login->password, sizeof login->password, why, sizeof why) == 0
+    if (file ? password_read(file, login->password, sizeof login->password, &errmsg) == 0
              : address_set_password(&tool->address, from_environment) == 0)
         return EXIT_OK;
     if (file)
-        tool_complain(tool, "%s", why);
+        tool_complain(tool, "%s", errmsg.text);
     else
         tool_complain(tool, "$KV_PASSWORD is longer than %zu bytes", sizeof login->password - 1);
     return EXIT_FAILED;

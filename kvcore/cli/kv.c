@@ -382,10 +382,10 @@ static int timeout_parse(struct tool *tool, const char *text)
 
 static int tls_parse(struct given *given, const char *word, const char *text)
 {
-    char why[ERROR_TEXT_BYTES];
-    if (tls_settings_set(&given->tls, tls_word_find(word, TLS_FOR_CLIENTS), text, why, sizeof why) == 0)
+    struct errmsg errmsg;
+    if (tls_settings_set(&given->tls, tls_word_find(word, TLS_FOR_CLIENTS), text, &errmsg) == 0)
         return EXIT_OK;
-    return usage_fail(why, "");
+    return usage_fail(errmsg.text, "");
 }
 
 /* Parses the options before the command. -1: the command is at argv[optind]; else the program ends with this exit

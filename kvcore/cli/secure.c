@@ -4,10 +4,10 @@
 
 int secure_begin(struct tool *tool, const struct tls_settings *settings)
 {
-    char why[2 * PATH_MAX];
-    if (tls_new(settings, TLS_CLIENT, &tool->address.login.tls, why, sizeof why) == 0)
+    struct errmsg errmsg;
+    if (tls_new(settings, TLS_CLIENT, &tool->address.login.tls, &errmsg) == 0)
         return EXIT_OK;
-    tool_complain(tool, "%s", why);
+    tool_complain(tool, "%s", errmsg.text);
     return EXIT_FAILED;
 }
 

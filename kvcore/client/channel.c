@@ -5,8 +5,6 @@
 #include "kvcore/client/route/root.h"
 #include "kvcore/os/clock.h"
 
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 enum { RESETS_MAX = 3 }; /* a node that closes so many connections before it answers `hello` will not serve us */
@@ -26,52 +24,36 @@ static void tell_soon(struct channel *channel)
         uv_timer_start(&channel->teller, on_tell, 0, 0);
 }
 
-/* A text for people, cut if it does not fit. */
-struct text {
-    char data[ERROR_TEXT_BYTES];
-    size_t len;
-};
-
-__attribute__((format(printf, 2, 3))) static void text_add(struct text *text, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    int len = vsnprintf(text->data + text->len, sizeof text->data - text->len, format, args);
-    va_end(args);
-    CHECK(len >= 0);
-    text->len += (size_t)len;
-    if (text->len >= sizeof text->data)
-        text->len = sizeof text->data - 1;
-}
-
-static void timeout_explain(struct channel *channel, const struct pending *ended, struct text *text)
+static void timeout_explain(struct channel *channel, const struct pending *ended, struct errmsg *errmsg)
 {
     const struct uplink *uplink = &channel->uplink;
     bool writes = kv_op_info(ended->op)->flags & KV_OP_W;
-    text_add(text, "%s: no answer within %g s", channel->text, channel->options.timeout_ms / 1000.0);
+    errmsg_append(errmsg, "%s: no answer within %g s", channel->text, channel->options.timeout_ms / 1000.0);
     if (ended->was_sent && writes)
-        text_add(text, "; the change may or may not have happened");
+        errmsg_append(errmsg, "; the change may or may not have happened");
     else if (!uplink_is_up(uplink) && uplink->failures)
-        text_add(text, "; connected %u time%s in vain, last: %s", uplink->failures, uplink->failures == 1 ? "" : "s",
-                 uplink->why);
+        errmsg_append(errmsg, "; connected %u time%s in vain, last: %s", uplink->failures,
+                      uplink->failures == 1 ? "" : "s", uplink->why);
     else if (!uplink_is_up(uplink) && uplink->address.by_sentinels && uplink->why[0] && !uplink->was_up)
-        text_add(text, "; a sentinel says: %s", uplink->why);
+        errmsg_append(errmsg, "; a sentinel says: %s", uplink->why);
     else if (!ended->was_sent && uplink_is_up(uplink))
-        text_add(text, "; %zu requests before it are without one", channel->table.sent_count);
+        errmsg_append(errmsg, "; %zu requests before it are without one", channel->table.sent_count);
 }
 
 /* A cancelled request ends with its code and no text: only the caller knows the reason. */
 static void reply_for_ended(struct channel *channel, const struct pending *ended, struct kv_reply *ret_reply)
 {
-    struct text text = {0};
+    struct errmsg errmsg;
+    errmsg.text[0] = '\0';
     if (ended->code == -ETIMEDOUT)
-        timeout_explain(channel, ended, &text);
+        timeout_explain(channel, ended, &errmsg);
     else if (ended->code == KV_UNCERTAIN)
-        text_add(&text, "%s: the connection broke before the answer (%s): the change may or may not have happened",
-                 channel->text, channel->uplink.why);
+        errmsg_append(&errmsg,
+                      "%s: the connection broke before the answer (%s): the change may or may not have happened",
+                      channel->text, channel->uplink.why);
     else if (ended->code == channel->down_code)
-        text_add(&text, "%s: %s", channel->text, channel->uplink.why);
-    kv_reply_fail(ret_reply, ended->code, "%s", text.data);
+        errmsg_append(&errmsg, "%s: %s", channel->text, channel->uplink.why);
+    kv_reply_fail(ret_reply, ended->code, "%s", errmsg.text);
 }
 
 static void on_handle_closed(uv_handle_t *handle);
@@ -270,15 +252,15 @@ static void on_up(struct uplink *uplink)
 {
     struct channel *channel = uplink->owner;
     struct address_node node;
-    struct text why = {0};
+    struct errmsg errmsg = {0};
     channel->is_greeted = true;
     channel->on_identity(channel->options.user, &uplink->served, true);
     channel->is_greeted = false;
     if (channel->closing)
         return;
-    text_add(&why, "connected to %s", channel->text);
+    errmsg_append(&errmsg, "connected to %s", channel->text);
     if (uplink->in_shard && uplink_node(uplink, &node))
-        text_add(&why, ", at %s port %d", node.host, node.port);
+        errmsg_append(&errmsg, ", at %s port %d", node.host, node.port);
     channel->refused = 0;
     channel->table.rounds = uplink->takes_rounds;
     if (channel->table.lasting && !uplink->resumed) {
@@ -300,13 +282,13 @@ static void on_up(struct uplink *uplink)
         channel->options.on_connect(channel->options.user);
     if (minds_locks(channel))
         uplink_expect(uplink);
-    tell_state(channel, true, why.data);
+    tell_state(channel, true, errmsg.text);
 }
 
 static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
 {
     struct channel *channel = uplink->owner;
-    struct text why = {0};
+    struct errmsg errmsg = {0};
     if (channel->closing)
         return;
     channel->down_code = code;
@@ -326,12 +308,12 @@ static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
     bool is_shut_out = refused && channel->ever_up;
     if (is_shut_out && !was_refused)
         channel->told = TOLD_UP; /* the loss has been told, and this is news */
-    text_add(&why, "%s %s: %s",
-             is_shut_out ? CLIENT_SHUT_OUT_TEXT
-             : was_up    ? "lost"
-                         : "cannot reach",
-             channel->text, uplink->why);
-    tell_state(channel, false, why.data);
+    errmsg_append(&errmsg, "%s %s: %s",
+                  is_shut_out ? CLIENT_SHUT_OUT_TEXT
+                  : was_up    ? "lost"
+                              : "cannot reach",
+                  channel->text, uplink->why);
+    tell_state(channel, false, errmsg.text);
 }
 
 /* The node still says that answers are leased when the channel has stopped to trust it. */
@@ -726,19 +708,16 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
 
 bool channel_has_tried(const struct channel *channel) { return channel->told != TOLD_NOTHING; }
 
-int channel_outcome(const struct channel *channel, uint32_t timeout_ms, char *ret_why, size_t why_bytes)
+int channel_outcome(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg)
 {
     const struct uplink *uplink = &channel->uplink;
     if (uplink_is_up(uplink))
         return 0;
-    if (!uplink->failures) {
-        snprintf(ret_why, why_bytes, "cannot reach %s: no answer within %g s", channel->text, timeout_ms / 1000.0);
-        return -ETIMEDOUT;
-    }
-    if (uplink->forbidden) {
-        snprintf(ret_why, why_bytes, "%s: you may not use this store: permission denied", channel->text);
-        return -EACCES;
-    }
-    snprintf(ret_why, why_bytes, channel->refused ? "%s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
-    return channel->refused ? channel->refused : -ECONNREFUSED;
+    if (!uplink->failures)
+        return errmsg_set(errmsg, -ETIMEDOUT, "cannot reach %s: no answer within %g s", channel->text,
+                          timeout_ms / 1000.0);
+    if (uplink->forbidden)
+        return errmsg_set(errmsg, -EACCES, "%s: you may not use this store: permission denied", channel->text);
+    return errmsg_set(errmsg, channel->refused ? channel->refused : -ECONNREFUSED,
+                      channel->refused ? "%s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
 }

@@ -4,6 +4,7 @@
 #ifndef KV_CLIENT_CHANNEL_H
 #define KV_CLIENT_CHANNEL_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/client/link/affinity.h"
 #include "kvcore/client/route/router.h"
@@ -55,7 +56,7 @@ bool channel_has_leases(const struct channel *channel);
 /* Has an attempt to connect succeeded or failed? */
 bool channel_has_tried(const struct channel *channel);
 /* What client_await returns, after `timeout_ms`. */
-int channel_outcome(const struct channel *channel, uint32_t timeout_ms, char *ret_why, size_t why_bytes);
+int channel_outcome(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg);
 
 /* The key of the lasting session; 0: there is none. */
 uint64_t channel_session(const struct channel *channel);

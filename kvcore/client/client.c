@@ -5,7 +5,6 @@
 #include "kvcore/client/route/root.h"
 #include "kvcore/os/clock.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 /* --- the backend ---------------------------------------------------------------------------------------------- */
@@ -378,20 +377,19 @@ static bool has_tried(const struct client *client)
 }
 
 /* A refusal by any shard counts. Else one shard that is connected is enough. */
-static int first_outcome(const struct client *client, uint32_t timeout_ms, char *ret_why, size_t why_bytes)
+static int first_outcome(const struct client *client, uint32_t timeout_ms, struct errmsg *errmsg)
 {
     const struct member *member;
     bool is_connected = false;
     int outcome = -ETIMEDOUT;
-    snprintf(ret_why, why_bytes, "%s: the slot map has not come within %g s", client->address.text,
-             timeout_ms / 1000.0);
+    errmsg_set(errmsg, outcome, "%s: the slot map has not come within %g s", client->address.text, timeout_ms / 1000.0);
     if (awaits_map(client))
         return outcome;
     TAILQ_FOREACH(member, &client->members, list) {
         if (member->closing ||
             (member->shard && router_shard_number(member->shard) == ROUTER_NO_SHARD && router_map(client->router)))
             continue;
-        int rc = channel_outcome(member->channel, timeout_ms, ret_why, why_bytes);
+        int rc = channel_outcome(member->channel, timeout_ms, errmsg);
         if (rc < 0 && rc != -ETIMEDOUT && rc != -ECONNREFUSED)
             return rc;
         is_connected = is_connected || rc == 0;
@@ -400,7 +398,7 @@ static int first_outcome(const struct client *client, uint32_t timeout_ms, char 
     return is_connected ? 0 : outcome;
 }
 
-int client_await(struct client *client, uint32_t timeout_ms, char *ret_why, size_t why_bytes)
+int client_await(struct client *client, uint32_t timeout_ms, struct errmsg *errmsg)
 {
     struct patience patience = {0};
     uv_timer_init(client->loop, &patience.timer);
@@ -410,7 +408,7 @@ int client_await(struct client *client, uint32_t timeout_ms, char *ret_why, size
         router_connect_all(client->router);
     while (!has_tried(client) && !patience.over)
         uv_run(client->loop, UV_RUN_ONCE);
-    int rc = first_outcome(client, timeout_ms, ret_why, why_bytes);
+    int rc = first_outcome(client, timeout_ms, errmsg);
     uv_close((uv_handle_t *)&patience.timer, on_patience_closed);
     while (!patience.closed) /* the next attempt may have another outcome */
         uv_run(client->loop, UV_RUN_NOWAIT);

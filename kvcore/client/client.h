@@ -37,6 +37,7 @@
 #ifndef KV_CLIENT_CLIENT_H
 #define KV_CLIENT_CLIENT_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/rpc/backend.h"
 #include "kvcore/rpc/recall.h"
 #include "kvcore/topology/address.h"
@@ -182,8 +183,8 @@ void client_set_root(struct client *client, uint64_t id);
 /* Runs the loop until the first attempt to connect has succeeded or failed, for at most timeout_ms. 0: connected.
  * -ECONNREFUSED or -ETIMEDOUT: the server cannot be reached, or has not answered yet; the client goes on trying. Any
  * other error is a refusal that trying again will hardly change, for example -EACCES for a socket without permission.
- * All errors come with a sentence in ret_why. For a daemon's start; must not be called inside a callback. */
-int client_await(struct client *client, uint32_t timeout_ms, char *ret_why, size_t why_bytes);
+ * All errors come with a sentence in `errmsg`. For a daemon's start; must not be called inside a callback. */
+int client_await(struct client *client, uint32_t timeout_ms, struct errmsg *errmsg);
 
 /* Runs the loop until this one request is answered. The reply is borrowed until the client's next use. For tools; must
  * not be called inside a callback. */

@@ -5,7 +5,6 @@
 #include "kvcore/text/text.h"
 
 #include <fcntl.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -25,7 +24,7 @@ static void mend_line_ends(struct buf *text)
             text->data[i] = '\n';
 }
 
-int config_text_read(const char *path, char **ret_text, char *why, size_t why_bytes)
+int config_text_read(const char *path, char **ret_text, struct errmsg *errmsg)
 {
     struct buf text = {0};
     int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -39,8 +38,7 @@ int config_text_read(const char *path, char **ret_text, char *why, size_t why_by
         rc = buf_append(&text, "", 1);
     if (rc < 0) {
         buf_close(&text);
-        snprintf(why, why_bytes, "cannot read the configuration file '%s': %s", path, why_not(rc));
-        return rc;
+        return errmsg_set(errmsg, rc, "cannot read the configuration file '%s': %s", path, why_not(rc));
     }
     *ret_text = text.data;
     return 0;

@@ -3,12 +3,14 @@
 #ifndef KV_CONFIG_CONFIG_TEXT_H
 #define KV_CONFIG_CONFIG_TEXT_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stddef.h>
 
 #define CONFIG_TEXT_BYTES_MAX (1 << 20)
 
-/* Reads a file, or a pipe to its end, as a string that the caller must free. Negative with a sentence in `why`. */
-int config_text_read(const char *path, char **ret_text, char *why, size_t why_bytes);
+/* Reads a file, or a pipe to its end, as a string that the caller must free. Negative with a sentence in `errmsg`. */
+int config_text_read(const char *path, char **ret_text, struct errmsg *errmsg);
 
 /* The same words in libconfuse's own terms, the caller's to free, with every line end where it was:
  *   - blanks in place of comments: # and // to the end of the line, slash-star to star-slash; none of them in quotes or

@@ -62,13 +62,13 @@ struct reading {
     const struct config_syntax *syntax;
     void *context;
     int line; /* of the value that was taken last */
-    char reason[ERROR_TEXT_BYTES];
+    struct errmsg cause;
 };
 
 static int take(struct reading *reading, cfg_opt_t *opt, unsigned index, const char *text)
 {
     reading->line = line_of(opt, index);
-    return reading->syntax->take(reading->context, cfg_opt_name(opt), text, reading->reason, sizeof reading->reason);
+    return reading->syntax->take(reading->context, cfg_opt_name(opt), text, &reading->cause);
 }
 
 static int take_values(struct reading *reading, cfg_t *cfg, bool in_section)
@@ -107,15 +107,14 @@ static const char *hint_for(const struct config_hint *hint, const char *error)
     return NULL;
 }
 
-static int parse_text(struct reading *reading, cfg_t *cfg, const char *text, const char *path, char *why,
-                      size_t why_bytes)
+static int parse_text(struct reading *reading, cfg_t *cfg, const char *text, const char *path, struct errmsg *errmsg)
 {
     const struct config_syntax *syntax = reading->syntax;
     char *plain;
     const char *fault;
     int line = 0, rc = config_text_plain(text, syntax->section, &plain, &line, &fault);
     if (rc == -EINVAL)
-        snprintf(why, why_bytes, "%s:%d: %s; docs: %s", path, line, fault, syntax->manual);
+        errmsg_set(errmsg, rc, "%s:%d: %s; docs: %s", path, line, fault, syntax->manual);
     if (rc < 0)
         return rc;
     cfg_set_error_function(cfg, on_parse_error);
@@ -123,14 +122,11 @@ static int parse_text(struct reading *reading, cfg_t *cfg, const char *text, con
     free(plain);
     if (!parsed) {
         const char *hint = hint_for(syntax->hints, told.error);
-        snprintf(why, why_bytes, "%s:%d: %s%s%s; docs: %s", path, told.error_line, told.error, hint ? ": " : "",
-                 hint ? hint : "", syntax->manual);
-        return -EINVAL;
+        return errmsg_set(errmsg, -EINVAL, "%s:%d: %s%s%s; docs: %s", path, told.error_line, told.error,
+                          hint ? ": " : "", hint ? hint : "", syntax->manual);
     }
     rc = take_all(reading, cfg);
-    if (rc < 0)
-        snprintf(why, why_bytes, "%s:%d: %s", path, reading->line, reading->reason);
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "%s:%d: %s", path, reading->line, reading->cause.text) : rc;
 }
 
 /* Describes the words of the file's top, or of a section, to libconfuse. Returns how many there are. */
@@ -147,7 +143,7 @@ static size_t describe(const struct config_syntax *syntax, bool in_section, cfg_
     return count;
 }
 
-int config_words_read(const struct config_syntax *syntax, const char *path, void *context, char *why, size_t why_bytes)
+int config_words_read(const struct config_syntax *syntax, const char *path, void *context, struct errmsg *errmsg)
 {
     cfg_opt_t top[CONFIG_WORDS_MAX + 2] = {CFG_END()}, inner[CONFIG_WORDS_MAX + 1] = {CFG_END()};
     char *text, passed[PATH_MAX];
@@ -157,15 +153,15 @@ int config_words_read(const struct config_syntax *syntax, const char *path, void
         top[count] = (cfg_opt_t)CFG_SEC(syntax->section, inner, CFGF_MULTI | CFGF_TITLE | CFGF_NO_TITLE_DUPES);
         top[count].validcb = on_value;
     }
-    int rc = config_text_read(credential_path(path, passed), &text, why, why_bytes);
+    int rc = config_text_read(credential_path(path, passed), &text, errmsg);
     if (rc < 0)
         return rc;
     struct reading reading = {.syntax = syntax, .context = context};
     memset(&told, 0, sizeof told);
     cfg_t *cfg = cfg_init(top, CFGF_NONE);
-    rc = cfg ? parse_text(&reading, cfg, text, path, why, why_bytes) : -ENOMEM;
+    rc = cfg ? parse_text(&reading, cfg, text, path, errmsg) : -ENOMEM;
     if (rc == -ENOMEM)
-        snprintf(why, why_bytes, "cannot read the configuration file '%s': out of memory", path);
+        errmsg_set(errmsg, rc, "cannot read the configuration file '%s': out of memory", path);
     if (cfg)
         cfg_free(cfg);
     buf_close(&told.lines);
@@ -173,28 +169,24 @@ int config_words_read(const struct config_syntax *syntax, const char *path, void
     return rc;
 }
 
-int config_words_text(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes)
+int config_words_text(char *into, size_t into_bytes, const char *what, const char *text, struct errmsg *errmsg)
 {
     size_t len = strlen(text);
-    if (len >= into_bytes) {
-        snprintf(why, why_bytes, "%s is longer than %zu bytes", what, into_bytes - 1);
-        return -EINVAL;
-    }
+    if (len >= into_bytes)
+        return errmsg_set(errmsg, -EINVAL, "%s is longer than %zu bytes", what, into_bytes - 1);
     memcpy(into, text, len + 1);
     return 0;
 }
 
-int config_words_path(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes)
+int config_words_path(char *into, size_t into_bytes, const char *what, const char *text, struct errmsg *errmsg)
 {
-    if (!text[0]) {
-        snprintf(why, why_bytes, "%s takes a path, and is empty", what);
-        return -EINVAL;
-    }
-    int rc = home_check(text, why, why_bytes);
-    return rc < 0 ? rc : config_words_text(into, into_bytes, what, text, why, why_bytes);
+    if (!text[0])
+        return errmsg_set(errmsg, -EINVAL, "%s takes a path, and is empty", what);
+    int rc = home_check(text, errmsg);
+    return rc < 0 ? rc : config_words_text(into, into_bytes, what, text, errmsg);
 }
 
-int config_words_log_level(enum log_level *into, const char *text, char *why, size_t why_bytes)
+int config_words_log_level(enum log_level *into, const char *text, struct errmsg *errmsg)
 {
     static const char *const names[] = {"error", "warning", "info", "debug"};
     for (int level = 0; level < 4; level++)
@@ -202,6 +194,5 @@ int config_words_log_level(enum log_level *into, const char *text, char *why, si
             *into = (enum log_level)level;
             return 0;
         }
-    snprintf(why, why_bytes, "log-level takes error, warning, info or debug, not '%s'", text);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "log-level takes error, warning, info or debug, not '%s'", text);
 }

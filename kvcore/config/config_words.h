@@ -3,6 +3,7 @@
 #ifndef KV_CONFIG_CONFIG_WORDS_H
 #define KV_CONFIG_CONFIG_WORDS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 
 #include <stdbool.h>
@@ -28,16 +29,17 @@ struct config_syntax {
     const char *section;             /* the word that begins `WORD TITLE { ... }`; NULL: there are no sections */
     const struct config_hint *hints; /* the last one has no word; may be NULL */
     /* Takes one value. Sections come last, each as the word `section` with its title and then its own values. Negative
-     * with a sentence in `why`. */
-    int (*take)(void *context, const char *word, const char *text, char *why, size_t why_bytes);
+     * with a sentence in `errmsg`. */
+    int (*take)(void *context, const char *word, const char *text, struct errmsg *errmsg);
 };
 
-/* Stops at the first fault. Negative with a sentence in `why`, which names file and line. */
-int config_words_read(const struct config_syntax *syntax, const char *path, void *context, char *why, size_t why_bytes);
+/* Stops at the first fault. Negative with a sentence in `errmsg`, which names file and line. */
+int config_words_read(const struct config_syntax *syntax, const char *path, void *context, struct errmsg *errmsg);
 
-/* Values that every daemon has. Each returns 0, or -EINVAL with a sentence in `why` that names the setting `what`. */
-int config_words_text(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes);
-int config_words_path(char *into, size_t into_bytes, const char *what, const char *text, char *why, size_t why_bytes);
-int config_words_log_level(enum log_level *into, const char *text, char *why, size_t why_bytes);
+/* Values that every daemon has. Each returns 0, or -EINVAL with a sentence in `errmsg` that names the setting
+ * `what`. */
+int config_words_text(char *into, size_t into_bytes, const char *what, const char *text, struct errmsg *errmsg);
+int config_words_path(char *into, size_t into_bytes, const char *what, const char *text, struct errmsg *errmsg);
+int config_words_log_level(enum log_level *into, const char *text, struct errmsg *errmsg);
 
 #endif

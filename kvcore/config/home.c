@@ -1,15 +1,14 @@
 #include "kvcore/config/home.h"
 
 #include <errno.h>
-#include <stdio.h>
 #include <stdlib.h>
 
-int home_check(const char *path, char *why, size_t why_bytes)
+int home_check(const char *path, struct errmsg *errmsg)
 {
     const char *home = getenv("HOME");
     if (path[0] != '~' || (path[1] && path[1] != '/'))
         return 0;
-    snprintf(why, why_bytes, "'%.256s': only a shell knows what ~ is: write %s%.256s, or ./%.256s if that is its name",
-             path, home && home[0] == '/' ? home : "/home/NAME", path + 1, path);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL,
+                      "'%.256s': only a shell knows what ~ is: write %s%.256s, or ./%.256s if that is its name", path,
+                      home && home[0] == '/' ? home : "/home/NAME", path + 1, path);
 }

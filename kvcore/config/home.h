@@ -3,9 +3,11 @@
 #ifndef KV_CONFIG_HOME_H
 #define KV_CONFIG_HOME_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stddef.h>
 
-/* 0, or -EINVAL for a path that begins with "~", with a sentence in `why` that says what to write instead. */
-int home_check(const char *path, char *why, size_t why_bytes);
+/* 0, or -EINVAL for a path that begins with "~", with a sentence in `errmsg` that says what to write instead. */
+int home_check(const char *path, struct errmsg *errmsg);
 
 #endif

@@ -73,32 +73,29 @@ static int take_lock(int fd)
     return 0;
 }
 
-int datadir_open(struct datadir *datadir, const char *path, char *why, size_t why_bytes)
+int datadir_open(struct datadir *datadir, const char *path, struct errmsg *errmsg)
 {
     char lock_path[PATH_MAX];
     datadir->lock_fd = -1;
     int rc = make_directory(path);
-    if (rc < 0) {
-        snprintf(why, why_bytes, "cannot create the data directory '%s': %s", path, strerror(-rc));
-        return rc;
-    }
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "cannot create the data directory '%s': %s", path, strerror(-rc));
     snprintf(lock_path, sizeof lock_path, "%s/" LOCK_NAME, path);
     int fd = open(lock_path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0) {
         rc = -errno;
-        snprintf(why, why_bytes, "cannot open '%s': %s", lock_path, strerror(errno));
-        return rc;
+        return errmsg_set(errmsg, rc, "cannot open '%s': %s", lock_path, strerror(errno));
     }
     char owner[64];
     rc = take_lock(fd);
     if (rc == -EBUSY) {
         read_owner(fd, owner, sizeof owner);
-        snprintf(why, why_bytes, "the data directory '%s' is in use by process %s; one process owns it at a time", path,
-                 owner[0] ? owner : "(unknown)");
+        errmsg_set(errmsg, rc, "the data directory '%s' is in use by process %s; one process owns it at a time", path,
+                   owner[0] ? owner : "(unknown)");
     } else if (rc < 0) {
-        snprintf(why, why_bytes, "cannot lock '%s': %s", lock_path, strerror(-rc));
+        errmsg_set(errmsg, rc, "cannot lock '%s': %s", lock_path, strerror(-rc));
     } else if ((rc = write_owner(fd, "")) < 0) {
-        snprintf(why, why_bytes, "cannot write '%s': %s", lock_path, strerror(-rc));
+        errmsg_set(errmsg, rc, "cannot write '%s': %s", lock_path, strerror(-rc));
     }
     if (rc < 0) {
         close(fd);

@@ -9,6 +9,8 @@
 #ifndef KV_ENGINE_DATADIR_H
 #define KV_ENGINE_DATADIR_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 
@@ -22,8 +24,8 @@ struct datadir {
 };
 
 /* Creates the directory if it is missing (0700, parents too), and takes the lock. -EBUSY: another process has the lock
- * and keeps it. Negative with a sentence in `why`. */
-int datadir_open(struct datadir *datadir, const char *path, char *why, size_t why_bytes);
+ * and keeps it. Negative with a sentence in `errmsg`. */
+int datadir_open(struct datadir *datadir, const char *path, struct errmsg *errmsg);
 
 /* Does the directory contain somebody's files, but no store? Then ret_name is the name of one of them (at most 255
  * bytes). False if the directory is missing or cannot be read. */

@@ -10,7 +10,6 @@
 #include "kvcore/rpc/fields.h"
 
 #include <signal.h>
-#include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
@@ -209,15 +208,15 @@ static void lift_size_limit(void)
     setrlimit(RLIMIT_FSIZE, &limit);
 }
 
-static int open_directory(struct engine *engine, const char *dir, char *why, size_t why_bytes)
+static int open_directory(struct engine *engine, const char *dir, struct errmsg *errmsg)
 {
     lift_size_limit();
-    int rc = datadir_open(&engine->datadir, dir, why, why_bytes);
+    int rc = datadir_open(&engine->datadir, dir, errmsg);
     if (rc < 0 || engine->keeping.persistence == PERSISTENCE_NONE)
         return rc;
     rc = disk_system(dir, &engine->disk);
     if (rc < 0) {
-        snprintf(why, why_bytes, "cannot open the data directory '%s': %s", dir, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot open the data directory '%s': %s", dir, error_text(rc));
         datadir_close(&engine->datadir);
     }
     return rc;
@@ -230,8 +229,7 @@ static void close_directory(struct engine *engine)
     datadir_close(&engine->datadir);
 }
 
-int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, char *why,
-                size_t why_bytes)
+int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, struct errmsg *errmsg)
 {
     heap_keep();
     *engine = (struct engine){.loop = loop,
@@ -244,17 +242,15 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     if (!options->dir && !options->disk)
         engine->keeping.persistence = PERSISTENCE_NONE;
     keeping_settle(&engine->keeping);
-    if (options->member && !persistence_logs(engine->keeping.persistence)) {
-        snprintf(why, why_bytes,
-                 "a member of a shard needs a log: give it a data directory, and a persistence with log");
-        return -EINVAL;
-    }
-    int rc = options->dir ? open_directory(engine, options->dir, why, why_bytes) : 0;
+    if (options->member && !persistence_logs(engine->keeping.persistence))
+        return errmsg_set(errmsg, -EINVAL,
+                          "a member of a shard needs a log: give it a data directory, and a persistence with log");
+    int rc = options->dir ? open_directory(engine, options->dir, errmsg) : 0;
     if (rc < 0)
         return rc;
     rc = make_store(engine, options);
     if (rc < 0) {
-        snprintf(why, why_bytes, "cannot make the store: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot make the store: %s", error_text(rc));
         close_directory(engine);
         return rc;
     }

@@ -9,6 +9,7 @@
 #ifndef KV_ENGINE_ENGINE_H
 #define KV_ENGINE_ENGINE_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/engine/anchor.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/follow.h"
@@ -52,13 +53,13 @@ struct engine_loading {
     size_t former_origin_count;
     int placement_rc; /* of reading the snapshot's placement */
     /* For engine_reload: what changes the directory before, and the state that the store had. */
-    int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes);
+    int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg);
     void *prepare_user;
     bool reloads;
     bool closed; /* everything up to closed_index was safely on disk before */
     uint64_t closed_index;
     struct store_state old;
-    char why[512];
+    struct errmsg errmsg;
     int rc;
 };
 
@@ -98,15 +99,14 @@ struct engine {
     void *user;
 };
 
-/* Opens the data directory and makes the store. Negative with a sentence in `why`. */
-int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, char *why,
-                size_t why_bytes);
+/* Opens the data directory and makes the store. Negative with a sentence in `errmsg`. */
+int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, struct errmsg *errmsg);
 
 /* Begins to load the contents of the directory. True: on_loaded fires later. If its rc is negative, `why` is a
  * sentence, and the engine can only be closed. False: there is nothing to load. */
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *why), void *user);
-/* The same, but returns when loading is done. Negative with a sentence in `why`. */
-int engine_load_now(struct engine *engine, char *why, size_t why_bytes);
+/* The same, but returns when loading is done. Negative with a sentence in `errmsg`. */
+int engine_load_now(struct engine *engine, struct errmsg *errmsg);
 bool engine_is_loading(const struct engine *engine);
 /* Was the directory copied since a node last ran in it, or does it lack node.conf? To be asked before loading. */
 bool engine_is_copied(const struct engine *engine);

@@ -20,6 +20,7 @@
 #define KV_ENGINE_FOLLOW_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/persist/aof/log_end.h"
 
 #include <uv.h>
@@ -79,7 +80,7 @@ void engine_stand_alone(struct engine *engine);
  * as at a start. Meanwhile clients are told LOADING. Then the store follows. A store that leads begins to follow at the
  * call, so the connections of its clients are to be closed at once. on_loaded fires later; if its rc is negative, `why`
  * is a sentence, and the engine can be closed, or reloaded again. */
-void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes),
+void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
                    void (*on_loaded)(void *user, int rc, const char *why), void *user);
 
 /* Keys expire by the primary's clock (kvcore/store/state/timeline.h). It tells what engine_time_ns returns, and its replicas

@@ -30,66 +30,60 @@ void keeping_init(struct keeping *keeping)
 {
     *keeping = (struct keeping){
         .persistence = PERSISTENCE_BOTH, .durability = DURABILITY_WRITTEN, .snapshots.keep = SNAPSHOTS_KEEP_DEFAULT};
-    CHECK(snapshot_rules_parse(&keeping->snapshots, SNAPSHOT_RULES_DEFAULT, NULL, 0) == 0);
+    CHECK(snapshot_rules_parse(&keeping->snapshots, SNAPSHOT_RULES_DEFAULT, NULL) == 0);
 }
 
-static int set_durability(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_durability(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     if (durability_of(bytes_of(value), &keeping->durability))
         return 0;
-    snprintf(why, why_bytes, "durability takes memory, written, replicated or synced, not '%s'", value);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "durability takes memory, written, replicated or synced, not '%s'", value);
 }
 
-static int set_persistence(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_persistence(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     if (persistence_of(bytes_of(value), &keeping->persistence))
         return 0;
-    snprintf(why, why_bytes, "persistence takes log+snapshots, log, snapshots or none, not '%s'", value);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "persistence takes log+snapshots, log, snapshots or none, not '%s'", value);
 }
 
-static int set_save(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_save(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
-    return snapshot_rules_parse(&keeping->snapshots, value, why, why_bytes);
+    return snapshot_rules_parse(&keeping->snapshots, value, errmsg);
 }
 
-static int set_keep(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_keep(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(value, &end, 10);
-    if (end == value || *end || number < 1 || number > SNAPSHOTS_KEPT_MAX) {
-        snprintf(why, why_bytes, "keep-snapshots takes a number from 1 to %d, not '%s'", SNAPSHOTS_KEPT_MAX, value);
-        return -EINVAL;
-    }
+    if (end == value || *end || number < 1 || number > SNAPSHOTS_KEPT_MAX)
+        return errmsg_set(errmsg, -EINVAL, "keep-snapshots takes a number from 1 to %d, not '%s'", SNAPSHOTS_KEPT_MAX,
+                          value);
     keeping->snapshots.keep = (unsigned)number;
     return 0;
 }
 
-static int set_at_exit(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_at_exit(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     bool yes = strcmp(value, "yes") == 0;
-    if (!yes && strcmp(value, "no") != 0) {
-        snprintf(why, why_bytes, "snapshot-at-exit takes yes or no, not '%s'", value);
-        return -EINVAL;
-    }
+    if (!yes && strcmp(value, "no") != 0)
+        return errmsg_set(errmsg, -EINVAL, "snapshot-at-exit takes yes or no, not '%s'", value);
     keeping->snapshots.at_exit = yes;
     keeping->at_exit_given = true;
     return 0;
 }
 
-static int set_memory(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_memory(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     uint64_t bytes;
     if (size_parse(value, &bytes) && bytes >= MEMORY_BYTES_MIN) {
         keeping->memory_bytes_max = bytes;
         return 0;
     }
-    snprintf(why, why_bytes, "maxmemory takes a size from 1mb on, such as 512mb or 4gb, not '%s'", value);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "maxmemory takes a size from 1mb on, such as 512mb or 4gb, not '%s'", value);
 }
 
-static int set_eviction(struct keeping *keeping, const char *value, char *why, size_t why_bytes)
+static int set_eviction(struct keeping *keeping, const char *value, struct errmsg *errmsg)
 {
     char names[128] = "";
     const char *name;
@@ -100,23 +94,21 @@ static int set_eviction(struct keeping *keeping, const char *value, char *why, s
         }
         snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s", policy ? ", " : "", name);
     }
-    snprintf(why, why_bytes, "maxmemory-policy takes one of %s, not '%s'", names, value);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "maxmemory-policy takes one of %s, not '%s'", names, value);
 }
 
-int keeping_set(struct keeping *keeping, const char *word, const char *value, char *why, size_t why_bytes)
+int keeping_set(struct keeping *keeping, const char *word, const char *value, struct errmsg *errmsg)
 {
     static const struct {
         const char *word;
-        int (*set)(struct keeping *keeping, const char *value, char *why, size_t why_bytes);
+        int (*set)(struct keeping *keeping, const char *value, struct errmsg *errmsg);
     } setters[] = {{"durability", set_durability},    {"persistence", set_persistence},  {"save", set_save},
                    {"keep-snapshots", set_keep},      {"snapshot-at-exit", set_at_exit}, {"maxmemory", set_memory},
                    {"maxmemory-policy", set_eviction}};
     for (size_t i = 0; i < sizeof setters / sizeof setters[0]; i++)
         if (strcmp(word, setters[i].word) == 0)
-            return setters[i].set(keeping, value, why, why_bytes);
-    snprintf(why, why_bytes, "there is no '%s'", word);
-    return -EINVAL;
+            return setters[i].set(keeping, value, errmsg);
+    return errmsg_set(errmsg, -EINVAL, "there is no '%s'", word);
 }
 
 void keeping_settle(struct keeping *keeping)

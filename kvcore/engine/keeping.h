@@ -8,6 +8,7 @@
 #ifndef KV_ENGINE_KEEPING_H
 #define KV_ENGINE_KEEPING_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/engine/writer/snapshots.h"
 #include "kvcore/rpc/durability.h"
 #include "kvcore/tree/evict.h"
@@ -42,8 +43,8 @@ struct keeping {
 /* Sets the defaults: a log and snapshots, and answers that leave when the log is written. */
 void keeping_init(struct keeping *keeping);
 
-/* Sets the option `word`. -EINVAL with a sentence in `why`: a bad value, or no such option. */
-int keeping_set(struct keeping *keeping, const char *word, const char *value, char *why, size_t why_bytes);
+/* Sets the option `word`. -EINVAL with a sentence in `errmsg`: a bad value, or no such option. */
+int keeping_set(struct keeping *keeping, const char *word, const char *value, struct errmsg *errmsg);
 
 /* Decides what the user has left open: with snapshots alone, one is taken at the end. */
 void keeping_settle(struct keeping *keeping);

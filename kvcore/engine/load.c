@@ -1,5 +1,6 @@
 /* Loads the store from its directory, opens the log and the snapshots there, and closes them. */
 #include "kvcore/base/check.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/apply.h"
@@ -102,9 +103,9 @@ static void recover(struct engine *engine)
     if (loading->rc == 0 && loading->reloads)
         loading->rc = reload_prepare(engine);
     if (loading->rc == 0)
-        loading->rc = cut_finish(engine->disk, loading->why, sizeof loading->why);
+        loading->rc = cut_finish(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
-        loading->rc = copy_install(engine->disk, loading->why, sizeof loading->why);
+        loading->rc = copy_install(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
         loading->rc = start_identify(loading, engine->disk);
     if (loading->rc < 0)
@@ -112,7 +113,7 @@ static void recover(struct engine *engine)
     options.log_index = loading->conf.log_index;
     options.origin = nodeconf_has_marks(&loading->conf) ? loading->conf.origin : loading->origin;
     loading->rc = recovery_run(engine->disk, &options, &loading->progress, &loading->target, &loading->recovery,
-                               loading->why, sizeof loading->why);
+                               &loading->errmsg);
 }
 
 static void on_log_failure(struct journal *journal)
@@ -121,7 +122,7 @@ static void on_log_failure(struct journal *journal)
 }
 
 /* Opens the log where recovery has ended, and begins the new epoch there, if there is one. */
-static int open_log(struct engine *engine, char *why, size_t why_bytes)
+static int open_log(struct engine *engine, struct errmsg *errmsg)
 {
     const struct recovery *recovery = &engine->loading.recovery;
     uint64_t epoch = engine->follower.member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
@@ -133,7 +134,7 @@ static int open_log(struct engine *engine, char *why, size_t why_bytes)
     if (rc == 0 && engine->loading.epoch.len)
         rc = aof_begin_epoch(aof, epoch, engine->store.state.index, buf_bytes(&engine->loading.epoch));
     if (rc < 0) {
-        snprintf(why, why_bytes, "cannot open the log for writing: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot open the log for writing: %s", error_text(rc));
         aof_close(aof);
         return rc;
     }
@@ -158,7 +159,7 @@ static uint64_t log_index(const struct engine *engine)
  * remove. aof_open may remove segments behind a tear, so a lower index is saved before. aof_open also syncs the segment
  * that it begins, so a higher index is saved afterwards. If an old node's disk is too full for node.conf, the node can
  * still be read; it gives no id and no index before node.conf is saved (marks.h). */
-static int go_on(struct engine *engine, char *why, size_t why_bytes)
+static int go_on(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;
     uint64_t before = conf->log_index, now = log_index(engine);
@@ -166,17 +167,17 @@ static int go_on(struct engine *engine, char *why, size_t why_bytes)
     conf->log_index = now;
     int rc = now < before ? nodeconf_save(engine->disk, conf) : 0;
     if (rc == 0 && now) {
-        rc = open_log(engine, why, why_bytes);
+        rc = open_log(engine, errmsg);
         if (rc < 0)
             return rc;
     }
     if (rc == 0)
         rc = marks_open(&engine->marks, engine->loop, engine->disk, &engine->store, conf);
     if (rc < 0)
-        snprintf(why, why_bytes, "cannot write %s in the data directory: %s", NODECONF_NAME, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot write %s in the data directory: %s", NODECONF_NAME, error_text(rc));
     if (rc == 0 || engine->loading.is_new)
         return rc;
-    log_warning("%s", why);
+    log_warning("%s", errmsg->text);
     return 0;
 }
 
@@ -301,43 +302,37 @@ static void continue_history(struct engine *engine)
 bool engine_is_copied(const struct engine *engine)
 {
     struct nodeconf conf;
-    char why[sizeof engine->loading.why];
-    int rc = engine->disk ? nodeconf_load(engine->disk, &conf, why, sizeof why) : -ENODEV;
+    struct errmsg errmsg;
+    int rc = engine->disk ? nodeconf_load(engine->disk, &conf, &errmsg) : -ENODEV;
     return rc == -ENOENT || (rc == 0 && conf.is_copy);
 }
 
 /* Gives the recovered state to the store. */
-static int take_over(struct engine *engine, char *why, size_t why_bytes)
+static int take_over(struct engine *engine, struct errmsg *errmsg)
 {
     struct engine_loading *loading = &engine->loading;
-    if (loading->rc < 0) {
-        snprintf(why, why_bytes, "%s", loading->why[0] ? loading->why : error_text(loading->rc));
-        return loading->rc;
-    }
-    if (loading->placement_rc < 0) {
-        snprintf(why, why_bytes, "cannot read the store's place in its cluster from the snapshot: %s",
-                 error_text(loading->placement_rc));
-        return loading->placement_rc;
-    }
+    if (loading->rc < 0)
+        return errmsg_set(errmsg, loading->rc, "%s",
+                          loading->errmsg.text[0] ? loading->errmsg.text : error_text(loading->rc));
+    if (loading->placement_rc < 0)
+        return errmsg_set(errmsg, loading->placement_rc,
+                          "cannot read the store's place in its cluster from the snapshot: %s",
+                          error_text(loading->placement_rc));
     bool is_copy = loading->conf.is_copy || loading->is_new;
-    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.placement.map) {
-        snprintf(
-            why, why_bytes,
+    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.placement.map)
+        return errmsg_set(
+            errmsg, -EPERM,
             "this data directory is a copy from a node of a cluster: it would serve slots that may have another "
             "owner. If its shard has another member, start an empty node with --replica-of instead. If no other "
             "node has the shard's data, and no slot has moved since the copy, start kvcored once with --restored=yes");
-        return -EPERM;
-    }
     bool tells_what_is_written = engine->store.options.durability != DURABILITY_MEMORY;
     int planned = start_plan(loading, engine->disk, tells_what_is_written, engine->follower.member),
         adopted = adopt(engine), rc = planned < 0 ? planned : adopted;
-    if (rc < 0) {
-        snprintf(why, why_bytes, "%s", error_text(rc));
-        return rc;
-    }
+    if (rc < 0)
+        return errmsg_set(errmsg, rc, "%s", error_text(rc));
     continue_history(engine);
     tell_loaded(engine);
-    rc = go_on(engine, why, why_bytes);
+    rc = go_on(engine, errmsg);
     if (rc < 0)
         return rc;
     continue_timeline(engine);
@@ -375,11 +370,11 @@ static void on_load_end(uv_work_t *work, int status)
 {
     (void)status;
     struct engine *engine = work->data;
-    char why[sizeof engine->loading.why] = "";
+    struct errmsg errmsg = {0};
     uv_timer_stop(&engine->load_timer);
     progress_clear(&engine->bar);
-    int rc = take_over(engine, why, sizeof why);
-    engine->on_loaded(engine->loaded_user, rc, why);
+    int rc = take_over(engine, &errmsg);
+    engine->on_loaded(engine->loaded_user, rc, errmsg.text);
 }
 
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *why), void *user)
@@ -401,7 +396,7 @@ static void on_progress_now(struct log_progress *progress, uint64_t done_bytes, 
     progress_show_part(&engine->bar, done_bytes, total_bytes);
 }
 
-int engine_load_now(struct engine *engine, char *why, size_t why_bytes)
+int engine_load_now(struct engine *engine, struct errmsg *errmsg)
 {
     if (!engine->store.loading)
         return 0;
@@ -409,7 +404,7 @@ int engine_load_now(struct engine *engine, char *why, size_t why_bytes)
     engine->loading.progress.on_progress = on_progress_now;
     recover(engine);
     progress_clear(&engine->bar);
-    return take_over(engine, why, why_bytes);
+    return take_over(engine, errmsg);
 }
 
 bool engine_is_loading(const struct engine *engine) { return engine->store.loading; }

@@ -10,7 +10,7 @@
 static void on_files_closed(struct engine *engine)
 {
     struct engine_loading *loading = &engine->loading;
-    int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes) = loading->prepare;
+    int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg) = loading->prepare;
     void *user = loading->prepare_user;
     loading_close(loading);
     int rc = loading_open(loading, engine->history_bytes);
@@ -23,7 +23,7 @@ static void on_files_closed(struct engine *engine)
     CHECK(engine_load(engine, engine->on_loaded, engine->loaded_user));
 }
 
-void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, char *why, size_t why_bytes),
+void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
                    void (*on_loaded)(void *user, int rc, const char *why), void *user)
 {
     CHECK(engine->follower.member);
@@ -43,6 +43,5 @@ int reload_prepare(struct engine *engine)
 {
     struct engine_loading *loading = &engine->loading;
     state_close(&loading->old);
-    return loading->prepare ? loading->prepare(loading->prepare_user, engine->disk, loading->why, sizeof loading->why)
-                            : 0;
+    return loading->prepare ? loading->prepare(loading->prepare_user, engine->disk, &loading->errmsg) : 0;
 }

@@ -16,11 +16,11 @@ int start_draw(uint64_t *ret_number)
 
 int start_identify(struct engine_loading *loading, struct disk *disk)
 {
-    int rc = nodeconf_load(disk, &loading->conf, loading->why, sizeof loading->why);
+    int rc = nodeconf_load(disk, &loading->conf, &loading->errmsg);
     loading->is_new = rc == -ENOENT;
     if (loading->is_new) {
         loading->conf = (struct nodeconf){0};
-        loading->why[0] = '\0';
+        loading->errmsg.text[0] = '\0';
     } else if (rc < 0 || !loading->conf.is_copy) {
         return rc;
     }

@@ -10,7 +10,7 @@ int start_draw(uint64_t *ret_number);
 
 /* Before recovery: reads node.conf, which tells this node's id and whether a newer kvfs has used the directory. A
  * directory without node.conf gets one when everything else has been read. A copy gets a node id of its own, since the
- * original may still be running. Negative, perhaps with a sentence in loading->why. */
+ * original may still be running. Negative, perhaps with a sentence in loading->errmsg. */
 int start_identify(struct engine_loading *loading, struct disk *disk);
 
 /* After recovery: sets loading->conf as it is to be saved, and loading->epoch if an epoch begins.

@@ -35,21 +35,21 @@ static const struct config_setting *find_setting(int key)
     return setting->word ? setting : NULL;
 }
 
-static int take_setting(const struct config_setting *setting, const char *text, struct command_line *line, char *why,
-                        size_t why_bytes)
+static int take_setting(const struct config_setting *setting, const char *text, struct command_line *line,
+                        struct errmsg *errmsg)
 {
     if (setting->letter == 'l') { /* the first address replaces those in the file */
         line->config->listen_count = line->listen_given ? line->config->listen_count : 0;
         line->listen_given = true;
     }
-    return setting->set(line->config, text, why, why_bytes);
+    return setting->set(line->config, text, errmsg);
 }
 
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
     struct command_line *line = state->input;
     const struct config_setting *setting = find_setting(key);
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     int rc = 0;
     if (key == ARGP_KEY_ARG) {
         argp_error(state, "unexpected argument '%s'", arg);
@@ -62,11 +62,11 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     if (key != 'c' && !setting)
         return ARGP_ERR_UNKNOWN;
     if (line->reading_file && key == 'c')
-        rc = config_read(line->config, arg, why, sizeof why);
+        rc = config_read(line->config, arg, &errmsg);
     else if (!line->reading_file && setting)
-        rc = take_setting(setting, arg, line, why, sizeof why);
+        rc = take_setting(setting, arg, line, &errmsg);
     if (rc < 0) {
-        fprintf(stderr, "kvcored: %s\n", why);
+        fprintf(stderr, "kvcored: %s\n", errmsg.text);
         exit(key == 'c' || strcmp(setting->word, "password-file") == 0 ? 1 : 2);
     }
     return 0;
@@ -103,5 +103,5 @@ void command_line_read(int argc, char **argv, struct config *config)
     line.reading_file = false;
     argp_parse(&argp, argc, argv, 0, NULL, &line);
     if (config->listen_count == 0 && !config->unix_path[0])
-        CHECK(config_set(config, "listen", "127.0.0.1", (char[64]){0}, 64) == 0);
+        CHECK(config_set(config, "listen", "127.0.0.1", NULL) == 0);
 }

@@ -2,7 +2,6 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/why.h"
 #include "kvcore/config/config_words.h"
 #include "kvcore/text/size.h"
 #include "kvcore/topology/standing.h"
@@ -25,47 +24,40 @@ void config_init(struct config *config)
     config->log_level = LOG_LEVEL_INFO;
 }
 
-static int add_listen(struct config *config, const char *text, char *why, size_t why_bytes)
+static int add_listen(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    if (!text[0]) {
-        snprintf(why, why_bytes, "listen takes HOST:PORT, and is empty");
-        return -EINVAL;
-    }
-    if (config->listen_count == LISTEN_MAX) {
-        snprintf(why, why_bytes, "more than %d addresses to listen on", LISTEN_MAX);
-        return -EINVAL;
-    }
-    int rc = address_parse_host_port(text, &config->listen[config->listen_count], why, why_bytes);
+    if (!text[0])
+        return errmsg_set(errmsg, -EINVAL, "listen takes HOST:PORT, and is empty");
+    if (config->listen_count == LISTEN_MAX)
+        return errmsg_set(errmsg, -EINVAL, "more than %d addresses to listen on", LISTEN_MAX);
+    int rc = address_parse_host_port(text, &config->listen[config->listen_count], errmsg);
     config->listen_count += rc == 0;
     return rc;
 }
 
-static int set_unix(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_unix(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_path(config->unix_path, sizeof config->unix_path, "unix", text, why, why_bytes);
+    return config_words_path(config->unix_path, sizeof config->unix_path, "unix", text, errmsg);
 }
 
-static int set_dir(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_dir(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_path(config->dir, sizeof config->dir, "dir", text, why, why_bytes);
+    return config_words_path(config->dir, sizeof config->dir, "dir", text, errmsg);
 }
 
-static int set_watch_history(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_watch_history(struct config *config, const char *text, struct errmsg *errmsg)
 {
     if (size_parse(text, &config->history_bytes))
         return 0;
-    snprintf(why, why_bytes, "watch-history takes a size such as 8mb or 1gb, or 0, not '%s'", text);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "watch-history takes a size such as 8mb or 1gb, or 0, not '%s'", text);
 }
 
-static int set_connections(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_connections(struct config *config, const char *text, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(text, &end, 10);
-    if (end == text || *end || number < 1 || number > 1000000) {
-        snprintf(why, why_bytes, "max-connections takes a number from 1 to 1000000, not '%s'", text);
-        return -EINVAL;
-    }
+    if (end == text || *end || number < 1 || number > 1000000)
+        return errmsg_set(errmsg, -EINVAL, "max-connections takes a number from 1 to 1000000, not '%s'", text);
     config->connections_max = (uint32_t)number;
     return 0;
 }
@@ -83,59 +75,55 @@ static bool parse_ms(const char *text, uint32_t min_ms, uint32_t max_ms, uint32_
     return is_valid;
 }
 
-static int set_shard_time(uint32_t *into, const char *name, const char *text, char *why, size_t why_bytes)
+static int set_shard_time(uint32_t *into, const char *name, const char *text, struct errmsg *errmsg)
 {
     if (parse_ms(text, REPLICA_TIMEOUT_MS_MIN, REPLICA_TIMEOUT_MS_MAX, into))
         return 0;
-    snprintf(why, why_bytes, "%s takes a time from %dms to %ds, such as 1s, not '%s'", name, REPLICA_TIMEOUT_MS_MIN,
-             REPLICA_TIMEOUT_MS_MAX / 1000, text);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "%s takes a time from %dms to %ds, such as 1s, not '%s'", name,
+                      REPLICA_TIMEOUT_MS_MIN, REPLICA_TIMEOUT_MS_MAX / 1000, text);
 }
 
-static int set_replica_timeout(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_replica_timeout(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return set_shard_time(&config->replica_timeout_ms, "replica-timeout", text, why, why_bytes);
+    return set_shard_time(&config->replica_timeout_ms, "replica-timeout", text, errmsg);
 }
 
-static int set_primary_lease(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_primary_lease(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return set_shard_time(&config->primary_lease_ms, "primary-lease", text, why, why_bytes);
+    return set_shard_time(&config->primary_lease_ms, "primary-lease", text, errmsg);
 }
 
-static int set_lease(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_lease(struct config *config, const char *text, struct errmsg *errmsg)
 {
     if (parse_ms(text, LEASE_TERM_MS_MIN, LEASE_TERM_MS_MAX, &config->lease_ms))
         return 0;
-    snprintf(why, why_bytes, "lease takes a time from 100ms to 3600s, such as 10s, not '%s'", text);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "lease takes a time from 100ms to 3600s, such as 10s, not '%s'", text);
 }
 
-/* Reads HOST:PORT of a node. The sentence in `why` names the setting. */
-static int set_member(char into[MEMBER_ADDRESS_BYTES], const char *what, const char *text, char *why, size_t why_bytes)
+/* Reads HOST:PORT of a node. The sentence in `errmsg` names the setting. */
+static int set_member(char into[MEMBER_ADDRESS_BYTES], const char *what, const char *text, struct errmsg *errmsg)
 {
-    char reason[ERROR_TEXT_BYTES];
-    int rc = member_address_parse(text, into, reason, sizeof reason);
+    struct errmsg cause;
+    int rc = member_address_parse(text, into, &cause);
     if (rc < 0)
-        snprintf(why, why_bytes, "%s: %s", what, reason);
+        errmsg_set(errmsg, rc, "%s: %s", what, cause.text);
     else
         member_address_normalize(into);
     return rc;
 }
 
 /* A list with commas. "none" takes back what the configuration file says. */
-static int set_replica_of(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_replica_of(struct config *config, const char *text, struct errmsg *errmsg)
 {
     char list[sizeof config->replica_of] = "", given[2 * MEMBER_ADDRESS_BYTES], address[MEMBER_ADDRESS_BYTES];
     size_t list_len = 0;
     bool has_more = strcmp(text, "none") != 0;
     for (unsigned count = 0; has_more; count++) {
         size_t len = strcspn(text, ",");
-        if (count == ADDRESS_NODES_MAX) {
-            snprintf(why, why_bytes, "replica-of takes at most %d addresses", ADDRESS_NODES_MAX);
-            return -EINVAL;
-        }
+        if (count == ADDRESS_NODES_MAX)
+            return errmsg_set(errmsg, -EINVAL, "replica-of takes at most %d addresses", ADDRESS_NODES_MAX);
         snprintf(given, sizeof given, "%.*s", (int)len, text);
-        int rc = set_member(address, "replica-of", given, why, why_bytes);
+        int rc = set_member(address, "replica-of", given, errmsg);
         if (rc < 0)
             return rc;
         list_len += (size_t)snprintf(list + list_len, sizeof list - list_len, "%s%s", count ? "," : "", address);
@@ -147,105 +135,101 @@ static int set_replica_of(struct config *config, const char *text, char *why, si
     return 0;
 }
 
-static int read_yes_no(const char *word, const char *text, bool *ret_yes, char *why, size_t why_bytes)
+static int read_yes_no(const char *word, const char *text, bool *ret_yes, struct errmsg *errmsg)
 {
     *ret_yes = strcmp(text, "yes") == 0;
     if (*ret_yes || strcmp(text, "no") == 0)
         return 0;
-    snprintf(why, why_bytes, "%s takes yes or no, not '%s'", word, text);
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "%s takes yes or no, not '%s'", word, text);
 }
 
-static int set_sub_replica(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_sub_replica(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return read_yes_no("sub-replica", text, &config->sub_replica, why, why_bytes);
+    return read_yes_no("sub-replica", text, &config->sub_replica, errmsg);
 }
 
-static int set_restored(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_restored(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return read_yes_no("restored", text, &config->restored, why, why_bytes);
+    return read_yes_no("restored", text, &config->restored, errmsg);
 }
 
-static int set_announce(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_announce(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return set_member(config->announce, "announce", text, why, why_bytes);
+    return set_member(config->announce, "announce", text, errmsg);
 }
 
-static int set_min_in_sync(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_min_in_sync(struct config *config, const char *text, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(text, &end, 10);
-    if (end == text || *end || number < 1 || number > MEMBERS_MAX) {
-        snprintf(why, why_bytes, "min-in-sync takes a number of members from 1 to %d, the primary included, not '%s'",
-                 MEMBERS_MAX, text);
-        return -EINVAL;
-    }
+    if (end == text || *end || number < 1 || number > MEMBERS_MAX)
+        return errmsg_set(errmsg, -EINVAL,
+                          "min-in-sync takes a number of members from 1 to %d, the primary included, not '%s'",
+                          MEMBERS_MAX, text);
     config->min_in_sync = (uint32_t)number;
     return 0;
 }
 
-static int set_sentinel(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_sentinel(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_path(config->sentinel, sizeof config->sentinel, "sentinel", text, why, why_bytes);
+    return config_words_path(config->sentinel, sizeof config->sentinel, "sentinel", text, errmsg);
 }
 
-static int read_port(const char *setting, const char *text, int *ret_port, char *why, size_t why_bytes)
+static int read_port(const char *setting, const char *text, int *ret_port, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(text, &end, 10);
     if (end == text || *end || number < 1 || number > UINT16_MAX)
-        return why_invalid(why, why_bytes, "%s takes a port from 1 to 65535, not '%s'", setting, text);
+        return errmsg_set(errmsg, -EINVAL, "%s takes a port from 1 to 65535, not '%s'", setting, text);
     *ret_port = (int)number;
     return 0;
 }
 
-static int set_sentinel_port(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_sentinel_port(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return read_port("sentinel-port", text, &config->sentinel_port, why, why_bytes);
+    return read_port("sentinel-port", text, &config->sentinel_port, errmsg);
 }
 
-static int set_announce_sentinel_port(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_announce_sentinel_port(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return read_port("announce-sentinel-port", text, &config->announce_sentinel_port, why, why_bytes);
+    return read_port("announce-sentinel-port", text, &config->announce_sentinel_port, errmsg);
 }
 
-static int set_priority(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_priority(struct config *config, const char *text, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(text, &end, 10);
-    if (end == text || *end || number < 0 || number > 1000000) {
-        snprintf(why, why_bytes, "priority takes a number from 1 (first choice) to 1000000, or 0 (never), not '%s'",
-                 text);
-        return -EINVAL;
-    }
+    if (end == text || *end || number < 0 || number > 1000000)
+        return errmsg_set(errmsg, -EINVAL,
+                          "priority takes a number from 1 (first choice) to 1000000, or 0 (never), not '%s'", text);
     config->priority = (uint32_t)number;
     return 0;
 }
 
-static int set_log_level(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_log_level(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_log_level(&config->log_level, text, why, why_bytes);
+    return config_words_log_level(&config->log_level, text, errmsg);
 }
 
-static int read_password(struct config *config, const char *path, char *why, size_t why_bytes)
+static int read_password(struct config *config, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_read_password(&config->door, path, why, why_bytes);
+    return door_settings_read_password(&config->door, path, errmsg);
 }
 
-static int set_users(struct config *config, const char *path, char *why, size_t why_bytes)
+static int set_users(struct config *config, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_set_users(&config->door, path, why, why_bytes);
+    return door_settings_set_users(&config->door, path, errmsg);
 }
 
-static int set_password(struct config *config, const char *text, char *why, size_t why_bytes)
+static int set_password(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_text(config->door.password, sizeof config->door.password, "password", text, why, why_bytes);
+    return config_words_text(config->door.password, sizeof config->door.password, "password", text, errmsg);
 }
 
 #define KEEPING_SETTER(name, word)                                                                                     \
-    static int name(struct config *config, const char *text, char *why, size_t why_bytes)                              \
+    static int name(struct config *config, const char *text, struct errmsg *errmsg)                                    \
     {                                                                                                                  \
-        return keeping_set(&config->keeping, word, text, why, why_bytes);                                              \
+        return keeping_set(&config->keeping, word, text, errmsg);                                                      \
     }
 KEEPING_SETTER(set_memory, "maxmemory")
 KEEPING_SETTER(set_eviction, "maxmemory-policy")
@@ -307,23 +291,22 @@ const struct config_setting config_settings[] = {
     {0},
 };
 
-int config_set(struct config *config, const char *word, const char *text, char *why, size_t why_bytes)
+int config_set(struct config *config, const char *word, const char *text, struct errmsg *errmsg)
 {
     const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_MEMBERS);
     const struct config_setting *setting = config_settings;
     if (tls_word)
-        return tls_settings_set(&config->door.tls, tls_word, text, why, why_bytes);
+        return tls_settings_set(&config->door.tls, tls_word, text, errmsg);
     while (setting->word && strcmp(setting->word, word) != 0)
         setting++;
     if (setting->word)
-        return setting->set(config, text, why, why_bytes);
-    snprintf(why, why_bytes, "there is no '%s'", word);
-    return -EINVAL;
+        return setting->set(config, text, errmsg);
+    return errmsg_set(errmsg, -EINVAL, "there is no '%s'", word);
 }
 
-static int take(void *config, const char *word, const char *text, char *why, size_t why_bytes)
+static int take(void *config, const char *word, const char *text, struct errmsg *errmsg)
 {
-    return config_set(config, word, text, why, why_bytes);
+    return config_set(config, word, text, errmsg);
 }
 
 /* For those who know Redis. */
@@ -336,7 +319,7 @@ static const struct config_hint hints[] = {
     {0},
 };
 
-int config_read(struct config *config, const char *path, char *why, size_t why_bytes)
+int config_read(struct config *config, const char *path, struct errmsg *errmsg)
 {
     struct config_syntax syntax = {.manual = "kvcored.conf(5)", .hints = hints, .take = take};
     for (const struct config_setting *setting = config_settings; setting->word; setting++) {
@@ -345,30 +328,30 @@ int config_read(struct config *config, const char *path, char *why, size_t why_b
             (struct config_word){.word = setting->word, .is_list = setting->set == add_listen};
     }
     tls_words_add(&syntax, TLS_FOR_MEMBERS);
-    return config_words_read(&syntax, path, config, why, why_bytes);
+    return config_words_read(&syntax, path, config, errmsg);
 }
 
-static int check_password(const struct config *config, char *why, size_t why_bytes)
+static int check_password(const struct config *config, struct errmsg *errmsg)
 {
     const struct address *exposed = door_settings_exposed(&config->door, config->listen, config->listen_count);
     if (!exposed)
         return 0;
-    snprintf(why, why_bytes,
-             "refuses to listen on %s:%d without a password: whoever reaches that address could read and change "
-             "everything; give --password-file, require clients' certificates, or listen on 127.0.0.1",
-             exposed->host, exposed->port);
-    return -EACCES;
+    return errmsg_set(
+        errmsg, -EACCES,
+        "refuses to listen on %s:%d without a password: whoever reaches that address could read and change "
+        "everything; give --password-file, require clients' certificates, or listen on 127.0.0.1",
+        exposed->host, exposed->port);
 }
 
 /* Members of a shard pass on their logs. */
-static int check_log(const struct config *config, const char *word, char *why, size_t why_bytes)
+static int check_log(const struct config *config, const char *word, struct errmsg *errmsg)
 {
     if (!config->dir[0])
-        snprintf(why, why_bytes, "%s needs a data directory, since replicas are made from the log in it: give --dir",
-                 word);
+        errmsg_set(errmsg, -EINVAL, "%s needs a data directory, since replicas are made from the log in it: give --dir",
+                   word);
     else if (!persistence_logs(config->keeping.persistence))
-        snprintf(why, why_bytes, "%s needs a log, and persistence is %s: set it to log+snapshots or log", word,
-                 persistence_name(config->keeping.persistence));
+        errmsg_set(errmsg, -EINVAL, "%s needs a log, and persistence is %s: set it to log+snapshots or log", word,
+                   persistence_name(config->keeping.persistence));
     else
         return 0;
     return -EINVAL;
@@ -383,41 +366,41 @@ static bool is_only_here(const struct config *config)
 }
 
 /* A replica may become the primary, so the other members and all clients have to reach it. */
-static int check_reachable(const struct config *config, char *why, size_t why_bytes)
+static int check_reachable(const struct config *config, struct errmsg *errmsg)
 {
     struct address primary;
     char first[MEMBER_ADDRESS_BYTES];
     snprintf(first, sizeof first, "%.*s", (int)strcspn(config->replica_of, ","), config->replica_of);
-    int rc = address_parse_host_port(first, &primary, why, why_bytes);
+    int rc = address_parse_host_port(first, &primary, errmsg);
     if (rc < 0 || config->announce[0])
         return rc;
     if (!config->listen_count)
-        snprintf(why, why_bytes,
-                 "replica-of needs an address at which other nodes reach this one: give --listen, or "
-                 "--announce if something forwards connections to its socket");
+        errmsg_set(errmsg, -EINVAL,
+                   "replica-of needs an address at which other nodes reach this one: give --listen, or "
+                   "--announce if something forwards connections to its socket");
     else if (is_only_here(config) && !address_is_loopback(primary.host))
-        snprintf(why, why_bytes,
-                 "replica-of names %s, and from there nobody reaches this node, which listens on %s: listen on an "
-                 "address of the network (--listen), or name the one that leads here (--announce)",
-                 primary.host, config->listen[0].host);
+        errmsg_set(errmsg, -EINVAL,
+                   "replica-of names %s, and from there nobody reaches this node, which listens on %s: listen on an "
+                   "address of the network (--listen), or name the one that leads here (--announce)",
+                   primary.host, config->listen[0].host);
     else
         return 0;
     return -EINVAL;
 }
 
-int config_check(const struct config *config, char *why, size_t why_bytes)
+int config_check(const struct config *config, struct errmsg *errmsg)
 {
-    int rc = door_settings_check(&config->door, false, why, why_bytes);
+    int rc = door_settings_check(&config->door, false, errmsg);
     if (rc == 0)
-        rc = check_password(config, why, why_bytes);
+        rc = check_password(config, errmsg);
     if (rc == 0 && config->min_in_sync > 1)
-        rc = check_log(config, "min-in-sync", why, why_bytes);
+        rc = check_log(config, "min-in-sync", errmsg);
     if (rc == 0 && config->replica_of[0])
-        rc = check_log(config, "replica-of", why, why_bytes);
+        rc = check_log(config, "replica-of", errmsg);
     if (rc == 0 && config->replica_of[0])
-        rc = check_reachable(config, why, why_bytes);
+        rc = check_reachable(config, errmsg);
     if (rc == 0 && config->sub_replica && strchr(config->replica_of, ',')) {
-        snprintf(why, why_bytes, "a sub-replica follows one node: give replica-of a single address");
+        errmsg_set(errmsg, rc, "a sub-replica follows one node: give replica-of a single address");
         rc = -EINVAL;
     }
     return rc;

@@ -11,6 +11,7 @@
 #define KV_KVCORED_CONFIG_H
 
 #include "kvcore/auth/door_settings.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/keeping.h"
 #include "kvcore/topology/address.h"
@@ -48,12 +49,12 @@ struct config {
  * directory. */
 void config_init(struct config *config);
 
-/* Reads a configuration file. Negative with a sentence in `why`, which names file and line. */
-int config_read(struct config *config, const char *path, char *why, size_t why_bytes);
+/* Reads a configuration file. Negative with a sentence in `errmsg`, which names file and line. */
+int config_read(struct config *config, const char *path, struct errmsg *errmsg);
 
-/* Sets one value from text; `listen` is added to. Negative with a sentence in `why`, also where there is no such word.
- * */
-int config_set(struct config *config, const char *word, const char *text, char *why, size_t why_bytes);
+/* Sets one value from text; `listen` is added to. Negative with a sentence in `errmsg`, also where there is no such
+ * word.  * */
+int config_set(struct config *config, const char *word, const char *text, struct errmsg *errmsg);
 
 /* What can be set: by `word = value` in the file, and by --word=VALUE on the command line. */
 struct config_setting {
@@ -61,13 +62,13 @@ struct config_setting {
     char letter;       /* -letter on the command line; 0: none */
     const char *value; /* what the help calls the value; NULL: it stands in the file alone */
     const char *help;
-    int (*set)(struct config *config, const char *text, char *why, size_t why_bytes);
+    int (*set)(struct config *config, const char *text, struct errmsg *errmsg);
 };
 
 extern const struct config_setting config_settings[]; /* the last one has no word */
 
 /* May a node run with these options? -EACCES: it would be open to other machines without a password. -EINVAL: it could
  * not be the member of a shard that they make it. */
-int config_check(const struct config *config, char *why, size_t why_bytes);
+int config_check(const struct config *config, struct errmsg *errmsg);
 
 #endif

@@ -81,18 +81,19 @@ static void on_signal(void *user)
 }
 
 /* Listens on all addresses, and writes them to `ready` as a client would name them. */
-static int listen_everywhere(struct daemon *daemon, const struct config *config, struct buf *ready, char *why,
-                             size_t why_bytes)
+static int listen_everywhere(struct daemon *daemon, const struct config *config, struct buf *ready,
+                             struct errmsg *errmsg)
 {
     char socket_path[sizeof config->dir + 16];
     struct listeners *listeners = server_listeners(daemon->server);
     int rc = listeners_add_all(listeners, config->listen, config->listen_count, config->unix_path,
-                               door_settings_scheme(&config->door), ready, why, why_bytes);
+                               door_settings_scheme(&config->door), ready, errmsg);
     daemon->port = socket_address_port(&listeners->bound[0]);
     if (rc == 0 && config->dir[0]) { /* some file systems have no sockets */
         snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
-        if (listeners_add_unix(listeners, socket_path, why, why_bytes) < 0)
-            log_warning("`kv -s %s` does not work, only the addresses of the ready line do: %s", config->dir, why);
+        if (listeners_add_unix(listeners, socket_path, errmsg) < 0)
+            log_warning("`kv -s %s` does not work, only the addresses of the ready line do: %s", config->dir,
+                        errmsg->text);
     }
     return rc;
 }
@@ -108,22 +109,22 @@ static void say_ready(struct daemon *daemon)
 static void on_loaded(void *user, int rc, const char *why)
 {
     struct daemon *daemon = user;
-    char text[ERROR_TEXT_BYTES] = "";
+    struct errmsg errmsg = {0};
     if (rc == 0)
         say_ready(daemon);
     if (rc == 0)
-        rc = membership_start(&daemon->membership, text, sizeof text);
+        rc = membership_start(&daemon->membership, &errmsg);
     if (rc == 0 && (rc = courier_new(&daemon->membership, &daemon->courier)) < 0)
-        snprintf(text, sizeof text, "%s", error_text(rc));
+        errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
         return;
-    fprintf(stderr, "kvcored: %s\n", text[0] ? text : why);
+    fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : why);
     daemon->exit_code = 1;
     stop(daemon);
 }
 
 /* Lets the node run a sentinel. */
-static int open_duty(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+static int open_duty(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
     const struct duty_options options = {.settings = config->sentinel,
                                          .dir = config->dir,
@@ -135,21 +136,21 @@ static int open_duty(struct daemon *daemon, const struct config *config, char *w
                                          .announced_port = config->announce_sentinel_port,
                                          .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
                                          .other = &daemon->membership.service};
-    int rc = duty_new(&daemon->loop, &options, &daemon->duty, why, why_bytes);
+    int rc = duty_new(&daemon->loop, &options, &daemon->duty, errmsg);
     if (rc == 0)
         server_use_service(daemon->server, duty_service(daemon->duty));
     return rc;
 }
 
 /* Listens while the data are still being loaded. Clients are told the progress. */
-static int serve(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+static int serve(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
-    int rc = listen_everywhere(daemon, config, &daemon->ready, why, why_bytes);
+    int rc = listen_everywhere(daemon, config, &daemon->ready, errmsg);
     daemon->membership.options.port = daemon->port;
     memcpy(daemon->bound, server_listeners(daemon->server)->bound, sizeof daemon->bound);
     daemon->membership.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
-        rc = open_duty(daemon, config, why, why_bytes);
+        rc = open_duty(daemon, config, errmsg);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
@@ -207,7 +208,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
 }
 
 /* After a failure, everything that was opened is closed when the loop has run. */
-static int start(struct daemon *daemon, const struct config *config, char *why, size_t why_bytes)
+static int start(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
                                     .mode = "server",
@@ -218,11 +219,11 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
                                         config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
-    int rc = door_settings_login(&config->door, &daemon->login, why, why_bytes);
+    int rc = door_settings_login(&config->door, &daemon->login, errmsg);
     if (rc < 0)
         return rc;
     tell_directory(engine.dir);
-    rc = engine_open(&daemon->engine, &daemon->loop, &engine, why, why_bytes);
+    rc = engine_open(&daemon->engine, &daemon->loop, &engine, errmsg);
     if (rc < 0)
         return rc;
     rc = server_new(&daemon->loop, &daemon->engine.store, &server, &daemon->server);
@@ -230,14 +231,14 @@ static int start(struct daemon *daemon, const struct config *config, char *why, 
         engine_close(&daemon->engine, on_engine_closed, daemon);
         return rc;
     }
-    rc = server_guard(daemon->server, &config->door, why, why_bytes);
+    rc = server_guard(daemon->server, &config->door, errmsg);
     if (rc == 0)
         rc = open_membership(daemon, config);
     if (rc < 0) {
         server_free(daemon->server, on_membership_closed, daemon);
         return rc;
     }
-    rc = serve(daemon, config, why, why_bytes);
+    rc = serve(daemon, config, errmsg);
     if (rc < 0)
         stop(daemon);
     return rc;
@@ -247,23 +248,23 @@ int main(int argc, char **argv)
 {
     static struct daemon daemon;
     static struct config config;
-    char why[ERROR_TEXT_BYTES + 256] = "";
+    struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
     config_init(&config);
     command_line_read(argc, argv, &config);
     log_open("kvcored", config.log_level);
-    int rc = config_check(&config, why, sizeof why);
+    int rc = config_check(&config, &errmsg);
     if (rc < 0) {
-        fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(rc));
+        fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(rc));
         return 1;
     }
     daemon_raise_file_limit();
     door_check_file_limit(config.connections_max);
     signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
-    int started = start(&daemon, &config, why, sizeof why);
+    int started = start(&daemon, &config, &errmsg);
     if (started < 0)
-        fprintf(stderr, "kvcored: %s\n", why[0] ? why : error_text(started));
+        fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     duty_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
     tls_free(daemon.login.tls);

@@ -21,24 +21,19 @@ static bool directory_exists(const char *path)
     return stat(dirname(folder), &stat_buf) == 0;
 }
 
-int endpoint_clear(const char *path, char *why, size_t why_bytes)
+int endpoint_clear(const char *path, struct errmsg *errmsg)
 {
     struct stat found;
     if (!directory_exists(path)) { /* libuv would say "permission denied" */
-        snprintf(why, why_bytes, "cannot listen on '%s': its directory does not exist", path);
-        return -ENOENT;
+        return errmsg_set(errmsg, -ENOENT, "cannot listen on '%s': its directory does not exist", path);
     }
     if (lstat(path, &found) < 0)
         return 0;
-    if (!S_ISSOCK(found.st_mode)) {
-        snprintf(why, why_bytes, "cannot listen on '%s': something that is not a socket is there", path);
-        return -EEXIST;
-    }
+    if (!S_ISSOCK(found.st_mode))
+        return errmsg_set(errmsg, -EEXIST, "cannot listen on '%s': something that is not a socket is there", path);
     /* -EAGAIN also means that somebody listens, but is too busy to answer */
-    if (socket_path_probe(path) != -ECONNREFUSED) {
-        snprintf(why, why_bytes, "cannot listen on '%s': another process listens there", path);
-        return -EADDRINUSE;
-    }
+    if (socket_path_probe(path) != -ECONNREFUSED)
+        return errmsg_set(errmsg, -EADDRINUSE, "cannot listen on '%s': another process listens there", path);
     unlink(path);
     return 0;
 }

@@ -2,12 +2,10 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/log.h"
-#include "kvcore/base/why.h"
 #include "kvcore/net/endpoint.h"
 #include "kvcore/net/resolver.h"
 #include "kvcore/os/socket_path.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -176,8 +174,8 @@ static int listen_tcp(struct listeners *listeners, const union socket_address *a
     return rc < 0 ? rc : socket_address_of_local(&listener->socket.handle, ret_bound);
 }
 
-int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
-                      size_t why_bytes)
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count,
+                      struct errmsg *errmsg)
 {
     union socket_address all[LISTEN_MAX];
     struct resolver_result found;
@@ -185,26 +183,24 @@ int listeners_add_tcp(struct listeners *listeners, const struct address *address
     for (unsigned i = 0; i < count; i++) {
         resolver_resolve_blocking(addresses[i].host, addresses[i].port, &found);
         if (found.error)
-            return why_invalid(why, why_bytes, "cannot listen on '%s': %s", addresses[i].host, found.error);
+            return errmsg_set(errmsg, -EINVAL, "cannot listen on '%s': %s", addresses[i].host, found.error);
         all[i] = listeners->bound[i] = found.addresses[0];
     }
     for (unsigned i = 0; i < count; i++) {
         if (is_covered(all, count, i))
             continue;
         int rc = listen_tcp(listeners, &all[i], bind_flags(all, count, i), &listeners->bound[i]);
-        if (rc < 0) {
-            snprintf(why, why_bytes, "cannot listen on %s:%d: %s%s", addresses[i].host, addresses[i].port,
-                     uv_strerror(rc),
-                     rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
-            return rc;
-        }
+        if (rc < 0)
+            return errmsg_set(
+                errmsg, rc, "cannot listen on %s:%d: %s%s", addresses[i].host, addresses[i].port, uv_strerror(rc),
+                rc == UV_EADDRINUSE ? "; another node may be running there: stop it, or choose another port" : "");
     }
     return 0;
 }
 
-int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes)
+int listeners_add_unix(struct listeners *listeners, const char *path, struct errmsg *errmsg)
 {
-    int rc = endpoint_clear(path, why, why_bytes);
+    int rc = endpoint_clear(path, errmsg);
     if (rc < 0)
         return rc;
     struct listener *listener = listener_new(listeners, true);
@@ -216,22 +212,20 @@ int listeners_add_unix(struct listeners *listeners, const char *path, char *why,
         rc = uv_pipe_bind(&listener->socket.pipe, listener->path.text);
     umask(mask);
     rc = listener_start(listener, rc);
-    if (rc < 0)
-        snprintf(why, why_bytes, "cannot listen on '%s': %s", path, uv_strerror(rc));
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot listen on '%s': %s", path, uv_strerror(rc)) : rc;
 }
 
 int listeners_add_all(struct listeners *listeners, const struct address *addresses, unsigned count,
-                      const char *unix_path, const char *scheme, struct buf *urls, char *why, size_t why_bytes)
+                      const char *unix_path, const char *scheme, struct buf *urls, struct errmsg *errmsg)
 {
     char absolute[PATH_MAX];
-    int rc = listeners_add_tcp(listeners, addresses, count, why, why_bytes);
+    int rc = listeners_add_tcp(listeners, addresses, count, errmsg);
     for (unsigned i = 0; rc == 0 && i < count; i++)
         rc = buf_printf(urls, strchr(addresses[i].host, ':') ? " %s://[%s]:%d" : " %s://%s:%d", scheme,
                         addresses[i].host, socket_address_port(&listeners->bound[i]));
     if (rc < 0 || !unix_path[0])
         return rc;
-    rc = listeners_add_unix(listeners, unix_path, why, why_bytes);
+    rc = listeners_add_unix(listeners, unix_path, errmsg);
     if (rc == 0)
         rc = endpoint_absolute(unix_path, absolute, sizeof absolute);
     return rc < 0 ? rc : buf_printf(urls, " kv+unix://%s", absolute);

@@ -7,6 +7,7 @@
 #define KV_NET_LISTENERS_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/topology/address.h"
 
@@ -29,16 +30,16 @@ struct listeners {
  *
  * [::] accepts IPv4 too, unless the list has an IPv4 address with the same port. An address that another one in the
  * list already covers gets no socket of its own. Each listeners_add_* function returns a negative code with a
- * message in `why`. */
-int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count, char *why,
-                      size_t why_bytes);
+ * message in `errmsg`. */
+int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count,
+                      struct errmsg *errmsg);
 /* Listens on a Unix socket that only this user may open. Replaces a stale socket file. */
-int listeners_add_unix(struct listeners *listeners, const char *path, char *why, size_t why_bytes);
+int listeners_add_unix(struct listeners *listeners, const char *path, struct errmsg *errmsg);
 
 /* Listens on a daemon's configured addresses: the TCP ones, and `unix_path` unless it is "". Appends each address to
  * `urls` for the ready line, as " SCHEME://HOST:PORT" or " kv+unix://PATH". */
 int listeners_add_all(struct listeners *listeners, const struct address *addresses, unsigned count,
-                      const char *unix_path, const char *scheme, struct buf *urls, char *why, size_t why_bytes);
+                      const char *unix_path, const char *scheme, struct buf *urls, struct errmsg *errmsg);
 
 /* Closes all. */
 void listeners_close(struct listeners *listeners);

@@ -34,32 +34,32 @@ static void stop(void *user)
 }
 
 /* A store that is away may come; one that refuses the proxy needs the operator. */
-static int meet_store(struct daemon *daemon, char *why, size_t why_bytes)
+static int meet_store(struct daemon *daemon, struct errmsg *errmsg)
 {
-    int rc = client_await(daemon->proxy.pool, FIRST_ATTEMPT_MS, why, why_bytes);
+    int rc = client_await(daemon->proxy.pool, FIRST_ATTEMPT_MS, errmsg);
     if (rc == KV_NOAUTH)
-        snprintf(why + strlen(why), why_bytes - strlen(why), "; --store-password-file gives the store's password");
+        errmsg_append(errmsg, "; --store-password-file gives the store's password");
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT)
         return rc;
-    why[0] = '\0';
+    errmsg->text[0] = '\0';
     return 0;
 }
 
 /* After a failure, everything that was opened is closed when the loop has run. */
-static int start(struct daemon *daemon, char *why, size_t why_bytes)
+static int start(struct daemon *daemon, struct errmsg *errmsg)
 {
     struct buf ready = {0};
     const struct proxy_settings *settings = &daemon->settings;
     struct address *store = &daemon->settings.store;
-    int rc = store->is_secure ? tls_new(&settings->door.tls, TLS_CLIENT, &store->login.tls, why, why_bytes) : 0;
+    int rc = store->is_secure ? tls_new(&settings->door.tls, TLS_CLIENT, &store->login.tls, errmsg) : 0;
     if (rc == 0)
-        rc = proxy_start(&daemon->proxy, &daemon->loop, settings, why, why_bytes);
+        rc = proxy_start(&daemon->proxy, &daemon->loop, settings, errmsg);
     if (rc < 0)
         return rc;
-    rc = meet_store(daemon, why, why_bytes);
+    rc = meet_store(daemon, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
-                               door_settings_scheme(&settings->door), &ready, why, why_bytes);
+                               door_settings_scheme(&settings->door), &ready, errmsg);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)
@@ -77,16 +77,16 @@ static int start(struct daemon *daemon, char *why, size_t why_bytes)
 int main(int argc, char **argv)
 {
     static struct daemon daemon;
-    char why[ERROR_TEXT_BYTES + 256] = "";
+    struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
     proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
     daemon_raise_file_limit();
     door_check_file_limit(daemon.settings.connections_max);
     uv_loop_init(&daemon.loop);
-    int started = start(&daemon, why, sizeof why);
+    int started = start(&daemon, &errmsg);
     if (started < 0)
-        fprintf(stderr, "kvproxy: %s\n", why[0] ? why : error_text(started));
+        fprintf(stderr, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     end_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);

@@ -73,8 +73,7 @@ static void on_users(void *owner, const struct users *users)
     pools_retire(proxy);
 }
 
-int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, char *why,
-                size_t why_bytes)
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg)
 {
     static const struct door_events door_events = {.on_admit = guest_on_admit, .on_users = on_users, .what = "proxy"};
     proxy->loop = loop;
@@ -87,7 +86,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc == 0)
         rc = door_new(loop, &door_events, proxy, &proxy->door);
     if (rc == 0)
-        rc = door_guard(proxy->door, &settings->door, why, why_bytes);
+        rc = door_guard(proxy->door, &settings->door, errmsg);
     if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {

@@ -18,6 +18,7 @@
 #define KV_PROXY_PROXY_H
 
 #include "kvcore/auth/door.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
@@ -57,10 +58,9 @@ struct proxy {
 };
 
 /* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed,
- * and both must stay until the loop has ended. After an error, perhaps with a sentence in `why`, the proxy closes by
+ * and both must stay until the loop has ended. After an error, perhaps with a sentence in `errmsg`, the proxy closes by
  * itself. */
-int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, char *why,
-                size_t why_bytes);
+int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg);
 
 /* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */
 void proxy_stop(struct proxy *proxy);

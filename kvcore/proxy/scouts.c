@@ -3,7 +3,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/uplink.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 enum { SINGLE_SHARD = 1 };
@@ -213,7 +212,7 @@ static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
                              socket_address_of_peer(&conn->handle, &ret_end->socket) == 0);
 }
 
-bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, char *why, size_t why_bytes)
+bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, struct errmsg *errmsg)
 {
     enum { SOON_MS = 50 };
     const struct map_shard *shard = scouts->map ? slot_map_shard(scouts->map, number) : NULL;
@@ -222,14 +221,14 @@ bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_
         return true;
     int rc = shard && !scout ? scout_begin(scouts, shard) : 0;
     if (!scouts->map)
-        snprintf(why, why_bytes, "the proxy has not reached its store yet; its log says why");
+        errmsg_set(errmsg, KV_BUSY, "the proxy has not reached its store yet; its log says why");
     else if (!shard)
-        snprintf(why, why_bytes, "the proxy's store has no shard %u", number);
+        errmsg_set(errmsg, KV_BUSY, "the proxy's store has no shard %u", number);
     else
-        snprintf(why, why_bytes, "the proxy reaches no primary of shard %u: %.240s", number,
-                 rc < 0                          ? error_text(rc)
-                 : scout && scout->uplink.why[0] ? scout->uplink.why
-                                                 : "no answer yet");
+        errmsg_set(errmsg, KV_BUSY, "the proxy reaches no primary of shard %u: %.240s", number,
+                   rc < 0                          ? error_text(rc)
+                   : scout && scout->uplink.why[0] ? scout->uplink.why
+                                                   : "no answer yet");
     if (uv_timer_get_due_in(&scouts->timer) > SOON_MS)
         uv_timer_start(&scouts->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
     return false;

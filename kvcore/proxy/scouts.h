@@ -11,6 +11,7 @@
 #ifndef KV_PROXY_SCOUTS_H
 #define KV_PROXY_SCOUTS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/proxy/tunnel.h"
 #include "kvcore/rpc/backend.h"
@@ -39,8 +40,8 @@ void scouts_start(struct scouts *scouts, uv_loop_t *loop);
 /* The struct must stay until the loop has ended, and the backend must end its calls. */
 void scouts_close(struct scouts *scouts);
 
-/* Where the primary of a shard listens. False, with a sentence in `why`: that is still being found out. */
-bool scouts_find(struct scouts *scouts, uint32_t shard, struct tunnel_end *ret_end, char *why, size_t why_bytes);
+/* Where the primary of a shard listens. False, with a sentence in `errmsg`: that is still being found out. */
+bool scouts_find(struct scouts *scouts, uint32_t shard, struct tunnel_end *ret_end, struct errmsg *errmsg);
 
 /* Appends the map that a store outside any cluster is given: one shard, in the cluster 0. -ENOMEM. */
 int scouts_encode_single(struct buf *out);

@@ -48,15 +48,15 @@ static void review(struct guest *guest)
 {
     struct proxy *proxy = guest->proxy;
     struct tunnel_end end;
-    char why[ERROR_TEXT_BYTES];
-    if (scouts_find(&proxy->scouts, guest->shard, &end, why, sizeof why)) {
+    struct errmsg errmsg;
+    if (scouts_find(&proxy->scouts, guest->shard, &end, &errmsg)) {
         seeker_end(guest);
         conn_set_peer_timeout(&guest->conn); /* the proxy does not see which tunnels carry locks */
         tunnel_open(&proxy->tunnels, &guest->conn, guest->visitor.user, guest->shard, &end, &guest->aside);
     } else if (uv_now(proxy->loop) >= guest->seek_until_ms) {
         seeker_end(guest);
         buf_close(&guest->aside);
-        guest_refuse((struct asker){guest, guest->hello_id, true}, KV_MOVED, "hello: %s", why);
+        guest_refuse((struct asker){guest, guest->hello_id, true}, KV_MOVED, "hello: %s", errmsg.text);
         guest_go_on(guest);
     }
 }

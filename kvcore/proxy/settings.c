@@ -1,8 +1,8 @@
 #include "kvcore/proxy/settings.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/why.h"
 #include "kvcore/config/config_words.h"
 #include "kvcore/config/credential.h"
 #include "kvcore/text/duration.h"
@@ -50,110 +50,110 @@ struct reading {
     bool listen_given;
 };
 
-static int set_store(struct reading *reading, const char *text, char *why, size_t why_bytes)
+static int set_store(struct reading *reading, const char *text, struct errmsg *errmsg)
 {
     struct address *store = &reading->settings->store;
-    int rc = address_parse(text, store, why, why_bytes);
+    int rc = address_parse(text, store, errmsg);
     if (rc < 0)
         return rc;
     if (store->kind == ADDRESS_DIRECTORY)
-        return why_invalid(why, why_bytes, "'%s' is no address of a server; write kv://HOST:PORT or kv+unix://PATH",
-                           text);
+        return errmsg_set(errmsg, -EINVAL, "'%s' is no address of a server; write kv://HOST:PORT or kv+unix://PATH",
+                          text);
     if (store->kind == ADDRESS_TCP && store->path[0])
-        return why_invalid(why, why_bytes, "%s: a proxy serves a whole store; let its clients name the directory",
-                           store->text);
+        return errmsg_set(errmsg, -EINVAL, "%s: a proxy serves a whole store; let its clients name the directory",
+                          store->text);
     reading->has_store = true;
     return 0;
 }
 
-static int add_listen(struct proxy_settings *settings, const char *text, char *why, size_t why_bytes)
+static int add_listen(struct proxy_settings *settings, const char *text, struct errmsg *errmsg)
 {
     if (!text[0])
-        return why_invalid(why, why_bytes, "listen takes HOST:PORT, and is empty");
+        return errmsg_set(errmsg, -EINVAL, "listen takes HOST:PORT, and is empty");
     if (settings->listen_count == LISTEN_MAX)
-        return why_invalid(why, why_bytes, "more than %d addresses to listen on", LISTEN_MAX);
+        return errmsg_set(errmsg, -EINVAL, "more than %d addresses to listen on", LISTEN_MAX);
     struct address *address = &settings->listen[settings->listen_count];
-    int rc = address_parse_with_port(text, PROXY_PORT_DEFAULT, address, why, why_bytes);
+    int rc = address_parse_with_port(text, PROXY_PORT_DEFAULT, address, errmsg);
     settings->listen_count += rc == 0;
     return rc;
 }
 
-static int set_timeout(struct proxy_settings *settings, const char *text, char *why, size_t why_bytes)
+static int set_timeout(struct proxy_settings *settings, const char *text, struct errmsg *errmsg)
 {
     int64_t ms;
     if (duration_parse(text, &ms) < 0 || ms < 1 || ms > SESSION_KEPT_MS)
-        return why_invalid(why, why_bytes, "timeout takes a time from 1ms to 1h, such as 5s, not '%s'", text);
+        return errmsg_set(errmsg, -EINVAL, "timeout takes a time from 1ms to 1h, such as 5s, not '%s'", text);
     settings->timeout_ms = (uint32_t)ms;
     return 0;
 }
 
-static int set_connections(struct proxy_settings *settings, const char *text, char *why, size_t why_bytes)
+static int set_connections(struct proxy_settings *settings, const char *text, struct errmsg *errmsg)
 {
     char *end;
     long number = strtol(text, &end, 10);
     if (end == text || *end || number < 1 || number > 1000000)
-        return why_invalid(why, why_bytes, "max-connections takes a number from 1 to 1000000, not '%s'", text);
+        return errmsg_set(errmsg, -EINVAL, "max-connections takes a number from 1 to 1000000, not '%s'", text);
     settings->connections_max = (uint32_t)number;
     return 0;
 }
 
-static int set_eject(struct proxy_settings *settings, const char *text, char *why, size_t why_bytes)
+static int set_eject(struct proxy_settings *settings, const char *text, struct errmsg *errmsg)
 {
     settings->ejects = strcmp(text, "yes") == 0;
     if (!settings->ejects && strcmp(text, "no") != 0)
-        return why_invalid(why, why_bytes, "eject takes yes or no, not '%s'", text);
+        return errmsg_set(errmsg, -EINVAL, "eject takes yes or no, not '%s'", text);
     return 0;
 }
 
-static int set(struct reading *reading, int key, const char *text, char *why, size_t why_bytes)
+static int set(struct reading *reading, int key, const char *text, struct errmsg *errmsg)
 {
     struct proxy_settings *settings = reading->settings;
     char passed[PATH_MAX];
     switch (key) {
     case ARGP_KEY_ARG:
-        return set_store(reading, text, why, why_bytes);
+        return set_store(reading, text, errmsg);
     case 'l':
-        return add_listen(settings, text, why, why_bytes);
+        return add_listen(settings, text, errmsg);
     case KEY_UNIX:
-        return config_words_path(settings->unix_path, sizeof settings->unix_path, "unix", text, why, why_bytes);
+        return config_words_path(settings->unix_path, sizeof settings->unix_path, "unix", text, errmsg);
     case KEY_PASSWORD:
-        return door_settings_read_password(&settings->door, text, why, why_bytes);
+        return door_settings_read_password(&settings->door, text, errmsg);
     case KEY_USERS:
-        return door_settings_set_users(&settings->door, text, why, why_bytes);
+        return door_settings_set_users(&settings->door, text, errmsg);
     case KEY_STORE_PASSWORD:
         return password_read(credential_path(text, passed), reading->store_password, sizeof reading->store_password,
-                             why, why_bytes);
+                             errmsg);
     case KEY_EJECT:
-        return set_eject(settings, text, why, why_bytes);
+        return set_eject(settings, text, errmsg);
     case KEY_TIMEOUT:
-        return set_timeout(settings, text, why, why_bytes);
+        return set_timeout(settings, text, errmsg);
     case KEY_CONNECTIONS:
-        return set_connections(settings, text, why, why_bytes);
+        return set_connections(settings, text, errmsg);
     default:
         CHECK(key == KEY_LOG_LEVEL);
-        return config_words_log_level(&settings->log_level, text, why, why_bytes);
+        return config_words_log_level(&settings->log_level, text, errmsg);
     }
 }
 
-static int take_word(void *reading, const char *word, const char *text, char *why, size_t why_bytes)
+static int take_word(void *reading, const char *word, const char *text, struct errmsg *errmsg)
 {
     const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_SERVERS);
     const struct argp_option *option = options;
     if (tls_word)
-        return tls_settings_set(&((struct reading *)reading)->settings->door.tls, tls_word, text, why, why_bytes);
+        return tls_settings_set(&((struct reading *)reading)->settings->door.tls, tls_word, text, errmsg);
     while (option->key != 'c' && strcmp(option->name, word) != 0)
         option++;
-    return set(reading, option->key == 'c' ? ARGP_KEY_ARG : option->key, text, why, why_bytes);
+    return set(reading, option->key == 'c' ? ARGP_KEY_ARG : option->key, text, errmsg);
 }
 
-static int read_file(struct reading *reading, const char *path, char *why, size_t why_bytes)
+static int read_file(struct reading *reading, const char *path, struct errmsg *errmsg)
 {
     struct config_syntax syntax = {
         .manual = "kvproxy(8)", .take = take_word, .words = {{.word = "store"}}, .word_count = 1};
     for (const struct argp_option *option = options; option->key != 'c'; option++)
         syntax.words[syntax.word_count++] = (struct config_word){.word = option->name, .is_list = option->key == 'l'};
     tls_words_add(&syntax, TLS_FOR_SERVERS);
-    return config_words_read(&syntax, path, reading, why, why_bytes);
+    return config_words_read(&syntax, path, reading, errmsg);
 }
 
 static bool is_setting(int key)
@@ -164,7 +164,7 @@ static bool is_setting(int key)
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
     struct reading *reading = state->input;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     int rc = 0;
     if (key == ARGP_KEY_INIT)
         state->child_inputs[0] = reading->in_file ? NULL : &reading->settings->door.tls;
@@ -179,11 +179,11 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         reading->listen_given = true;
     }
     if (reading->in_file && key == 'c')
-        rc = read_file(reading, arg, why, sizeof why);
+        rc = read_file(reading, arg, &errmsg);
     else if (!reading->in_file && key != 'c')
-        rc = set(reading, key, key == KEY_EJECT ? "yes" : arg, why, sizeof why);
+        rc = set(reading, key, key == KEY_EJECT ? "yes" : arg, &errmsg);
     if (rc < 0) {
-        fprintf(stderr, "kvproxy: %s\n", why);
+        fprintf(stderr, "kvproxy: %s\n", errmsg.text);
         exit(key == 'c' || key == KEY_PASSWORD || key == KEY_STORE_PASSWORD ? 1 : 2);
     }
     return 0;
@@ -193,7 +193,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
 static void check(const struct reading *reading)
 {
     const struct proxy_settings *settings = reading->settings;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (!reading->has_store) {
         fprintf(stderr, "kvproxy: which store? Name it, as in `kvproxy kv://a.example.org`, or by `store` in the "
                         "configuration file\n");
@@ -206,8 +206,8 @@ static void check(const struct reading *reading)
                 settings->store.text);
         exit(2);
     }
-    if (door_settings_check(&settings->door, settings->store.is_secure, why, sizeof why) < 0) {
-        fprintf(stderr, "kvproxy: %s\n", why);
+    if (door_settings_check(&settings->door, settings->store.is_secure, &errmsg) < 0) {
+        fprintf(stderr, "kvproxy: %s\n", errmsg.text);
         exit(1);
     }
     const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
@@ -233,7 +233,7 @@ void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_setti
                "kv+hash://HOST[:PORT][,...] for independent nodes, or kv+unix://PATH; with TLS kvs:// and so on. "
                "The proxy stays in the foreground and stops on SIGTERM. See kvproxy(8)."};
     struct reading reading = {.settings = ret_settings, .in_file = true};
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     memset(ret_settings, 0, sizeof *ret_settings);
     ret_settings->connections_max = CONNECTIONS_DEFAULT;
     ret_settings->timeout_ms = PROXY_TIMEOUT_MS_DEFAULT;
@@ -243,7 +243,7 @@ void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_setti
     reading.in_file = false;
     argp_parse(&argp, argc, argv, 0, NULL, &reading);
     if (ret_settings->listen_count == 0 && !ret_settings->unix_path[0])
-        CHECK(add_listen(ret_settings, "127.0.0.1", why, sizeof why) == 0);
+        CHECK(add_listen(ret_settings, "127.0.0.1", &errmsg) == 0);
     check(&reading);
     const char *password = reading.store_password[0] ? reading.store_password : ret_settings->door.password;
     CHECK(address_set_password(&ret_settings->store, password) == 0);

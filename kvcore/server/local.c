@@ -277,20 +277,21 @@ static void query_open_inodes(struct store_keeper *keeper)
  * warning. */
 static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
 {
-    char path[PATH_MAX], why[ERROR_TEXT_BYTES];
+    char path[PATH_MAX];
+    struct errmsg errmsg;
     struct server_options options = {.connections_max = CONNECTIONS_DEFAULT,
                                      .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     int rc = server_new(loop, &local->engine.store, &options, &local->server);
     if (rc < 0)
         return rc;
     snprintf(path, sizeof path, "%s/%s", dir, DATADIR_SOCKET);
-    if (listeners_add_unix(server_listeners(local->server), path, why, sizeof why) < 0)
-        log_warning("`kv -s %s` does not work while the store is mounted, the mount does: %s", dir, why);
+    if (listeners_add_unix(server_listeners(local->server), path, &errmsg) < 0)
+        log_warning("`kv -s %s` does not work while the store is mounted, the mount does: %s", dir, errmsg.text);
     return 0;
 }
 
-int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local, char *why,
-               size_t why_bytes)
+int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local,
+               struct errmsg *errmsg)
 {
     struct engine_options options = {.dir = dir,
                                      .mode = "embedded",
@@ -298,34 +299,33 @@ int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, 
                                      .history_bytes = HISTORY_BYTES_DEFAULT,
                                      .guards_slots = true};
     char name[NAME_MAX + 1];
-    if (datadir_is_foreign(dir, name, sizeof name)) {
-        snprintf(why, why_bytes,
-                 "'%s' is no store, and holds other files ('%s'): a store keeps files of its own in its directory, and "
-                 "does not show what is there; name an empty or a new one",
-                 dir, name);
-        return -ENOTEMPTY;
-    }
+    if (datadir_is_foreign(dir, name, sizeof name))
+        return errmsg_set(
+            errmsg, -ENOTEMPTY,
+            "'%s' is no store, and holds other files ('%s'): a store keeps files of its own in its directory, and "
+            "does not show what is there; name an empty or a new one",
+            dir, name);
     struct local *local = calloc(1, sizeof *local);
     if (!local)
         return -ENOMEM;
-    int rc = engine_open(&local->engine, loop, &options, why, why_bytes);
+    int rc = engine_open(&local->engine, loop, &options, errmsg);
     if (rc < 0)
         goto err_local;
-    rc = engine_load_now(&local->engine, why, why_bytes);
+    rc = engine_load_now(&local->engine, errmsg);
     if (rc < 0)
         goto err_engine;
     const struct placement *placement = &local->engine.store.state.placement;
     if (placement->map && !placement->has_all) {
-        snprintf(why, why_bytes,
-                 "'%s' holds one shard of a cluster, so only a part of the tree: start kvcored on it, and mount its "
-                 "address kv://HOST:PORT",
-                 dir);
+        errmsg_set(errmsg, -EINVAL,
+                   "'%s' holds one shard of a cluster, so only a part of the tree: start kvcored on it, and mount its "
+                   "address kv://HOST:PORT",
+                   dir);
         rc = -EINVAL;
         goto err_engine;
     }
     rc = listen_in(local, loop, dir);
     if (rc < 0) {
-        snprintf(why, why_bytes, "cannot serve '%s': %s", dir, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot serve '%s': %s", dir, error_text(rc));
         goto err_engine;
     }
     server_use_journal(local->server, engine_journal(&local->engine));

@@ -9,6 +9,7 @@
 #ifndef KV_SERVER_LOCAL_H
 #define KV_SERVER_LOCAL_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/coherence/changes.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/rpc/backend.h"
@@ -18,9 +19,9 @@
 struct local;
 
 /* Takes the data directory (created if missing) and loads its contents, with a progress bar on a terminal. Negative
- * with a sentence in `why`. */
-int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local, char *why,
-               size_t why_bytes);
+ * with a sentence in `errmsg`. */
+int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local,
+               struct errmsg *errmsg);
 
 /* The store as a backend; valid until local_close. */
 struct backend *local_backend(struct local *local);

@@ -94,10 +94,10 @@ static void on_users(void *owner, const struct users *users)
 
 static const struct door_events door_events = {.on_admit = on_admit, .on_users = on_users, .what = "node"};
 
-int server_guard(struct server *server, const struct door_settings *settings, char *why, size_t why_bytes)
+int server_guard(struct server *server, const struct door_settings *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];
-    int rc = door_guard(server->door, settings, why, why_bytes);
+    int rc = door_guard(server->door, settings, errmsg);
     store_use_users(server->store, door_users(server->door));
     return rc;
 }

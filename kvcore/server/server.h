@@ -8,6 +8,7 @@
 #define KV_SERVER_SERVER_H
 
 #include "kvcore/auth/door_settings.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/engine/writer/journal.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
@@ -24,8 +25,8 @@ struct server_options {
 /* -ENOMEM. The store is borrowed and must outlive the server. */
 int server_new(uv_loop_t *loop, struct store *store, const struct server_options *options, struct server **ret_server);
 
-/* Lets in only whom the settings do; until then it lets in everybody. Negative with a sentence in `why`. */
-int server_guard(struct server *server, const struct door_settings *settings, char *why, size_t why_bytes);
+/* Lets in only whom the settings do; until then it lets in everybody. Negative with a sentence in `errmsg`. */
+int server_guard(struct server *server, const struct door_settings *settings, struct errmsg *errmsg);
 
 /* Makes answers wait for the disk as the store requires. The journal is borrowed until the server is freed. */
 void server_use_journal(struct server *server, struct journal *journal);

@@ -61,15 +61,21 @@ static void make_bio_method(void)
 int tls_link_on_verify(int is_good, X509_STORE_CTX *chain)
 {
     struct link *link = SSL_get_app_data(X509_STORE_CTX_get_ex_data(chain, SSL_get_ex_data_X509_STORE_CTX_idx()));
-    if (!is_good)
-        reasons_we_refuse(chain, link->host[0] ? link->host : NULL, link->link.why);
+    if (!is_good) {
+        struct errmsg errmsg;
+        reasons_we_refuse(chain, link->host[0] ? link->host : NULL, &errmsg);
+        errmsg_copy(&errmsg, link->link.why, sizeof link->link.why);
+    }
     return is_good;
 }
 
 static int fail(struct link *link)
 {
-    if (!link->link.why[0])
-        reasons_failure(link->ssl, ERR_peek_error(), link->link.why);
+    if (!link->link.why[0]) {
+        struct errmsg errmsg;
+        reasons_failure(link->ssl, ERR_peek_error(), &errmsg);
+        errmsg_copy(&errmsg, link->link.why, sizeof link->link.why);
+    }
     ERR_clear_error();
     return KV_TLS;
 }

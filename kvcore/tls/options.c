@@ -7,11 +7,11 @@ enum { FIRST_KEY = 4096 };
 
 static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (key < FIRST_KEY || key >= FIRST_KEY + TLS_OPTIONS_MAX)
         return ARGP_ERR_UNKNOWN;
-    if (state->input && tls_settings_set(state->input, &tls_words[key - FIRST_KEY], arg, why, sizeof why) < 0)
-        argp_failure(state, 2, 0, "%s", why);
+    if (state->input && tls_settings_set(state->input, &tls_words[key - FIRST_KEY], arg, &errmsg) < 0)
+        argp_failure(state, 2, 0, "%s", errmsg.text);
     return 0;
 }
 

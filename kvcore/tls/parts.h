@@ -2,6 +2,7 @@
 #ifndef KV_TLS_PARTS_H
 #define KV_TLS_PARTS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/tls/link.h"
 
 #include <openssl/ssl.h>
@@ -17,12 +18,12 @@ int tls_link_on_verify(int is_good, X509_STORE_CTX *chain);
 /* --- reasons.c: each writes a sentence for people --- */
 
 /* This side refuses the certificate at which the check of `chain` has stopped. `host`: as for tls_link_new. */
-void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, char why[ERROR_TEXT_BYTES]);
+void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg);
 
 /* A call on `ssl` has failed with this error of OpenSSL. */
-void reasons_failure(const SSL *ssl, unsigned long error, char why[ERROR_TEXT_BYTES]);
+void reasons_failure(const SSL *ssl, unsigned long error, struct errmsg *errmsg);
 
 /* Why no peer will accept this certificate today. False: its dates are fine. */
-bool reasons_out_of_date(const X509 *certificate, char why[ERROR_TEXT_BYTES]);
+bool reasons_out_of_date(const X509 *certificate, struct errmsg *errmsg);
 
 #endif

@@ -7,81 +7,71 @@
 #include <arpa/inet.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
-#include <stdarg.h>
-#include <stdio.h>
 
 enum { NAME_TEXT_BYTES = 64 };
 
-__attribute__((format(printf, 2, 3))) static void add(char why[ERROR_TEXT_BYTES], const char *format, ...)
-{
-    size_t len = strlen(why);
-    va_list args;
-    va_start(args, format);
-    vsnprintf(why + len, ERROR_TEXT_BYTES - len, format, args);
-    va_end(args);
-}
-
 /* A stranger may have written the text, and it goes to logs and terminals. */
-static void add_text(char why[ERROR_TEXT_BYTES], const ASN1_STRING *text)
+static void add_text(struct errmsg *errmsg, const ASN1_STRING *text)
 {
     const unsigned char *data = ASN1_STRING_get0_data(text);
     for (int i = 0; i < ASN1_STRING_length(text) && i < NAME_TEXT_BYTES; i++)
-        add(why, "%c", data[i] >= ' ' && data[i] <= '~' ? data[i] : '?');
+        errmsg_append(errmsg, "%c", data[i] >= ' ' && data[i] <= '~' ? data[i] : '?');
 }
 
 /* The common name, or else the last part. */
-static void add_name(char why[ERROR_TEXT_BYTES], const X509_NAME *name)
+static void add_name(struct errmsg *errmsg, const X509_NAME *name)
 {
     int at = X509_NAME_get_index_by_NID(name, NID_commonName, -1);
     const X509_NAME_ENTRY *entry = X509_NAME_get_entry(name, at >= 0 ? at : X509_NAME_entry_count(name) - 1);
-    add(why, "'");
+    errmsg_append(errmsg, "'");
     if (entry)
-        add_text(why, X509_NAME_ENTRY_get_data(entry));
-    add(why, "'");
+        add_text(errmsg, X509_NAME_ENTRY_get_data(entry));
+    errmsg_append(errmsg, "'");
 }
 
-static void add_time(char why[ERROR_TEXT_BYTES], const ASN1_TIME *time)
+static void add_time(struct errmsg *errmsg, const ASN1_TIME *time)
 {
     struct tm parts;
     char text[32] = "an invalid date";
     if (ASN1_TIME_to_tm(time, &parts))
         strftime(text, sizeof text, "%F %R UTC", &parts);
-    add(why, "%s", text);
+    errmsg_append(errmsg, "%s", text);
 }
 
-static void add_alternative(char why[ERROR_TEXT_BYTES], const GENERAL_NAME *name)
+static void add_alternative(struct errmsg *errmsg, const GENERAL_NAME *name)
 {
     char text[INET6_ADDRSTRLEN];
     int len = name->type == GEN_IPADD ? ASN1_STRING_length(name->d.iPAddress) : 0;
     if (name->type == GEN_DNS)
-        add_text(why, name->d.dNSName);
+        add_text(errmsg, name->d.dNSName);
     else if (len == 4 || len == 16)
-        add(why, "%s",
+        errmsg_append(
+            errmsg, "%s",
             inet_ntop(len == 4 ? AF_INET : AF_INET6, ASN1_STRING_get0_data(name->d.iPAddress), text, sizeof text));
     else
-        add(why, "something else");
+        errmsg_append(errmsg, "something else");
 }
 
-static void add_wrong_name(char why[ERROR_TEXT_BYTES], const X509 *certificate, const char *host)
+static void add_wrong_name(struct errmsg *errmsg, const X509 *certificate, const char *host)
 {
     GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
     int count = names ? sk_GENERAL_NAME_num(names) : 0;
-    add(why, "wrong name: it is not for %s%s", host, count ? ", but for " : ", and has no subjectAltName");
+    errmsg_append(errmsg, "wrong name: it is not for %s%s", host, count ? ", but for " : ", and has no subjectAltName");
     for (int i = 0; i < count; i++) {
-        add(why, "%s", i ? ", " : "");
-        add_alternative(why, sk_GENERAL_NAME_value(names, i));
+        errmsg_append(errmsg, "%s", i ? ", " : "");
+        add_alternative(errmsg, sk_GENERAL_NAME_value(names, i));
     }
     GENERAL_NAMES_free(names);
 }
 
-bool reasons_out_of_date(const X509 *certificate, char why[ERROR_TEXT_BYTES])
+bool reasons_out_of_date(const X509 *certificate, struct errmsg *errmsg)
 {
     bool is_early = X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0;
     if (!is_early && X509_cmp_current_time(X509_get0_notAfter(certificate)) > 0)
         return false;
-    snprintf(why, ERROR_TEXT_BYTES, is_early ? "it is not valid before " : "it expired on ");
-    add_time(why, is_early ? X509_get0_notBefore(certificate) : X509_get0_notAfter(certificate));
-    add(why, is_early ? "; check the clocks" : "; renew it");
+    errmsg_set(errmsg, KV_TLS, is_early ? "it is not valid before " : "it expired on ");
+    add_time(errmsg, is_early ? X509_get0_notBefore(certificate) : X509_get0_notAfter(certificate));
+    errmsg_append(errmsg, is_early ? "; check the clocks" : "; renew it");
     return true;
 }
 
@@ -92,36 +82,36 @@ static bool lacks_authority(int error)
            error == X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE || error == X509_V_ERR_CERT_SIGNATURE_FAILURE;
 }
 
-void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, char why[ERROR_TEXT_BYTES])
+void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg)
 {
     const X509 *leaf = X509_STORE_CTX_get0_cert(chain), *faulty = X509_STORE_CTX_get_current_cert(chain);
     int error = X509_STORE_CTX_get_error(chain);
-    char dates[ERROR_TEXT_BYTES];
+    struct errmsg dates;
     faulty = faulty ? faulty : leaf;
-    snprintf(why, ERROR_TEXT_BYTES, "%s",
-             host ? ERROR_REFUSES_SERVER_TEXT : "this server refuses the client's certificate ");
-    add_name(why, X509_get_subject_name(leaf));
-    add(why, ": ");
+    errmsg_set(errmsg, KV_TLS, "%s",
+               host ? ERROR_REFUSES_SERVER_TEXT : "this server refuses the client's certificate ");
+    add_name(errmsg, X509_get_subject_name(leaf));
+    errmsg_append(errmsg, ": ");
     if (lacks_authority(error)) {
-        add(why, "unknown authority ");
-        add_name(why, X509_get_issuer_name(faulty));
-        add(why, "; tls-ca-cert-file must have that authority's certificate");
+        errmsg_append(errmsg, "unknown authority ");
+        add_name(errmsg, X509_get_issuer_name(faulty));
+        errmsg_append(errmsg, "; tls-ca-cert-file must have that authority's certificate");
         return;
     }
     if (faulty != leaf) {
-        add(why, "its authority ");
-        add_name(why, X509_get_subject_name(faulty));
-        add(why, ": ");
+        errmsg_append(errmsg, "its authority ");
+        add_name(errmsg, X509_get_subject_name(faulty));
+        errmsg_append(errmsg, ": ");
     }
     if (error == X509_V_ERR_HOSTNAME_MISMATCH || error == X509_V_ERR_IP_ADDRESS_MISMATCH)
-        add_wrong_name(why, leaf, host);
+        add_wrong_name(errmsg, leaf, host);
     else if (error == X509_V_ERR_INVALID_PURPOSE)
-        add(why, "its extendedKeyUsage lacks %s", host ? "serverAuth" : "clientAuth");
+        errmsg_append(errmsg, "its extendedKeyUsage lacks %s", host ? "serverAuth" : "clientAuth");
     else if ((error == X509_V_ERR_CERT_HAS_EXPIRED || error == X509_V_ERR_CERT_NOT_YET_VALID) &&
-             reasons_out_of_date(faulty, dates))
-        add(why, "%s", dates);
+             reasons_out_of_date(faulty, &dates))
+        errmsg_append(errmsg, "%s", dates.text);
     else
-        add(why, "%s", X509_verify_cert_error_string(error));
+        errmsg_append(errmsg, "%s", X509_verify_cert_error_string(error));
 }
 
 /* What the peer's alert says of our certificate. NULL: it is about something else. */
@@ -166,23 +156,24 @@ static const char *known_failure(int reason, bool is_server)
     }
 }
 
-void reasons_failure(const SSL *ssl, unsigned long error, char why[ERROR_TEXT_BYTES])
+void reasons_failure(const SSL *ssl, unsigned long error, struct errmsg *errmsg)
 {
     bool is_server = SSL_is_server(ssl);
     int reason = ERR_GET_LIB(error) == ERR_LIB_SSL ? ERR_GET_REASON(error) : 0;
     const X509 *own = SSL_get_certificate(ssl);
     const char *verdict = own ? verdict_of(reason, is_server) : NULL, *known = known_failure(reason, is_server);
     const char *theirs = ERR_reason_error_string(error);
-    why[0] = '\0';
+    errmsg->text[0] = '\0';
     if (verdict) {
-        add(why, "%s",
-            is_server ? "the client refuses this server's certificate "
-                      : "the server refuses this client's certificate ");
-        add_name(why, X509_get_subject_name(own));
-        add(why, ": %s", verdict);
+        errmsg_append(errmsg, "%s",
+                      is_server ? "the client refuses this server's certificate "
+                                : "the server refuses this client's certificate ");
+        add_name(errmsg, X509_get_subject_name(own));
+        errmsg_append(errmsg, ": %s", verdict);
     } else if (known) {
-        add(why, "%s", known);
+        errmsg_append(errmsg, "%s", known);
     } else {
-        add(why, "TLS has failed: %s", theirs ? theirs : "out of memory, or an error that OpenSSL does not name");
+        errmsg_append(errmsg, "TLS has failed: %s",
+                      theirs ? theirs : "out of memory, or an error that OpenSSL does not name");
     }
 }

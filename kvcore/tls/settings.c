@@ -1,7 +1,6 @@
 #include "kvcore/tls/settings.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/why.h"
 #include "kvcore/config/config_words.h"
 #include "kvcore/config/home.h"
 
@@ -13,18 +12,17 @@
 #include <unistd.h>
 
 /* The file is read again later, when the working directory may be another. Symlinks stay: renewals often move them. */
-static int set_path(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                    size_t why_bytes)
+static int set_path(struct tls_settings *settings, const struct tls_word *word, const char *text, struct errmsg *errmsg)
 {
     char here[PATH_MAX] = "", path[PATH_MAX];
     if (!text[0])
-        return why_invalid(why, why_bytes, "%s takes the name of a file, and is empty", word->word);
-    if (home_check(text, why, why_bytes) < 0)
+        return errmsg_set(errmsg, -EINVAL, "%s takes the name of a file, and is empty", word->word);
+    if (home_check(text, errmsg) < 0)
         return -EINVAL;
     if (text[0] != '/' && !getcwd(here, sizeof here))
-        return why_invalid(why, why_bytes, "%s: the working directory has no name: %s", word->word, strerror(errno));
+        return errmsg_set(errmsg, -EINVAL, "%s: the working directory has no name: %s", word->word, strerror(errno));
     if ((size_t)snprintf(path, sizeof path, "%s%s%s", here, here[0] && here[1] ? "/" : "", text) >= sizeof path)
-        return why_invalid(why, why_bytes, "%s: the path is too long", word->word);
+        return errmsg_set(errmsg, -EINVAL, "%s: the path is too long", word->word);
     strcpy((char *)settings + word->path_at, path);
     return 0;
 }
@@ -38,39 +36,38 @@ static int choice_of(const char *text, const char *const *choices)
     return -1;
 }
 
-static int set_auth(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                    size_t why_bytes)
+static int set_auth(struct tls_settings *settings, const struct tls_word *word, const char *text, struct errmsg *errmsg)
 {
     static const enum tls_auth meanings[] = {TLS_AUTH_NO, TLS_AUTH_OPTIONAL, TLS_AUTH_REQUIRED, TLS_AUTH_REQUIRED};
     int choice = choice_of(text, (const char *const[]){"no", "optional", "required", "yes", NULL});
     if (choice < 0)
-        return why_invalid(why, why_bytes, "%s takes no, optional or required, not '%s'", word->word, text);
+        return errmsg_set(errmsg, -EINVAL, "%s takes no, optional or required, not '%s'", word->word, text);
     settings->auth = meanings[choice];
     return 0;
 }
 
-static int set_plaintext(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                         size_t why_bytes)
+static int set_plaintext(struct tls_settings *settings, const struct tls_word *word, const char *text,
+                         struct errmsg *errmsg)
 {
     int choice = choice_of(text, (const char *const[]){"loopback", "nowhere", "anywhere", NULL});
     if (choice < 0)
-        return why_invalid(why, why_bytes, "%s takes loopback, nowhere or anywhere, not '%s'", word->word, text);
+        return errmsg_set(errmsg, -EINVAL, "%s takes loopback, nowhere or anywhere, not '%s'", word->word, text);
     settings->plaintext = (enum tls_plaintext)choice;
     return 0;
 }
 
-static int set_replication(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                           size_t why_bytes)
+static int set_replication(struct tls_settings *settings, const struct tls_word *word, const char *text,
+                           struct errmsg *errmsg)
 {
     int choice = choice_of(text, (const char *const[]){"yes", "no", NULL});
     if (choice < 0)
-        return why_invalid(why, why_bytes, "%s takes yes or no, not '%s'", word->word, text);
+        return errmsg_set(errmsg, -EINVAL, "%s takes yes or no, not '%s'", word->word, text);
     settings->calls_in_plaintext = choice;
     return 0;
 }
 
-static int set_protocols(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                         size_t why_bytes)
+static int set_protocols(struct tls_settings *settings, const struct tls_word *word, const char *text,
+                         struct errmsg *errmsg)
 {
     static const char between[] = " ,+";
     bool has_1_2 = false, has_1_3 = false, has_other = false;
@@ -84,7 +81,7 @@ static int set_protocols(struct tls_settings *settings, const struct tls_word *w
         at += len;
     }
     if (has_other || (!has_1_2 && !has_1_3))
-        return why_invalid(why, why_bytes, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'", word->word, text);
+        return errmsg_set(errmsg, -EINVAL, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'", word->word, text);
     settings->allows_1_2 = has_1_2;
     settings->refuses_1_3 = !has_1_3;
     return 0;
@@ -127,32 +124,31 @@ void tls_words_add(struct config_syntax *syntax, enum tls_scope scope)
     }
 }
 
-int tls_settings_set(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                     size_t why_bytes)
+int tls_settings_set(struct tls_settings *settings, const struct tls_word *word, const char *text,
+                     struct errmsg *errmsg)
 {
-    int rc = word->set(settings, word, text, why, why_bytes);
+    int rc = word->set(settings, word, text, errmsg);
     if (rc == 0 && !settings->first_word)
         settings->first_word = word->word;
     return rc;
 }
 
-static int from_variable(struct tls_settings *settings, const char *name, const char *variable, char *why,
-                         size_t why_bytes)
+static int from_variable(struct tls_settings *settings, const char *name, const char *variable, struct errmsg *errmsg)
 {
     const struct tls_word *word = tls_word_find(name, TLS_FOR_CLIENTS);
     const char *text = getenv(variable);
     if (!text || !text[0] || ((char *)settings)[word->path_at])
         return 0;
-    return set_path(settings, word, text, why, why_bytes);
+    return set_path(settings, word, text, errmsg);
 }
 
-int tls_settings_from_environment(struct tls_settings *settings, char *why, size_t why_bytes)
+int tls_settings_from_environment(struct tls_settings *settings, struct errmsg *errmsg)
 {
-    int rc = from_variable(settings, "tls-ca-cert-file", "KV_TLS_CA_CERT_FILE", why, why_bytes);
+    int rc = from_variable(settings, "tls-ca-cert-file", "KV_TLS_CA_CERT_FILE", errmsg);
     if (rc < 0 || settings->cert[0]) /* the environment's key is for the environment's certificate */
         return rc;
-    rc = from_variable(settings, "tls-cert-file", "KV_TLS_CERT_FILE", why, why_bytes);
-    return rc < 0 ? rc : from_variable(settings, "tls-key-file", "KV_TLS_KEY_FILE", why, why_bytes);
+    rc = from_variable(settings, "tls-cert-file", "KV_TLS_CERT_FILE", errmsg);
+    return rc < 0 ? rc : from_variable(settings, "tls-key-file", "KV_TLS_KEY_FILE", errmsg);
 }
 
 /* A setting that is given, and means something only to a server with a certificate; NULL: there is none. */
@@ -167,16 +163,16 @@ static const char *needs_certificate(const struct tls_settings *settings, bool c
     return calls ? NULL : settings->first_word;
 }
 
-int tls_settings_check(const struct tls_settings *settings, bool calls, char *why, size_t why_bytes)
+int tls_settings_check(const struct tls_settings *settings, bool calls, struct errmsg *errmsg)
 {
     const char *lonely = settings->cert[0] ? NULL : needs_certificate(settings, calls);
     if (lonely)
-        return why_invalid(why, why_bytes, "%s needs a certificate: give tls-cert-file", lonely);
+        return errmsg_set(errmsg, -EINVAL, "%s needs a certificate: give tls-cert-file", lonely);
     if (settings->client_key[0] && !settings->client_cert[0])
-        return why_invalid(why, why_bytes, "tls-client-key-file needs its certificate: give tls-client-cert-file");
+        return errmsg_set(errmsg, -EINVAL, "tls-client-key-file needs its certificate: give tls-client-cert-file");
     if (settings->auth > TLS_AUTH_NO && !settings->ca[0])
-        return why_invalid(
-            why, why_bytes,
+        return errmsg_set(
+            errmsg, -EINVAL,
             "tls-auth-clients needs the authority that signs clients' certificates: give tls-ca-cert-file");
     return 0;
 }

@@ -3,6 +3,8 @@
 #ifndef KV_TLS_SETTINGS_H
 #define KV_TLS_SETTINGS_H
 
+#include "kvcore/base/errmsg.h"
+
 #include <limits.h>
 #include <stdbool.h>
 #include <stddef.h>
@@ -30,8 +32,7 @@ enum tls_scope { TLS_FOR_CLIENTS, TLS_FOR_SERVERS, TLS_FOR_MEMBERS };
 struct tls_word {
     const char *word, *value, *help;
     enum tls_scope scope;
-    int (*set)(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-               size_t why_bytes);
+    int (*set)(struct tls_settings *settings, const struct tls_word *word, const char *text, struct errmsg *errmsg);
     size_t path_at; /* of a file's name: its offset in the settings */
 };
 
@@ -44,15 +45,15 @@ const struct tls_word *tls_word_find(const char *word, enum tls_scope scope);
 struct config_syntax;
 void tls_words_add(struct config_syntax *syntax, enum tls_scope scope);
 
-/* Each returns 0, or -EINVAL with a sentence in `why`. */
-int tls_settings_set(struct tls_settings *settings, const struct tls_word *word, const char *text, char *why,
-                     size_t why_bytes);
+/* Each returns 0, or -EINVAL with a sentence in `errmsg`. */
+int tls_settings_set(struct tls_settings *settings, const struct tls_word *word, const char *text,
+                     struct errmsg *errmsg);
 
 /* Takes the files that are not set from $KV_TLS_CERT_FILE, $KV_TLS_KEY_FILE and $KV_TLS_CA_CERT_FILE. */
-int tls_settings_from_environment(struct tls_settings *settings, char *why, size_t why_bytes);
+int tls_settings_from_environment(struct tls_settings *settings, struct errmsg *errmsg);
 
 /* Do the settings fit together? `calls`: the program makes connections with TLS, whether or not it takes any. */
-int tls_settings_check(const struct tls_settings *settings, bool calls, char *why, size_t why_bytes);
+int tls_settings_check(const struct tls_settings *settings, bool calls, struct errmsg *errmsg);
 
 /* Without a word about it, a server that has an authority asks every client for a certificate, as Redis does. */
 static inline enum tls_auth tls_settings_auth(const struct tls_settings *settings)

@@ -7,7 +7,6 @@
 
 #include <errno.h>
 #include <openssl/err.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
 
@@ -25,7 +24,7 @@ struct loaded {
     const char *paths[FILES];        /* "": none */
     struct file_stamp stamps[FILES]; /* when they were last read, with or without success */
     SSL_CTX *context;
-    char complaint[ERROR_TEXT_BYTES]; /* why they could not be loaded then; "": they could */
+    struct errmsg complaint; /* why they could not be loaded then; "": they could */
     time_t complaint_s;
 };
 
@@ -40,7 +39,7 @@ static int on_passphrase(char *into, int room, int writes, void *is_encrypted)
 }
 
 /* `fault`: what is wrong if the file can be read. */
-static int refuse(const char *what, const char *path, const char *fault, char *why, size_t why_bytes)
+static int refuse(const char *what, const char *path, const char *fault, struct errmsg *errmsg)
 {
     unsigned long error = ERR_peek_error();
     int reason = ERR_GET_REASON(error);
@@ -48,12 +47,11 @@ static int refuse(const char *what, const char *path, const char *fault, char *w
         fault = strerror(reason);
     else if (ERR_GET_LIB(error) == ERR_LIB_SSL && reason != ERR_R_PEM_LIB && ERR_reason_error_string(error))
         fault = ERR_reason_error_string(error); /* "ee key too small" */
-    snprintf(why, why_bytes, "%s %s: %s", what, path, fault);
     ERR_clear_error();
-    return -EINVAL;
+    return errmsg_set(errmsg, -EINVAL, "%s %s: %s", what, path, fault);
 }
 
-static int load_certificate(SSL_CTX *context, const char *cert, const char *key, char *why, size_t why_bytes)
+static int load_certificate(SSL_CTX *context, const char *cert, const char *key, struct errmsg *errmsg)
 {
     char passed[PATH_MAX];
     bool is_encrypted = false;
@@ -67,33 +65,32 @@ static int load_certificate(SSL_CTX *context, const char *cert, const char *key,
                       is_encrypted
                           ? "it has a passphrase; `openssl pkey` writes a copy without"
                           : "there is no private key in PEM format in it; is it the certificate, or saved as UTF-16?",
-                      why, why_bytes);
+                      errmsg);
     ERR_clear_error();
     if (SSL_CTX_use_certificate_chain_file(context, credential_path(cert, passed)) != 1)
-        return refuse("certificate", cert, "there is no certificate in PEM format in it", why, why_bytes);
+        return refuse("certificate", cert, "there is no certificate in PEM format in it", errmsg);
     if (!has_key)
-        return refuse("certificate", cert, "its private key is missing: give tls-key-file", why, why_bytes);
+        return refuse("certificate", cert, "its private key is missing: give tls-key-file", errmsg);
     if (SSL_CTX_check_private_key(context) != 1) {
         ERR_clear_error();
-        snprintf(why, why_bytes, "the key in %s does not belong to the certificate in %s", key, cert);
-        return -EINVAL;
+        return errmsg_set(errmsg, -EINVAL, "the key in %s does not belong to the certificate in %s", key, cert);
     }
     return 0;
 }
 
 /* A certificate that is out of date is used only for want of a better one. */
-static int check_dates(const struct loaded *loaded, SSL_CTX *context, char *why, size_t why_bytes)
+static int check_dates(const struct loaded *loaded, SSL_CTX *context, struct errmsg *errmsg)
 {
     const X509 *before = loaded->context ? SSL_CTX_get0_certificate(loaded->context) : NULL;
-    char fault[ERROR_TEXT_BYTES], fault_before[ERROR_TEXT_BYTES];
-    if (!reasons_out_of_date(SSL_CTX_get0_certificate(context), fault))
+    struct errmsg fault;
+    if (!reasons_out_of_date(SSL_CTX_get0_certificate(context), &fault))
         return 0;
-    snprintf(why, why_bytes, "certificate %s: %s", loaded->paths[CERT], fault);
-    if (before && !reasons_out_of_date(before, fault_before))
+    errmsg_set(errmsg, -EINVAL, "certificate %s: %s", loaded->paths[CERT], fault.text);
+    if (before && !reasons_out_of_date(before, NULL))
         return -EINVAL;
     if (loaded->side == TLS_SERVER)
-        log_warning("%s", why);
-    why[0] = '\0';
+        log_warning("%s", errmsg->text);
+    errmsg->text[0] = '\0';
     return 0;
 }
 
@@ -104,12 +101,12 @@ static int64_t expiry_of(SSL_CTX *context)
     return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
 }
 
-static int load_authorities(const struct loaded *loaded, SSL_CTX *context, char *why, size_t why_bytes)
+static int load_authorities(const struct loaded *loaded, SSL_CTX *context, struct errmsg *errmsg)
 {
     char passed[PATH_MAX];
     const char *path = loaded->paths[CA];
     if (path[0] && SSL_CTX_load_verify_file(context, credential_path(path, passed)) != 1)
-        return refuse("authority", path, "there is no certificate in PEM format in it", why, why_bytes);
+        return refuse("authority", path, "there is no certificate in PEM format in it", errmsg);
     if (path[0] || loaded->side == TLS_SERVER)
         return 0;
     /* Reading the system's one file of all authorities takes longer than many handshakes; its folder has them, too. */
@@ -142,21 +139,21 @@ static bool configure(const struct loaded *loaded, SSL_CTX *context)
 }
 
 /* After a failure the context stays what it was. */
-static int load(struct loaded *loaded, char *why, size_t why_bytes)
+static int load(struct loaded *loaded, struct errmsg *errmsg)
 {
     ERR_clear_error();
     SSL_CTX *context = SSL_CTX_new(loaded->side == TLS_SERVER ? TLS_server_method() : TLS_client_method());
     int rc = context && configure(loaded, context) ? 0 : -EINVAL;
     if (rc < 0) {
         const char *reason = ERR_reason_error_string(ERR_peek_error());
-        snprintf(why, why_bytes, "OpenSSL cannot be set up: %s", reason ? reason : "out of memory");
+        errmsg_set(errmsg, rc, "OpenSSL cannot be set up: %s", reason ? reason : "out of memory");
     }
     if (rc == 0 && loaded->paths[CERT][0])
-        rc = load_certificate(context, loaded->paths[CERT], loaded->paths[KEY], why, why_bytes);
+        rc = load_certificate(context, loaded->paths[CERT], loaded->paths[KEY], errmsg);
     if (rc == 0 && loaded->paths[CERT][0])
-        rc = check_dates(loaded, context, why, why_bytes);
+        rc = check_dates(loaded, context, errmsg);
     if (rc == 0)
-        rc = load_authorities(loaded, context, why, why_bytes);
+        rc = load_authorities(loaded, context, errmsg);
     SSL_CTX_free(rc == 0 ? loaded->context : context);
     if (rc < 0)
         return rc;
@@ -179,14 +176,14 @@ static bool files_have_changed(struct loaded *loaded)
 static void renew(struct loaded *loaded)
 {
     const char *whose = loaded->side == TLS_SERVER ? "incoming" : "outgoing";
-    char why[ERROR_TEXT_BYTES] = "";
-    if (!files_have_changed(loaded) && (!loaded->complaint[0] || loaded->complaint_s == time(NULL)))
+    struct errmsg errmsg = {0};
+    if (!files_have_changed(loaded) && (!loaded->complaint.text[0] || loaded->complaint_s == time(NULL)))
         return;
-    if (load(loaded, why, sizeof why) == 0)
+    if (load(loaded, &errmsg) == 0)
         log_info("the certificates for %s connections have changed, and were loaded again", whose);
-    else if (strcmp(why, loaded->complaint) != 0)
-        log_warning("%s connections go on with the old certificates: %s", whose, why);
-    memcpy(loaded->complaint, why, sizeof why);
+    else if (strcmp(errmsg.text, loaded->complaint.text) != 0)
+        log_warning("%s connections go on with the old certificates: %s", whose, errmsg.text);
+    loaded->complaint = errmsg;
     loaded->complaint_s = time(NULL);
 }
 
@@ -203,13 +200,11 @@ static void free_loaded(struct tls *tls)
     free(tls);
 }
 
-int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, char *why, size_t why_bytes)
+int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, struct errmsg *errmsg)
 {
     struct loaded *loaded = calloc(1, sizeof *loaded);
-    if (!loaded) {
-        snprintf(why, why_bytes, "the certificates cannot be loaded: out of memory");
-        return -ENOMEM;
-    }
+    if (!loaded)
+        return errmsg_set(errmsg, -ENOMEM, "the certificates cannot be loaded: out of memory");
     loaded->tls = (struct tls){.link_new = new_link, .free = free_loaded};
     loaded->settings = *settings;
     loaded->side = side;
@@ -219,7 +214,7 @@ int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls 
     loaded->paths[KEY] = key[0] ? key : loaded->paths[CERT];
     loaded->paths[CA] = loaded->settings.ca;
     files_have_changed(loaded);
-    int rc = load(loaded, why, why_bytes);
+    int rc = load(loaded, errmsg);
     if (rc < 0)
         free(loaded);
     else

@@ -9,12 +9,13 @@
 #ifndef KV_TLS_TLS_H
 #define KV_TLS_TLS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/tls/link.h"
 #include "kvcore/tls/settings.h"
 
 enum tls_side { TLS_CLIENT, TLS_SERVER };
 
-/* The settings are copied. Negative with a sentence in `why`, which names the file. */
-int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, char *why, size_t why_bytes);
+/* The settings are copied. Negative with a sentence in `errmsg`, which names the file. */
+int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, struct errmsg *errmsg);
 
 #endif

@@ -7,7 +7,6 @@
 #include <arpa/inet.h>
 #include <ctype.h>
 #include <errno.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 #include <strings.h>
@@ -15,23 +14,6 @@
 enum { PORT_MAX = 65535 };
 
 static const char host_default[] = "127.0.0.1";
-
-/* Where to write the sentence that says what is wrong with an address. */
-struct why {
-    char *text;
-    size_t bytes;
-};
-
-static int wrong(struct why why, const char *format, ...) __attribute__((format(printf, 2, 3)));
-
-static int wrong(struct why why, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    vsnprintf(why.text, why.bytes, format, args);
-    va_end(args);
-    return -EINVAL;
-}
 
 /* Copies `len` bytes as a string. False: they do not fit. */
 static bool copy(char *to, size_t room, const char *from, size_t len)
@@ -57,28 +39,29 @@ static bool is_host_name(const char *host)
     return host[0] && host[strspn(host, allowed)] == 0;
 }
 
-static int parse_port(const char *text, int *ret_port, struct why why)
+static int parse_port(const char *text, int *ret_port, struct errmsg *errmsg)
 {
     int port = 0;
     size_t digits = strspn(text, "0123456789");
     for (size_t i = 0; i < digits && port <= PORT_MAX; i++)
         port = port * 10 + (text[i] - '0');
     if (digits == 0 || text[digits] || port > PORT_MAX)
-        return wrong(why, "'%.64s' is not a port: 1 to 65535", text);
+        return errmsg_set(errmsg, -EINVAL, "'%.64s' is not a port: 1 to 65535", text);
     *ret_port = port;
     return 0;
 }
 
 /* Splits HOST[:PORT] into the host and the text behind the colon (NULL: there is no port). */
-static int split_host_port(const char *text, char *host, size_t host_bytes, const char **ret_port, struct why why)
+static int split_host_port(const char *text, char *host, size_t host_bytes, const char **ret_port,
+                           struct errmsg *errmsg)
 {
     const char *end, *port = NULL;
     if (text[0] == '[') {
         end = strchr(++text, ']');
         if (!end)
-            return wrong(why, "'[%.128s' lacks the closing bracket", text);
+            return errmsg_set(errmsg, -EINVAL, "'[%.128s' lacks the closing bracket", text);
         if (end[1] && end[1] != ':')
-            return wrong(why, "'%.64s' behind the bracket: only :PORT may follow it", end + 1);
+            return errmsg_set(errmsg, -EINVAL, "'%.64s' behind the bracket: only :PORT may follow it", end + 1);
         port = end[1] ? end + 2 : NULL;
     } else if (is_ipv6(text)) {
         end = text + strlen(text);
@@ -87,27 +70,27 @@ static int split_host_port(const char *text, char *host, size_t host_bytes, cons
         port = *end ? end + 1 : NULL;
     }
     if (!copy(host, host_bytes, text, (size_t)(end - text)))
-        return wrong(why, "the host name is longer than %zu bytes", host_bytes - 1);
+        return errmsg_set(errmsg, -EINVAL, "the host name is longer than %zu bytes", host_bytes - 1);
     if (end[0] == ']' ? !is_ipv6(host) : host[0] && !is_ipv6(host) && !is_host_name(host))
-        return wrong(why, "'%.128s' is not a host name or address", host);
+        return errmsg_set(errmsg, -EINVAL, "'%.128s' is not a host name or address", host);
     *ret_port = port;
     return 0;
 }
 
-static int parse_host_port(const char *text, int default_port, struct address *address, struct why why)
+static int parse_host_port(const char *text, int default_port, struct address *address, struct errmsg *errmsg)
 {
     const char *port = NULL;
-    int rc = split_host_port(text, address->host, sizeof address->host, &port, why);
+    int rc = split_host_port(text, address->host, sizeof address->host, &port, errmsg);
     if (rc < 0)
         return rc;
     if (!address->host[0]) {
         if (!port)
-            return wrong(why, "the address is empty: HOST, HOST:PORT or :PORT is needed");
+            return errmsg_set(errmsg, -EINVAL, "the address is empty: HOST, HOST:PORT or :PORT is needed");
         strcpy(address->host, host_default);
     }
     address->kind = ADDRESS_TCP;
     address->port = default_port;
-    return port ? parse_port(port, &address->port, why) : 0;
+    return port ? parse_port(port, &address->port, errmsg) : 0;
 }
 
 /* Copies `len` bytes as a string and decodes each %XX. False: the result does not fit, or contains a NUL. */
@@ -134,7 +117,7 @@ static bool address_names(const struct address *address, const char *host, int p
 }
 
 /* Parses the part behind host and port, for example "/jobs/". Slashes around the directory are ignored. */
-static int parse_directory(const char *text, struct address *address, struct why why)
+static int parse_directory(const char *text, struct address *address, struct errmsg *errmsg)
 {
     size_t len = strlen(text);
     while (len && text[len - 1] == '/')
@@ -142,12 +125,13 @@ static int parse_directory(const char *text, struct address *address, struct why
     for (; len && *text == '/'; len--)
         text++;
     if (!copy_decoded(address->path, sizeof address->path, text, len))
-        return wrong(why, "the directory has a byte 0, or more than %zu bytes", sizeof address->path - 1);
+        return errmsg_set(errmsg, -EINVAL, "the directory has a byte 0, or more than %zu bytes",
+                          sizeof address->path - 1);
     return 0;
 }
 
 /* Adds a node to the address, unless it stands there already. */
-static int add_node(struct address *address, const char *host, int port, struct why why)
+static int add_node(struct address *address, const char *host, int port, struct errmsg *errmsg)
 {
     if (!address->host[0]) {
         strcpy(address->host, host);
@@ -157,7 +141,7 @@ static int add_node(struct address *address, const char *host, int port, struct 
     if (address_names(address, host, port))
         return 0;
     if (address->other_count == ADDRESS_NODES_MAX - 1)
-        return wrong(why, "more than %d nodes are named", ADDRESS_NODES_MAX);
+        return errmsg_set(errmsg, -EINVAL, "more than %d nodes are named", ADDRESS_NODES_MAX);
     struct address_node *other = &address->others[address->other_count++];
     strcpy(other->host, host);
     other->port = port;
@@ -194,45 +178,46 @@ static const char *scheme_of(const struct address *address)
 bool address_is_tcp(const char *text) { return scheme_at(text, 0); }
 
 /* Parses one HOST[:PORT] of a list and appends it to the address's text. */
-static int parse_node(const char *text, size_t len, bool listed, struct address *address, struct why why)
+static int parse_node(const char *text, size_t len, bool listed, struct address *address, struct errmsg *errmsg)
 {
     struct address node = {0};
     char server[sizeof address->host + 32]; /* with brackets and a port */
     if (!copy(server, sizeof server, text, len))
-        return wrong(why, "the host name is longer than %zu bytes", sizeof address->host - 1);
+        return errmsg_set(errmsg, -EINVAL, "the host name is longer than %zu bytes", sizeof address->host - 1);
     if (listed && !len)
-        return wrong(why, "a comma stands between two nodes, as in %sHOST:PORT,HOST:PORT", scheme_of(address));
+        return errmsg_set(errmsg, -EINVAL, "a comma stands between two nodes, as in %sHOST:PORT,HOST:PORT",
+                          scheme_of(address));
     char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* its '%' as RFC 6874 has it: fe80::1%25eth0 */
     if (zone && isalpha((unsigned char)zone[3]))
         memmove(zone + 1, zone + 3, strlen(zone + 3) + 1);
-    int rc = parse_host_port(server, address->by_sentinels ? KV_SENTINEL_PORT_DEFAULT : KV_PORT_DEFAULT, &node, why);
+    int rc = parse_host_port(server, address->by_sentinels ? KV_SENTINEL_PORT_DEFAULT : KV_PORT_DEFAULT, &node, errmsg);
     if (rc < 0)
         return rc;
     if (node.port == 0) /* port 0 means "any" to a listener, and nothing to a client */
-        return wrong(why, "'0' is not a port: 1 to 65535");
+        return errmsg_set(errmsg, -EINVAL, "'0' is not a port: 1 to 65535");
     size_t used = strlen(address->text), room = sizeof address->text - used;
     if ((size_t)snprintf(address->text + used, room, "%s%s", address->host[0] ? "," : scheme_of(address), server) >=
         room)
-        return wrong(why, "the address is longer than %zu bytes", sizeof address->text - 1);
-    return add_node(address, node.host, node.port, why);
+        return errmsg_set(errmsg, -EINVAL, "the address is longer than %zu bytes", sizeof address->text - 1);
+    return add_node(address, node.host, node.port, errmsg);
 }
 
 /* HOST[:PORT][,HOST[:PORT]...], `len` bytes */
-static int parse_nodes(const char *text, size_t len, struct address *address, struct why why)
+static int parse_nodes(const char *text, size_t len, struct address *address, struct errmsg *errmsg)
 {
     const char *end = text + len, *comma;
     bool listed = memchr(text, ',', len);
     for (int rc; (comma = memchr(text, ',', (size_t)(end - text))); text = comma + 1)
-        if ((rc = parse_node(text, (size_t)(comma - text), listed, address, why)) < 0)
+        if ((rc = parse_node(text, (size_t)(comma - text), listed, address, errmsg)) < 0)
             return rc;
     if (listed && scheme_at(text, 0))
-        return wrong(why, "'%s' stands once, before the first node: %sHOST:PORT,HOST:PORT", scheme_at(text, 0)->text,
-                     scheme_of(address));
-    return parse_node(text, (size_t)(end - text), listed, address, why);
+        return errmsg_set(errmsg, -EINVAL, "'%s' stands once, before the first node: %sHOST:PORT,HOST:PORT",
+                          scheme_at(text, 0)->text, scheme_of(address));
+    return parse_node(text, (size_t)(end - text), listed, address, errmsg);
 }
 
 /* Parses "/NAME", if it is there, and appends it to the address's text. Returns what follows in `text`. */
-static int parse_monitor(const char **text, struct address *address, struct why why)
+static int parse_monitor(const char **text, struct address *address, struct errmsg *errmsg)
 {
     const char *name = *text + strspn(*text, "/");
     size_t len = strcspn(name, "/"), used = strlen(address->text);
@@ -240,59 +225,62 @@ static int parse_monitor(const char **text, struct address *address, struct why 
     if (!len)
         return 0;
     if (!register_name_is_valid(bytes_make(name, len)))
-        return wrong(why, "'%.*s' is no name of a shard: write the one behind `monitor` in kvsentinel.conf",
-                     len < 80 ? (int)len : 80, name);
+        return errmsg_set(errmsg, -EINVAL,
+                          "'%.*s' is no name of a shard: write the one behind `monitor` in kvsentinel.conf",
+                          len < 80 ? (int)len : 80, name);
     copy(address->monitor, sizeof address->monitor, name, len);
     snprintf(address->text + used, sizeof address->text - used, "/%s", address->monitor);
     return 0;
 }
 
 /* Parses "[USER][:PASSWORD]@", if it is there, and moves *text behind it. Messages repeat none of it. */
-static int parse_login(const char **text, struct login *login, struct why why)
+static int parse_login(const char **text, struct login *login, struct errmsg *errmsg)
 {
     const char *start = *text, *colon = start + strcspn(start, ":"), *slash = strchrnul(start, '/');
     const char *at = colon == start ? strrchr(start, '@') : memrchr(start, '@', (size_t)(slash - start));
     bool has_port = *colon && strchr("/,", colon[1 + strspn(colon + 1, "0123456789")]);
     if (!at && start[0] != '[' && colon < slash && !has_port && strchr(slash, '@'))
-        return wrong(why, "a '/' in a user's password is written %%2F");
+        return errmsg_set(errmsg, -EINVAL, "a '/' in a user's password is written %%2F");
     if (!at)
         return 0;
     colon = colon < at ? colon : at;
     if (!copy_decoded(login->user, sizeof login->user, start, (size_t)(colon - start)))
-        return wrong(why, "the user's name has a byte 0, or more than %zu bytes", sizeof login->user - 1);
+        return errmsg_set(errmsg, -EINVAL, "the user's name has a byte 0, or more than %zu bytes",
+                          sizeof login->user - 1);
     if (colon < at && !copy_decoded(login->password, sizeof login->password, colon + 1, (size_t)(at - colon - 1)))
-        return wrong(why, "the password has a byte 0, or more than %zu bytes", sizeof login->password - 1);
+        return errmsg_set(errmsg, -EINVAL, "the password has a byte 0, or more than %zu bytes",
+                          sizeof login->password - 1);
     *text = at + 1;
     return 0;
 }
 
 /* [LOGIN@]NODES[/NAME][/DIRECTORY], with NAME for sentinels only */
-static int parse_tcp(const char *rest, struct address *address, struct why why)
+static int parse_tcp(const char *rest, struct address *address, struct errmsg *errmsg)
 {
-    if (parse_login(&rest, &address->login, why) < 0)
+    if (parse_login(&rest, &address->login, errmsg) < 0)
         return -EINVAL;
     const char *directory = strchrnul(rest, '/');
-    int rc = parse_nodes(rest, (size_t)(directory - rest), address, why);
+    int rc = parse_nodes(rest, (size_t)(directory - rest), address, errmsg);
     if (rc == 0 && address->by_sentinels)
-        rc = parse_monitor(&directory, address, why);
+        rc = parse_monitor(&directory, address, errmsg);
     if (rc == 0)
-        rc = parse_directory(directory, address, why);
+        rc = parse_directory(directory, address, errmsg);
     size_t used = strlen(address->text);
     snprintf(address->text + used, sizeof address->text - used, "%s", address->path[0] ? directory : "");
     return rc;
 }
 
 static int parse_path(enum address_kind kind, const char *path, const char *text, struct address *address,
-                      struct why why)
+                      struct errmsg *errmsg)
 {
     address->kind = kind;
     if (!path[0])
-        return wrong(why, "the path is empty");
-    if (home_check(path, why.text, why.bytes) < 0)
+        return errmsg_set(errmsg, -EINVAL, "the path is empty");
+    if (home_check(path, errmsg) < 0)
         return -EINVAL;
     if (!copy(address->path, sizeof address->path, path, strlen(path)) ||
         !copy(address->text, sizeof address->text, text, strlen(text)))
-        return wrong(why, "the path is longer than %zu bytes", sizeof address->path - 1);
+        return errmsg_set(errmsg, -EINVAL, "the path is longer than %zu bytes", sizeof address->path - 1);
     return 0;
 }
 
@@ -307,33 +295,35 @@ static bool looks_like_server(const char *text)
 
 /* Refuses kv: and the like without the two slashes, which would be taken for a directory. The message leaves out the
  * password. */
-static int check_slashes(const char *text, struct why why)
+static int check_slashes(const char *text, struct errmsg *errmsg)
 {
     const char *rest = text + strcspn(text, ":") + 1;
     if (strncmp(text, "kv+unix:", 8) == 0 && strncmp(rest, "//", 2) != 0)
-        return wrong(why, "a Unix socket is written kv+unix://%.256s", *rest ? rest : "PATH");
+        return errmsg_set(errmsg, -EINVAL, "a Unix socket is written kv+unix://%.256s", *rest ? rest : "PATH");
     const struct scheme *scheme = text[0] == 'k' ? scheme_at(text, 2) : NULL;
     if (!scheme || strncmp(rest, "//", 2) == 0)
         return 0;
     if (scheme->by_sentinels)
-        return wrong(why, "sentinels are written %sHOST,HOST,HOST/NAME", scheme->text);
+        return errmsg_set(errmsg, -EINVAL, "sentinels are written %sHOST,HOST,HOST/NAME", scheme->text);
     if (scheme->by_hash)
-        return wrong(why, "independent nodes are written %sHOST:PORT,HOST:PORT", scheme->text);
+        return errmsg_set(errmsg, -EINVAL, "independent nodes are written %sHOST:PORT,HOST:PORT", scheme->text);
     const char *at = strrchr(rest, '@');
     const char *host = at ? at + 1 : rest + strspn(rest, "/");
-    return wrong(why, "a server is written %s%s%.256s", scheme->text, at ? ":PASSWORD@" : "", *host ? host : "HOST");
+    return errmsg_set(errmsg, -EINVAL, "a server is written %s%s%.256s", scheme->text, at ? ":PASSWORD@" : "",
+                      *host ? host : "HOST");
 }
 
-static int parse(const char *text, struct address *address, struct why why)
+static int parse(const char *text, struct address *address, struct errmsg *errmsg)
 {
-    int rc = check_slashes(text, why);
+    int rc = check_slashes(text, errmsg);
     if (rc < 0)
         return rc;
     const char *mark = strstr(text, "://");
     if (!mark && looks_like_server(text))
-        return wrong(why, "a server is written kv://%.256s, and a directory of that name ./%.256s", text, text);
+        return errmsg_set(errmsg, -EINVAL, "a server is written kv://%.256s, and a directory of that name ./%.256s",
+                          text, text);
     if (!mark)
-        return parse_path(ADDRESS_DIRECTORY, text, text, address, why);
+        return parse_path(ADDRESS_DIRECTORY, text, text, address, errmsg);
     int scheme_len = (int)(mark - text);
     const char *rest = mark + 3;
     const struct scheme *scheme = scheme_at(text, 0);
@@ -341,33 +331,34 @@ static int parse(const char *text, struct address *address, struct why why)
         address->is_secure = scheme->is_secure;
         address->by_sentinels = scheme->by_sentinels;
         address->by_hash = scheme->by_hash;
-        return parse_tcp(rest, address, why);
+        return parse_tcp(rest, address, errmsg);
     }
     if (scheme_len == 7 && strncasecmp(text, "kv+unix", 7) == 0)
-        return parse_path(ADDRESS_UNIX, rest, text, address, why);
-    return wrong(why,
-                 "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+hash://, kv+unix:// or a "
-                 "directory are; with TLS the first three begin with kvs",
-                 scheme_len < 32 ? scheme_len : 32, text);
+        return parse_path(ADDRESS_UNIX, rest, text, address, errmsg);
+    return errmsg_set(
+        errmsg, -EINVAL,
+        "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+hash://, kv+unix:// or a "
+        "directory are; with TLS the first three begin with kvs",
+        scheme_len < 32 ? scheme_len : 32, text);
 }
 
-int address_parse(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
+int address_parse(const char *text, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address;
-    int rc = address_parse_nameless(text, &address, ret_why, why_bytes);
+    int rc = address_parse_nameless(text, &address, errmsg);
     if (rc == 0 && address.by_sentinels && !address.monitor[0])
-        return wrong(
-            (struct why){ret_why, why_bytes},
+        return errmsg_set(
+            errmsg, -EINVAL,
             "the shard's name is missing: write /NAME behind the sentinels; `kv sentinel status` shows the names");
     if (rc == 0)
         *ret_address = address;
     return rc;
 }
 
-int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
+int address_parse_nameless(const char *text, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address = {0};
-    int rc = parse(text, &address, (struct why){ret_why, why_bytes});
+    int rc = parse(text, &address, errmsg);
     if (rc == 0)
         *ret_address = address;
     return rc;
@@ -375,11 +366,12 @@ int address_parse_nameless(const char *text, struct address *ret_address, char *
 
 int address_of_members(const char *members, const struct login *login, struct address *ret_address)
 {
-    char text[sizeof ret_address->text], why[ERROR_TEXT_BYTES];
+    char text[sizeof ret_address->text];
+    struct errmsg errmsg;
     snprintf(text, sizeof text, "%s://%s", login->tls ? "kvs" : "kv", members);
     for (char *space = text; (space = strchr(space, ' '));)
         *space = ',';
-    int rc = address_parse(text, ret_address, why, sizeof why);
+    int rc = address_parse(text, ret_address, &errmsg);
     if (rc == 0)
         ret_address->login = *login;
     return rc;
@@ -435,19 +427,17 @@ bool address_overlap(const struct address *a, const struct address *b)
     return shared && is_nested(a->path, b->path);
 }
 
-int address_parse_host_port(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes)
+int address_parse_host_port(const char *text, struct address *ret_address, struct errmsg *errmsg)
 {
-    return address_parse_with_port(text, KV_PORT_DEFAULT, ret_address, ret_why, why_bytes);
+    return address_parse_with_port(text, KV_PORT_DEFAULT, ret_address, errmsg);
 }
 
-int address_parse_with_port(const char *text, int default_port, struct address *ret_address, char *ret_why,
-                            size_t why_bytes)
+int address_parse_with_port(const char *text, int default_port, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address = {0};
-    struct why why = {ret_why, why_bytes};
     if (!copy(address.text, sizeof address.text, text, strlen(text)))
-        return wrong(why, "the address is longer than %zu bytes", sizeof address.text - 1);
-    int rc = parse_host_port(text, default_port, &address, why);
+        return errmsg_set(errmsg, -EINVAL, "the address is longer than %zu bytes", sizeof address.text - 1);
+    int rc = parse_host_port(text, default_port, &address, errmsg);
     if (rc == 0)
         *ret_address = address;
     return rc;

@@ -26,6 +26,7 @@
 #ifndef KV_TOPOLOGY_ADDRESS_H
 #define KV_TOPOLOGY_ADDRESS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/topology/login.h"
 
 #include <stdbool.h>
@@ -57,11 +58,11 @@ struct address {
     char text[4096]; /* the address as given, without the login: for messages */
 };
 
-/* Parses a store's address. 0, or -EINVAL with a sentence in ret_why (size why_bytes). */
-int address_parse(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
+/* Parses a store's address. 0, or -EINVAL with a sentence in `errmsg`. */
+int address_parse(const char *text, struct address *ret_address, struct errmsg *errmsg);
 
 /* The same, but kv+sentinel:// may lack its /NAME: for questions to the sentinels themselves. */
-int address_parse_nameless(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
+int address_parse_nameless(const char *text, struct address *ret_address, struct errmsg *errmsg);
 
 /* The address of a shard's members: HOST:PORT of each, separated by spaces. 0 or -EINVAL. */
 int address_of_members(const char *members, const struct login *login, struct address *ret_address);
@@ -87,10 +88,9 @@ bool address_overlap(const struct address *a, const struct address *b);
 
 /* Parses HOST:PORT, [IPv6]:PORT, HOST or :PORT, as --listen takes them; the host defaults to 127.0.0.1. 0 or
  * -EINVAL. */
-int address_parse_host_port(const char *text, struct address *ret_address, char *ret_why, size_t why_bytes);
+int address_parse_host_port(const char *text, struct address *ret_address, struct errmsg *errmsg);
 /* The same with another default for the port. */
-int address_parse_with_port(const char *text, int default_port, struct address *ret_address, char *ret_why,
-                            size_t why_bytes);
+int address_parse_with_port(const char *text, int default_port, struct address *ret_address, struct errmsg *errmsg);
 
 /* Does this host name or address mean this machine only (127.0.0.0/8, ::1, localhost)? */
 bool address_is_loopback(const char *host);

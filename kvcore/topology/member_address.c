@@ -49,35 +49,31 @@ static const char *fault_of(const char *text, const struct address *address)
 }
 
 static int write_address(const char *text, const struct address *address, char ret_address[MEMBER_ADDRESS_BYTES],
-                         char *why, size_t why_bytes)
+                         struct errmsg *errmsg)
 {
     const char *fault = fault_of(text, address);
-    if (fault) {
-        snprintf(why, why_bytes, "%s", fault);
-        return -EINVAL;
-    }
+    if (fault)
+        return errmsg_set(errmsg, -EINVAL, "%s", fault);
     member_address_format(address->host, address->port, ret_address);
     return 0;
 }
 
-int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES], char *why, size_t why_bytes)
+int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES], struct errmsg *errmsg)
 {
     struct address address;
-    int rc = strstr(text, "://") ? address_parse(text, &address, why, why_bytes)
-                                 : address_parse_host_port(text, &address, why, why_bytes);
-    return rc < 0 ? rc : write_address(text, &address, ret_address, why, why_bytes);
+    int rc =
+        strstr(text, "://") ? address_parse(text, &address, errmsg) : address_parse_host_port(text, &address, errmsg);
+    return rc < 0 ? rc : write_address(text, &address, ret_address, errmsg);
 }
 
-int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES], char *why,
-                             size_t why_bytes)
+int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES],
+                             struct errmsg *errmsg)
 {
     struct address address;
-    if (strstr(text, "://")) {
-        snprintf(why, why_bytes, "write HOST or HOST:PORT, with nothing before it");
-        return -EINVAL;
-    }
-    int rc = address_parse_with_port(text, default_port, &address, why, why_bytes);
-    return rc < 0 ? rc : write_address(text, &address, ret_address, why, why_bytes);
+    if (strstr(text, "://"))
+        return errmsg_set(errmsg, -EINVAL, "write HOST or HOST:PORT, with nothing before it");
+    int rc = address_parse_with_port(text, default_port, &address, errmsg);
+    return rc < 0 ? rc : write_address(text, &address, ret_address, errmsg);
 }
 
 void member_address_normalize(char *address)
@@ -116,8 +112,8 @@ void member_address_format(const char *host, int port, char ret_address[MEMBER_A
 static bool is_loopback_or_invalid(const char *text)
 {
     struct address address;
-    char why[ERROR_TEXT_BYTES];
-    return address_parse_host_port(text, &address, why, sizeof why) < 0 || address_is_loopback(address.host);
+    struct errmsg errmsg;
+    return address_parse_host_port(text, &address, &errmsg) < 0 || address_is_loopback(address.host);
 }
 
 bool member_address_may_replace(const char *found, const char *recorded)

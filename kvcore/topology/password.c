@@ -5,14 +5,12 @@
 
 enum { LINE_BYTES = 4096 };
 
-int password_read_stream(FILE *file, const char *name, char *ret_password, size_t password_bytes, char *why,
-                         size_t why_bytes)
+int password_read_stream(FILE *file, const char *name, char *ret_password, size_t password_bytes, struct errmsg *errmsg)
 {
     char line[LINE_BYTES] = "";
     if (!fgets(line, sizeof line, file) && ferror(file)) {
         int rc = -errno;
-        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
-        return rc;
+        return errmsg_set(errmsg, rc, "%s: %s", name, strerror(-rc));
     }
     line[strcspn(line, "\r\n")] = '\0';
     const char *password = line + text_mark_len(bytes_of(line));
@@ -20,24 +18,24 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
     if (is_valid)
         memcpy(ret_password, password, strlen(password) + 1);
     else if (!password[0])
-        snprintf(why, why_bytes, "%s: there is no password in its first line", name);
+        errmsg_set(errmsg, -EINVAL, "%s: there is no password in its first line", name);
     else if (text_is_utf16(bytes_of(password)))
-        snprintf(why, why_bytes, "%s: it is in UTF-16; save it as UTF-8", name);
+        errmsg_set(errmsg, -EINVAL, "%s: it is in UTF-16; save it as UTF-8", name);
     else
-        snprintf(why, why_bytes, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
+        errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
     return is_valid ? 0 : -EINVAL;
 }
 
-int password_read(const char *path, char *ret_password, size_t password_bytes, char *why, size_t why_bytes)
+int password_read(const char *path, char *ret_password, size_t password_bytes, struct errmsg *errmsg)
 {
     char name[LINE_BYTES];
     snprintf(name, sizeof name, "password file %s", path);
     FILE *file = fopen(path, "re");
-    int rc = file ? password_read_stream(file, name, ret_password, password_bytes, why, why_bytes) : -errno;
+    int rc = file ? password_read_stream(file, name, ret_password, password_bytes, errmsg) : -errno;
     if (file)
         fclose(file);
     else
-        snprintf(why, why_bytes, "%s: %s", name, strerror(-rc));
+        errmsg_set(errmsg, rc, "%s: %s", name, strerror(-rc));
     return rc;
 }
 

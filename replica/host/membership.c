@@ -354,23 +354,21 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
 }
 
 /* No member: the node serves by itself. */
-static int start_alone(struct membership *membership, char *why, size_t why_bytes)
+static int start_alone(struct membership *membership, struct errmsg *errmsg)
 {
     int rc = membership_leave(membership);
-    if (rc < 0)
-        snprintf(why, why_bytes, "the node belongs to no shard, and cannot serve by itself: %s", error_text(rc));
-    return rc;
+    return rc < 0
+               ? errmsg_set(errmsg, rc, "the node belongs to no shard, and cannot serve by itself: %s", error_text(rc))
+               : rc;
 }
 
-int membership_start(struct membership *membership, char *why, size_t why_bytes)
+int membership_start(struct membership *membership, struct errmsg *errmsg)
 {
     const char *replica_of = membership->options.replica_of;
     struct shard_file *file = &membership->member.file;
     int rc = membership->engine->disk ? shard_file_load(membership->engine->disk, file) : -ENOENT;
-    if (rc < 0 && rc != -ENOENT) {
-        snprintf(why, why_bytes, "%s cannot be read: %s", SHARD_FILE_NAME, error_text(rc));
-        return rc;
-    }
+    if (rc < 0 && rc != -ENOENT)
+        return errmsg_set(errmsg, rc, "%s cannot be read: %s", SHARD_FILE_NAME, error_text(rc));
     membership->member.options.port = membership->options.port;
     membership->engine->store.node_id = membership_id(membership);
     membership_search_start(membership, rc == 0);
@@ -385,10 +383,10 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
     }
     if (is_copy && membership->options.is_restored) {
         log_warning("this data directory is a copy of a member's: it belongs to no shard, and serves by itself");
-        return start_alone(membership, why, why_bytes);
+        return start_alone(membership, errmsg);
     }
     if (rc == -ENOENT && membership->engine->store.follows && !(replica_of && replica_of[0]))
-        return start_alone(membership, why, why_bytes); /* its first save was not finished, so no replica was let in */
+        return start_alone(membership, errmsg); /* its first save was not finished, so no replica was let in */
     if (rc == 0) {
         struct member_log log = membership_log(membership);
         log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
@@ -396,7 +394,7 @@ int membership_start(struct membership *membership, char *why, size_t why_bytes)
         membership_settle(membership);
         return 0;
     }
-    return replica_of && replica_of[0] ? membership_join_seeds(membership, why, why_bytes) : 0;
+    return replica_of && replica_of[0] ? membership_join_seeds(membership, errmsg) : 0;
 }
 
 static void on_tick_closed(uv_handle_t *handle) { membership_part_closed(handle->data); }

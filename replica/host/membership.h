@@ -14,6 +14,7 @@
 #ifndef KV_REPLICA_HOST_MEMBERSHIP_H
 #define KV_REPLICA_HOST_MEMBERSHIP_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
@@ -121,8 +122,8 @@ bool membership_is_in(const char *dir);
 /* The engine is open, and may still be loading. The service is ready for the server. -ENOMEM. */
 int membership_open(struct membership *membership, uv_loop_t *loop, struct engine *engine,
                     const struct membership_server *server, const struct membership_options *options);
-/* The engine has loaded. Negative with a sentence in `why`. */
-int membership_start(struct membership *membership, char *why, size_t why_bytes);
+/* The engine has loaded. Negative with a sentence in `errmsg`. */
+int membership_start(struct membership *membership, struct errmsg *errmsg);
 
 /* Hands over if this is a primary with a replica in sync. on_handed fires when that is done, or not possible. */
 void membership_hand_over(struct membership *membership, void (*on_handed)(void *user), void *user);

@@ -147,12 +147,12 @@ static void on_reload(struct upstream *upstream, bool loaded, bool copied)
 static const struct upstream_events upstream_events = {
     .introduce = introduce, .on_welcome = on_welcome, .on_fed = on_fed, .on_reload = on_reload};
 
-static int follow(struct membership *membership, const char *addresses, char *why, size_t why_bytes)
+static int follow(struct membership *membership, const char *addresses, struct errmsg *errmsg)
 {
     struct upstream *upstream = calloc(1, sizeof *upstream);
     int rc = upstream ? upstream_open(upstream, membership->loop, membership->engine, addresses,
                                       membership->member.file.is_sub, &membership->options.login, &upstream_events,
-                                      membership, why, why_bytes)
+                                      membership, errmsg)
                       : -ENOMEM;
     if (rc < 0) {
         free(upstream);
@@ -171,7 +171,8 @@ static int follow(struct membership *membership, const char *addresses, char *wh
 void membership_seek(struct membership *membership)
 {
     const struct roster *roster = &membership->member.file.roster;
-    char addresses[sizeof "kv://" + sizeof membership->members] = "kv://", why[ERROR_TEXT_BYTES] = "";
+    char addresses[sizeof "kv://" + sizeof membership->members] = "kv://";
+    struct errmsg errmsg = {0};
     size_t len = strlen(addresses);
     bool is_another = !membership->member.file.is_sub && roster->config.primary != membership->sought_primary;
     enum upstream_state state = membership->upstream ? membership->upstream->state : UPSTREAM_SEEKS;
@@ -188,12 +189,12 @@ void membership_seek(struct membership *membership)
     if (membership->upstream && !is_another && strcmp(addresses, membership->sought) == 0)
         return;
     membership->sought_primary = roster->config.primary;
-    if (follow(membership, addresses, why, sizeof why) < 0)
-        log_error("the primary cannot be looked for at %s: %s", addresses, why);
+    if (follow(membership, addresses, &errmsg) < 0)
+        log_error("the primary cannot be looked for at %s: %s", addresses, errmsg.text);
 }
 
-int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub, char *why,
-                    size_t why_bytes)
+int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub,
+                    struct errmsg *errmsg)
 {
     char text[ROSTER_ADDRESS_BYTES + sizeof "kv://"];
     const struct shard_file before = membership->member.file;
@@ -205,7 +206,7 @@ int membership_join(struct membership *membership, const char *address, bool giv
         .is_foreign = gives_up,
         .is_sub = is_sub};
     snprintf(membership->member.file.source, sizeof membership->member.file.source, "%s", host_port);
-    int rc = follow(membership, text, why, why_bytes);
+    int rc = follow(membership, text, errmsg);
     if (rc < 0)
         membership->member.file = before;
     membership->joins = rc == 0;

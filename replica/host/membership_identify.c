@@ -76,9 +76,9 @@ static void start_lookup(struct identification *identification, const char *text
 {
     struct lookup *lookup = &identification->lookups[identification->lookup_count++];
     struct address address;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     *lookup = (struct lookup){.identification = identification, .node = node};
-    if (text[0] && address_parse_host_port(text, &address, why, sizeof why) == 0)
+    if (text[0] && address_parse_host_port(text, &address, &errmsg) == 0)
         (void)resolver_start(identification->membership->loop, address.host, address.port, on_resolved, lookup,
                              &lookup->request);
 }

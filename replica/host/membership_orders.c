@@ -250,7 +250,8 @@ static void allow_truncation(struct membership *membership, struct conn *conn, u
 static void replicaof(struct membership *membership, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;
-    char address[ROSTER_ADDRESS_BYTES + 8], own[ROSTER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES] = "";
+    char address[ROSTER_ADDRESS_BYTES + 8], own[ROSTER_ADDRESS_BYTES];
+    struct errmsg errmsg = {0};
     bool force = request->options & KV_OPT_FORCE;
     if (request->name.len >= ROSTER_ADDRESS_BYTES) {
         membership_refuse(conn, message->id, -EINVAL, "replicaof: the address is too long");
@@ -297,9 +298,9 @@ static void replicaof(struct membership *membership, struct conn *conn, const st
         membership_refuse(conn, message->id, -EINVAL, "replicaof: %s is this node itself", own);
         return;
     }
-    int rc = membership_join(membership, host_port, force, request->options & KV_OPT_SUB, why, sizeof why);
+    int rc = membership_join(membership, host_port, force, request->options & KV_OPT_SUB, &errmsg);
     if (rc < 0)
-        membership_refuse(conn, message->id, rc, "replicaof: %s", why);
+        membership_refuse(conn, message->id, rc, "replicaof: %s", errmsg.text);
     else
         say(conn, message->id, "this node asks to be let in; `kv replicas` shows how far it is");
 }

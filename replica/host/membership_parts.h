@@ -2,6 +2,7 @@
 #ifndef KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
 #define KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/clock.h"
 #include "replica/host/membership.h"
 
@@ -43,8 +44,8 @@ void membership_push(struct membership *membership, bool beats);
 /* Call after each step of the member: releases replies, and connects or disconnects to suit its role. */
 void membership_settle(struct membership *membership);
 /* Makes this node ask HOST:PORT to let it in. `gives_up`: what it has is given up for a copy. */
-int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub, char *why,
-                    size_t why_bytes);
+int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub,
+                    struct errmsg *errmsg);
 /* This node leaves its shard, and goes on by itself. After an error it is a member still. */
 int membership_leave(struct membership *membership);
 
@@ -99,7 +100,7 @@ void membership_search_tick(struct membership *membership);
 /* Takes the addresses in an incoming `member` request as hints. */
 void membership_search_request(struct membership *membership, const struct conn *conn, const struct question *question);
 /* Starts to join the shard that `replica-of` leads to. Errors are those of membership_join. */
-int membership_join_seeds(struct membership *membership, char *why, size_t why_bytes);
+int membership_join_seeds(struct membership *membership, struct errmsg *errmsg);
 /* For a cluster node without replicas: the address that the slot map should list, borrowed; NULL: no other is known. */
 const char *membership_moved_in_cluster(struct membership *membership);
 

@@ -113,7 +113,7 @@ static void check_seeds(struct membership *membership, int64_t now_ms)
 
 static void join_through_seeds(struct membership *membership, int64_t now_ms)
 {
-    char why[ERROR_TEXT_BYTES] = "";
+    struct errmsg errmsg = {0};
     const char *seed;
     enum join_action action = peer_search_join(&membership->search, now_ms, &seed);
     if (action != JOIN_FOLLOW && membership_is_called_by_primary(membership)) {
@@ -122,7 +122,7 @@ static void join_through_seeds(struct membership *membership, int64_t now_ms)
     }
     if (action == JOIN_FOLLOW) {
         if (!membership->upstream || strcmp(seed, membership->member.file.source) != 0)
-            (void)membership_join(membership, seed, false, false, why, sizeof why);
+            (void)membership_join(membership, seed, false, false, &errmsg);
         membership->joins = membership->joins_by_seeds = true; /* after an error, the next tick retries */
     } else if (action == JOIN_WAIT) {
         membership_stop_following(membership);
@@ -133,10 +133,10 @@ static void join_through_seeds(struct membership *membership, int64_t now_ms)
     }
 }
 
-int membership_join_seeds(struct membership *membership, char *why, size_t why_bytes)
+int membership_join_seeds(struct membership *membership, struct errmsg *errmsg)
 {
-    int rc = membership_join(membership, membership->search.seeds[0].address, false, membership->options.is_sub, why,
-                             why_bytes);
+    int rc =
+        membership_join(membership, membership->search.seeds[0].address, false, membership->options.is_sub, errmsg);
     membership->joins_by_seeds = !membership->options.is_sub;
     return rc;
 }

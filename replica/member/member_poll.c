@@ -86,7 +86,7 @@ static void finish_promotion(struct member *member)
         member->file.forced_epoch = config->epoch;
         (void)member_save(member);
     }
-    member->host->admin_done(member->host, 0, member->promotion.releases ? result->why : NULL);
+    member->host->admin_done(member->host, 0, member->promotion.releases ? result->errmsg.text : NULL);
 }
 
 static void promote_without_register(struct member *member)
@@ -145,7 +145,7 @@ static void on_promotion(struct member *member)
     member->promotion.expected = member->file.roster.config.version;
     decide_promotion(member, result);
     if (result->what == CONVENED_WAITS)
-        fail_promotion(member, result->why);
+        fail_promotion(member, result->errmsg.text);
     else if (member_serves(member, member->now_ms)) /* it stays the primary, so no promises are needed */
         promote_without_register(member);
     else if (is_bound_by_lease(member))
@@ -173,7 +173,7 @@ static void on_promises(struct member *member)
         member->promotion.result = again; /* for its in-sync set */
     }
     if (again.what == CONVENED_WAITS)
-        retry_promotion(member, again.why);
+        retry_promotion(member, again.errmsg.text);
     else if (member->shard.promised > member->promotion.result.roster.config.epoch)
         fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
     else if (is_bound_by_lease(member))
@@ -206,9 +206,9 @@ static void on_start(struct member *member)
     struct convened result;
     convene_start(poll->replies, poll->reply_count, member_random(member), &result);
     if (result.what == CONVENED_WAITS) {
-        if (strcmp(poll->awaited, result.why) != 0)
-            member_log(member, LOG_LEVEL_WARNING, "waiting for members: %s", result.why);
-        memcpy(poll->awaited, result.why, sizeof poll->awaited);
+        if (strncmp(poll->awaited, result.errmsg.text, sizeof poll->awaited - 1) != 0)
+            member_log(member, LOG_LEVEL_WARNING, "waiting for members: %s", result.errmsg.text);
+        errmsg_copy(&result.errmsg, poll->awaited, sizeof poll->awaited);
         return;
     }
     if (result.what == CONVENED_NAMES && awaits_promotion(member))

@@ -2,8 +2,6 @@
 
 #include "kvcore/base/bytes.h"
 
-#include <stdarg.h>
-#include <stdio.h>
 #include <string.h>
 
 /* By an operator's promotion. */
@@ -48,15 +46,6 @@ static const struct standing *furthest(const struct shard_config *config, const 
     return best;
 }
 
-__attribute__((format(printf, 2, 3))) static void say(struct convened *convened, const char *format, ...)
-{
-    va_list args;
-    size_t len = strlen(convened->why);
-    va_start(args, format);
-    vsnprintf(convened->why + len, sizeof convened->why - len, format, args);
-    va_end(args);
-}
-
 static uint64_t skipped_by_operator(uint64_t chance)
 {
     return EPOCHS_SKIPPED_MIN + chance % (EPOCHS_SKIPPED_MAX - EPOCHS_SKIPPED_MIN);
@@ -97,7 +86,7 @@ static uint32_t say_silent(struct convened *convened, const struct roster *lates
     uint32_t silent = 0;
     for (uint32_t i = 0; i < latest->config.count; i++)
         if (latest->config.members[i].in_sync && !find(members, count, latest->config.members[i].node))
-            say(convened, "%s%s", silent++ ? ", " : "", latest->addresses[i]);
+            errmsg_append(&convened->errmsg, "%s%s", silent++ ? ", " : "", latest->addresses[i]);
     return silent;
 }
 
@@ -118,8 +107,9 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
     if (latest->config.primary != self->node)
         return;
     if (say_silent(ret_convened, latest, members, count)) {
-        say(ret_convened, " may have changes that are missing here; until all have answered nobody is served, unless "
-                          "`kv promote --force` says that they are lost");
+        errmsg_append(&ret_convened->errmsg,
+                      " may have changes that are missing here; until all have answered nobody is served, unless "
+                      "`kv promote --force` says that they are lost");
         ret_convened->what = CONVENED_WAITS;
         return;
     }
@@ -127,22 +117,23 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
     if (best == self)
         return;
     if (may_have_been_replaced(latest, members, count)) {
-        say(ret_convened, "a member that does not reply may have been promoted; start it, or run `kv promote --force`");
+        errmsg_append(&ret_convened->errmsg,
+                      "a member that does not reply may have been promoted; start it, or run `kv promote --force`");
         ret_convened->what = CONVENED_WAITS;
         return;
     }
     ret_convened->lost = !best;
     best = best ? best : furthest(&latest->config, members, count, false, false);
     if (!best->tail.index && latest->config.count > 1) {
-        say(ret_convened,
-            "this node's data is outdated; start another member, or accept that with `kv promote --force`");
+        errmsg_append(&ret_convened->errmsg,
+                      "this node's data is outdated; start another member, or accept that with `kv promote --force`");
         ret_convened->what = CONVENED_WAITS;
         return;
     }
     name(ret_convened, latest, members, count, best, true, chance % CONVENE_RESTART_EPOCHS);
 }
 
-/* False, and `why` says why: another member leads or should, or this node is none. */
+/* False, and `errmsg` says why: another member leads or should, or this node is none. */
 static bool may_lead(const struct roster *latest, const struct standing *members, size_t count,
                      struct convened *convened)
 {
@@ -150,20 +141,22 @@ static bool may_lead(const struct roster *latest, const struct standing *members
     const struct standing *primary = find(members, count, latest->config.primary);
     for (size_t i = 0; i < count; i++) {
         if (members[i].serves) {
-            say(convened, "%s is the primary, and answers; `kv failover` hands over without a loss",
-                roster_address(latest, members[i].node));
+            errmsg_append(&convened->errmsg, "%s is the primary, and answers; `kv failover` hands over without a loss",
+                          roster_address(latest, members[i].node));
             return false;
         }
     }
     if (!shard_config_find(&latest->config, self->node))
-        say(convened, "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
+        errmsg_append(&convened->errmsg,
+                      "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
                       "itself what it has");
     else if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail))
-        say(convened, "%s is the primary already; `kv replicas` shows who follows it",
-            roster_address(latest, primary->node));
+        errmsg_append(&convened->errmsg, "%s is the primary already; `kv replicas` shows who follows it",
+                      roster_address(latest, primary->node));
     else if (shard_is_ahead(best->tail, self->tail))
-        say(convened, "%s has more of the changes; promote that one", roster_address(latest, best->node));
-    return !convened->why[0];
+        errmsg_append(&convened->errmsg, "%s has more of the changes; promote that one",
+                      roster_address(latest, best->node));
+    return !convened->errmsg.text[0];
 }
 
 /* The same by the set, which a register vouches for. Sets `lost`. */
@@ -173,11 +166,13 @@ static bool may_lead_watched(const struct roster *latest, const struct standing 
     const struct standing *whole = furthest(&latest->config, members, count, true, true);
     convened->lost = !whole;
     if (whole && whole != &members[0])
-        say(convened, "%s is in sync, and this node is not; promote that one", roster_address(latest, whole->node));
+        errmsg_append(&convened->errmsg, "%s is in sync, and this node is not; promote that one",
+                      roster_address(latest, whole->node));
     else if (!whole && !forced)
-        say(convened,
+        errmsg_append(
+            &convened->errmsg,
             "no member answers that has every acknowledged change, so some may be lost; --force accepts that");
-    return !convened->why[0];
+    return !convened->errmsg.text[0];
 }
 
 void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
@@ -197,7 +192,8 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
         missing -= kept_its_log(&latest->config, &members[i]);
     ret_convened->lost = missing >= (min_in_sync ? min_in_sync : 1);
     if (ret_convened->lost && !forced) {
-        say(ret_convened,
+        errmsg_append(
+            &ret_convened->errmsg,
             "%u of %u members are missing, and a change counts as safe with %u: so acknowledged changes may be lost. "
             "`kv promote --force` accepts that",
             missing, latest->config.count, min_in_sync ? min_in_sync : 1);
@@ -214,16 +210,16 @@ void convene_release(const struct standing *members, size_t count, bool forced, 
     if (!members[0].serves && !(may_lead(latest, members, count, ret_convened) &&
                                 may_lead_watched(latest, members, count, forced, ret_convened)))
         return;
-    say(ret_convened, "%s",
-        forced ? "this node is the primary, without sentinels; not told: " : "in sync, and silent: ");
+    errmsg_append(&ret_convened->errmsg, "%s",
+                  forced ? "this node is the primary, without sentinels; not told: " : "in sync, and silent: ");
     if (!say_silent(ret_convened, latest, members, count)) {
-        snprintf(ret_convened->why, sizeof ret_convened->why, "no sentinels watch this shard any more");
+        errmsg_set(&ret_convened->errmsg, 0, "no sentinels watch this shard any more");
     } else {
-        say(ret_convened,
-            ". Changes that only those have are lost, and the old sentinels could still make one of them "
-            "a second primary: %s",
-            forced ? "never start these again with their old directories"
-                   : "start those members, or say --force if the sentinels are gone for good");
+        errmsg_append(&ret_convened->errmsg,
+                      ". Changes that only those have are lost, and the old sentinels could still make one of them "
+                      "a second primary: %s",
+                      forced ? "never start these again with their old directories"
+                             : "start those members, or say --force if the sentinels are gone for good");
         if (!forced)
             return;
         ret_convened->lost = true;

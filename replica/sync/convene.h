@@ -11,6 +11,7 @@
 #ifndef KV_REPLICA_SYNC_CONVENE_H
 #define KV_REPLICA_SYNC_CONVENE_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/topology/standing.h"
 
@@ -18,7 +19,7 @@
 enum { CONVENE_RESTART_EPOCHS = 1 << 12, CONVENE_PROMOTION_EPOCHS = 1 << 16 };
 
 enum convened_what {
-    CONVENED_WAITS,   /* `why` says what for; or why a person's wish is refused */
+    CONVENED_WAITS,   /* `errmsg` says what for; or why a person's wish is refused */
     CONVENED_FOLLOWS, /* the configuration stands, whoever it names */
     CONVENED_NAMES,   /* this is a new configuration, which the others have to be told */
 };
@@ -27,7 +28,7 @@ struct convened {
     enum convened_what what;
     struct roster roster;
     bool lost; /* changes may be missing that were acknowledged */
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
 };
 
 /* The process of `members[0]` has started. `members`: all who have answered. `chance`: a random number, which makes the
@@ -39,7 +40,7 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
                        struct convened *ret_convened);
 
 /* The same, and the shard is to be without sentinels; `members[0]` may be serving. Nobody asks the register, so all
- * members in sync have to answer, unless `forced`. `why` is set in any case. */
+ * members in sync have to answer, unless `forced`. `errmsg` is set in any case. */
 void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
                      struct convened *ret_convened);
 

@@ -61,18 +61,18 @@ static void finish_close(struct upstream *upstream)
 
 /* --- loading anew ------------------------------------------------------------------------------------------------- */
 
-static int prepare_cut(void *user, struct disk *disk, char *why, size_t why_bytes)
+static int prepare_cut(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     struct upstream *upstream = user;
-    int rc = log_cut(disk, upstream->cut, why, why_bytes);
+    int rc = log_cut(disk, upstream->cut, errmsg);
     upstream->needs_copy = rc == -ENODATA;
     return upstream->needs_copy ? 0 : rc;
 }
 
-static int prepare_copy(void *user, struct disk *disk, char *why, size_t why_bytes)
+static int prepare_copy(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     (void)user;
-    return copy_install(disk, why, why_bytes);
+    return copy_install(disk, errmsg);
 }
 
 static void on_reloaded(void *user, int rc, const char *why, bool copied)
@@ -327,12 +327,11 @@ static const struct uplink_events uplink_events = {
     .on_up = on_up, .on_message = on_message, .on_down = on_down, .on_closed = on_uplink_closed};
 
 int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
-                  const struct login *login, const struct upstream_events *events, void *owner, char *why,
-                  size_t why_bytes)
+                  const struct login *login, const struct upstream_events *events, void *owner, struct errmsg *errmsg)
 {
     struct address address;
     *upstream = (struct upstream){.engine = engine, .events = events, .owner = owner};
-    int rc = address_parse(addresses, &address, why, why_bytes);
+    int rc = address_parse(addresses, &address, errmsg);
     address.login = *login;
     if (rc == 0 && login->tls)
         address_make_secure(&address);

@@ -7,6 +7,7 @@
 #ifndef KV_REPLICA_SYNC_UPSTREAM_H
 #define KV_REPLICA_SYNC_UPSTREAM_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/uplink.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
@@ -61,10 +62,9 @@ struct upstream {
 };
 
 /* Begins to look for the primary at these addresses: "kv://a,b"; with `any` whoever answers there will do. -ENOMEM, or
- * -EINVAL with a sentence in `why`. */
+ * -EINVAL with a sentence in `errmsg`. */
 int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
-                  const struct login *login, const struct upstream_events *events, void *owner, char *why,
-                  size_t why_bytes);
+                  const struct login *login, const struct upstream_events *events, void *owner, struct errmsg *errmsg);
 /* The log is synced up to this index: tells the primary if it waits for that. */
 void upstream_synced(struct upstream *upstream, uint64_t synced);
 /* The owner cannot take what the primary has sent: breaks the connection, and tries again later. */

@@ -2,6 +2,8 @@
  * client's error it stands behind the addresses of all sentinels. */
 #include "sentinel/core/monitor_parts.h"
 
+#include "kvcore/base/errmsg.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -109,16 +111,7 @@ void monitor_say_down(const struct monitor *monitor)
 
 /* --- the note ----------------------------------------------------------------------------------------------------- */
 
-__attribute__((format(printf, 2, 3))) static void add(char note[ERROR_TEXT_BYTES], const char *format, ...)
-{
-    size_t len = strlen(note);
-    va_list args;
-    va_start(args, format);
-    vsnprintf(note + len, ERROR_TEXT_BYTES - len, format, args);
-    va_end(args);
-}
-
-static void note_seeking(const struct monitor *monitor, char note[ERROR_TEXT_BYTES])
+static void note_seeking(const struct monitor *monitor, struct errmsg *note)
 {
     const struct monitor_node *telling = &monitor->nodes[0];
     for (uint32_t i = 1; i < monitor->node_count; i++) {
@@ -126,12 +119,12 @@ static void note_seeking(const struct monitor *monitor, char note[ERROR_TEXT_BYT
         if (node->heard_ms && !node->failure[0] && (telling->failure[0] || !telling->heard_ms || node->last.is_foreign))
             telling = node;
     }
-    add(note, "%s%s: %s", telling->last.is_foreign ? "" : "no shard found yet; ", telling->address,
-        fault_of(monitor, telling));
+    errmsg_append(note, "%s%s: %s", telling->last.is_foreign ? "" : "no shard found yet; ", telling->address,
+                  fault_of(monitor, telling));
 }
 
 /* Why nobody can be named. */
-static void note_stalled(const struct monitor *monitor, char note[ERROR_TEXT_BYTES], int64_t now_ms)
+static void note_stalled(const struct monitor *monitor, struct errmsg *note, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->roster.config;
     uint32_t primary = monitor_primary_at(monitor), missing = 0;
@@ -139,48 +132,52 @@ static void note_stalled(const struct monitor *monitor, char note[ERROR_TEXT_BYT
         const struct monitor_node *node = &monitor->nodes[i];
         if (config->members[i].in_sync && i != primary && monitor_hears(monitor, i, now_ms) &&
             node->last.promised <= config->epoch) {
-            add(note, "%s still hears the primary, or cannot write to its disk; the primary, seen from here: %s",
-                node->address, fault_of(monitor, &monitor->nodes[primary]));
+            errmsg_append(note,
+                          "%s still hears the primary, or cannot write to its disk; the primary, seen from here: %s",
+                          node->address, fault_of(monitor, &monitor->nodes[primary]));
             return;
         }
     }
-    add(note, "no member can take over (in sync, priority above 0): ");
+    errmsg_append(note, "no member can take over (in sync, priority above 0): ");
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync && !monitor_hears(monitor, i, now_ms))
-            add(note, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
-    add(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
+            errmsg_append(note, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
+    errmsg_append(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
 }
 
-static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_ms, char note[ERROR_TEXT_BYTES])
+static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *note)
 {
     if (monitor->refusal[0])
-        add(note, "%s", monitor->refusal);
+        errmsg_append(note, "%s", monitor->refusal);
     else if (monitor->is_behind)
-        add(note, "the register has lost the shard's latest roster: run `kv sentinel release` at the primary");
+        errmsg_append(note,
+                      "the register has lost the shard's latest roster: run `kv sentinel release` at the primary");
     else if (!monitor_has_roster(monitor) && now_ms - monitor->phase_ms >= NOTE_AFTER_MS)
         note_seeking(monitor, note);
     else if (monitor->phase == MONITOR_WATCHES || now_ms - monitor->suspected_ms < NOTE_AFTER_MS)
         return;
     else if (votes < monitor_quorum(monitor))
-        add(note, "%u of %u sentinels miss the primary, and the quorum is %u; `kv sentinel status` shows the others",
+        errmsg_append(
+            note, "%u of %u sentinels miss the primary, and the quorum is %u; `kv sentinel status` shows the others",
             votes, monitor->home.sentinels.count, monitor_quorum(monitor));
     else if (now_ms - monitor->phase_ms < PHASE_NOTE_AFTER_MS)
-        add(note, "%s", monitor->note); /* too early to tell what this attempt lacks */
+        errmsg_append(note, "%s", monitor->note); /* too early to tell what this attempt lacks */
     else if (monitor->phase != MONITOR_GATHERS)
-        add(note, "the failover waits for the sentinels' register; `kv sentinel status` shows which of them answer");
+        errmsg_append(
+            note, "the failover waits for the sentinels' register; `kv sentinel status` shows which of them answer");
     else if (monitor_candidate(monitor) < 0)
         note_stalled(monitor, note, now_ms);
 }
 
 void monitor_write_note(struct monitor *monitor, uint32_t votes, int64_t now_ms)
 {
-    char note[ERROR_TEXT_BYTES];
-    note[0] = '\0';
+    struct errmsg note;
+    note.text[0] = '\0';
     if (!monitor_is_dormant(monitor))
-        compose(monitor, votes, now_ms, note);
-    if (strcmp(note, monitor->note) == 0)
+        compose(monitor, votes, now_ms, &note);
+    if (strncmp(note.text, monitor->note, sizeof monitor->note - 1) == 0)
         return;
-    strcpy(monitor->note, note);
-    if (note[0])
-        monitor_say(monitor, "waits", "%s", note);
+    errmsg_copy(&note, monitor->note, sizeof monitor->note);
+    if (monitor->note[0])
+        monitor_say(monitor, "waits", "%s", monitor->note);
 }

@@ -13,6 +13,7 @@
 #define KV_SENTINEL_CORE_SETTINGS_H
 
 #include "kvcore/auth/door_settings.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/roster.h"
@@ -52,10 +53,10 @@ struct settings {
 /* Sets the defaults. */
 void settings_init(struct settings *settings);
 
-/* Reads a file. Negative with a sentence in `why`, which names file and line. */
-int settings_read(struct settings *settings, const char *path, char *why, size_t why_bytes);
+/* Reads a file. Negative with a sentence in `errmsg`, which names file and line. */
+int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg);
 
-/* May a sentinel run with these settings? Negative with a sentence in `why`. */
-int settings_check(const struct settings *settings, char *why, size_t why_bytes);
+/* May a sentinel run with these settings? Negative with a sentence in `errmsg`. */
+int settings_check(const struct settings *settings, struct errmsg *errmsg);
 
 #endif

@@ -464,13 +464,12 @@ static void etcd_free(struct registers *registers, void (*on_closed)(void *user)
 static const struct registers_ops etcd_ops = {
     .get = etcd_get, .swap = etcd_swap, .watch = etcd_watch, .add = etcd_add, .remove = etcd_remove, .free = etcd_free};
 
-int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers, char *why,
-                       size_t why_bytes)
+int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
+                       struct errmsg *errmsg)
 {
-    if (!settings->etcd_count || !settings->sentinels.count) {
-        snprintf(why, why_bytes, "registers in etcd need the settings `etcd` and `sentinels`; add what is missing");
-        return -EINVAL;
-    }
+    if (!settings->etcd_count || !settings->sentinels.count)
+        return errmsg_set(errmsg, -EINVAL,
+                          "registers in etcd need the settings `etcd` and `sentinels`; add what is missing");
     struct etcd *etcd = calloc(1, sizeof *etcd);
     if (!etcd || etcd_client_init(&etcd->client, loop, settings) < 0)
         goto err_etcd;
@@ -490,6 +489,5 @@ err_client:
     etcd_client_close(&etcd->client);
 err_etcd:
     free(etcd);
-    snprintf(why, why_bytes, "cannot set up the client of etcd: out of memory");
-    return -ENOMEM;
+    return errmsg_set(errmsg, -ENOMEM, "cannot set up the client of etcd: out of memory");
 }

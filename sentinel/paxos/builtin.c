@@ -76,23 +76,22 @@ static bool is_of_node(int dir_fd)
     return faccessat(dir_fd, "LOCK", F_OK, 0) == 0 && faccessat(dir_fd, "acceptor", F_OK, 0) < 0;
 }
 
-static int open_directory(struct builtin *builtin, const char *path, char *why, size_t why_bytes)
+static int open_directory(struct builtin *builtin, const char *path, struct errmsg *errmsg)
 {
     int rc = builtin_make_directory(path);
     if (rc == 0 && (builtin->lock_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0)
         rc = -errno;
-    if (rc == 0 && is_of_node(builtin->lock_fd)) {
-        snprintf(why, why_bytes, "'%s' is the data directory of a node: give the sentinel a `dir` of its own", path);
-        return -EEXIST;
-    }
+    if (rc == 0 && is_of_node(builtin->lock_fd))
+        return errmsg_set(errmsg, -EEXIST, "'%s' is the data directory of a node: give the sentinel a `dir` of its own",
+                          path);
     if (rc == 0 && flock(builtin->lock_fd, LOCK_EX | LOCK_NB) < 0)
         rc = errno == EWOULDBLOCK ? -EBUSY : -errno;
     if (rc == 0)
         rc = disk_system(path, &builtin->disk);
     if (rc == -EBUSY)
-        snprintf(why, why_bytes, "the directory '%s' is in use by another sentinel: give each its own `dir`", path);
+        errmsg_set(errmsg, rc, "the directory '%s' is in use by another sentinel: give each its own `dir`", path);
     else if (rc < 0)
-        snprintf(why, why_bytes, "cannot use the directory '%s': %s", path, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot use the directory '%s': %s", path, error_text(rc));
     return rc;
 }
 
@@ -202,37 +201,30 @@ static void host_close(struct paxos_host *host, void (*on_closed)(void *user), v
     peers_close(&builtin->peers, on_part_closed, builtin);
 }
 
-static int open_core(struct builtin *builtin, const struct settings *settings, char *why, size_t why_bytes)
+static int open_core(struct builtin *builtin, const struct settings *settings, struct errmsg *errmsg)
 {
-    char reason[ERROR_TEXT_BYTES];
+    struct errmsg cause;
     uint64_t seed;
-    if (getrandom(&seed, sizeof seed, 0) != sizeof seed) {
-        snprintf(why, why_bytes, "cannot get a random number from the kernel: %s", strerror(errno));
-        return -EIO;
-    }
-    int rc =
-        paxos_new(&builtin->host, builtin->disk, &settings->sentinels, seed, &builtin->paxos, reason, sizeof reason);
-    if (rc < 0)
-        snprintf(why, why_bytes, "in the directory '%s': %s", settings->dir, reason);
-    return rc;
+    if (getrandom(&seed, sizeof seed, 0) != sizeof seed)
+        return errmsg_set(errmsg, -EIO, "cannot get a random number from the kernel: %s", strerror(errno));
+    int rc = paxos_new(&builtin->host, builtin->disk, &settings->sentinels, seed, &builtin->paxos, &cause);
+    return rc < 0 ? errmsg_set(errmsg, rc, "in the directory '%s': %s", settings->dir, cause.text) : rc;
 }
 
-int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers, char *why,
-                          size_t why_bytes)
+int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
+                          struct errmsg *errmsg)
 {
     struct builtin *builtin = malloc(sizeof *builtin);
-    if (!builtin) {
-        snprintf(why, why_bytes, "cannot keep the registers: %s", error_text(-ENOMEM));
-        return -ENOMEM;
-    }
+    if (!builtin)
+        return errmsg_set(errmsg, -ENOMEM, "cannot keep the registers: %s", error_text(-ENOMEM));
     *builtin = (struct builtin){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
-    int rc = door_settings_login(&settings->door, &builtin->login, why, why_bytes);
+    int rc = door_settings_login(&settings->door, &builtin->login, errmsg);
     if (rc == 0)
-        rc = open_directory(builtin, settings->dir, why, why_bytes);
+        rc = open_directory(builtin, settings->dir, errmsg);
     if (rc == 0)
-        rc = open_core(builtin, settings, why, why_bytes);
+        rc = open_core(builtin, settings, errmsg);
     if (rc == 0 && (rc = peers_open(&builtin->peers, loop, "kvsentinel", &builtin->login)) < 0)
-        snprintf(why, why_bytes, "cannot call the other sentinels: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot call the other sentinels: %s", error_text(rc));
     if (rc < 0) {
         builtin_free(builtin);
         return rc;

@@ -47,7 +47,9 @@ static void refresh(struct paxos *paxos)
         paxos->founding.begin_ms = INT64_MIN; /* the others are told at once */
         paxos_wake(paxos);
     }
-    paxos_words_trouble(paxos, paxos->registers.trouble);
+    struct errmsg errmsg;
+    paxos_words_trouble(paxos, &errmsg);
+    errmsg_copy(&errmsg, paxos->registers.trouble, sizeof paxos->registers.trouble);
 }
 
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members)
@@ -251,23 +253,21 @@ static const struct registers_ops ops = {.get = op_get,
 struct registers *paxos_registers(struct paxos *paxos) { return &paxos->registers; }
 
 int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_list *configured, uint64_t seed,
-              struct paxos **ret_paxos, char *why, size_t why_bytes)
+              struct paxos **ret_paxos, struct errmsg *errmsg)
 {
     struct paxos *paxos = malloc(sizeof *paxos);
-    if (!paxos) {
-        snprintf(why, why_bytes, "%s", error_text(-ENOMEM));
-        return -ENOMEM;
-    }
+    if (!paxos)
+        return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
     *paxos = (struct paxos){.registers = {.ops = &ops, .sentinels = *configured},
                             .host = host,
                             .configured = *configured,
                             .members = &paxos->acceptor.members,
-                            .founding = {.begin_ms = INT64_MIN, .obstacle = "the sentinels are being asked"},
+                            .founding = {.begin_ms = INT64_MIN, .obstacle = {"the sentinels are being asked"}},
                             .chance = seed,
                             .is_ticking = true}; /* the host is not woken before it has the core */
     TAILQ_INIT(&paxos->rounds);
     paxos->ballot.run = paxos_random(paxos);
-    int rc = paxos_acceptor_open(&paxos->acceptor, disk, paxos_random(paxos), why, why_bytes);
+    int rc = paxos_acceptor_open(&paxos->acceptor, disk, paxos_random(paxos), errmsg);
     if (rc < 0) {
         free(paxos);
         return rc;

@@ -18,6 +18,7 @@
 #ifndef KV_SENTINEL_PAXOS_PAXOS_H
 #define KV_SENTINEL_PAXOS_PAXOS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 #include "sentinel/core/registers.h"
 
@@ -37,9 +38,9 @@ struct paxos_host {
 };
 
 /* Borrows `host` and `disk`. All chance comes from `seed`, which must differ at each start of each sentinel. The first
- * tick is due at once. Negative with a sentence in `why`. */
+ * tick is due at once. Negative with a sentence in `errmsg`. */
 int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_list *configured, uint64_t seed,
-              struct paxos **ret_paxos, char *why, size_t why_bytes);
+              struct paxos **ret_paxos, struct errmsg *errmsg);
 /* Ends all calls with -ECANCELED. Not from a callback. Accepts NULL. */
 void paxos_free(struct paxos *paxos);
 

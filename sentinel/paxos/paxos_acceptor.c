@@ -166,8 +166,7 @@ static int load(struct loading *loading)
     return rc;
 }
 
-int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, char *why,
-                        size_t why_bytes)
+int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, struct errmsg *errmsg)
 {
     struct loading loading = {.acceptor = acceptor, .file = "."};
     *acceptor = (struct paxos_acceptor){.disk = disk, .id = new_id};
@@ -175,14 +174,14 @@ int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint
     if (rc == 0)
         return 0;
     if (rc == -EBADMSG || rc == -ENOENT)
-        snprintf(why, why_bytes,
-                 "the file '%s' is %s: empty the directory, start this sentinel, and make it a member anew with "
-                 "`kv sentinel add`",
-                 loading.file, rc == -ENOENT ? "missing" : "damaged");
+        errmsg_set(errmsg, rc,
+                   "the file '%s' is %s: empty the directory, start this sentinel, and make it a member anew with "
+                   "`kv sentinel add`",
+                   loading.file, rc == -ENOENT ? "missing" : "damaged");
     else if (rc == -ENOTSUP)
-        snprintf(why, why_bytes, "the file '%s' was written by a newer kvfs: run that one", loading.file);
+        errmsg_set(errmsg, rc, "the file '%s' was written by a newer kvfs: run that one", loading.file);
     else
-        snprintf(why, why_bytes, "cannot use '%s': %s", loading.file, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot use '%s': %s", loading.file, error_text(rc));
     paxos_acceptor_close(acceptor);
     return rc;
 }

@@ -8,6 +8,7 @@
 #ifndef KV_SENTINEL_PAXOS_PAXOS_ACCEPTOR_H
 #define KV_SENTINEL_PAXOS_PAXOS_ACCEPTOR_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 #include "sentinel/paxos/paxos_message.h"
 
@@ -33,9 +34,9 @@ struct paxos_acceptor {
     struct buf names;    /* for the last answer to NAMES */
 };
 
-/* Reads the directory; in a new one the acceptor gets `new_id`, which is not 0. Negative with a sentence in `why`. */
-int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, char *why,
-                        size_t why_bytes);
+/* Reads the directory; in a new one the acceptor gets `new_id`, which is not 0. Negative with a sentence in
+ * `errmsg`. */
+int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, struct errmsg *errmsg);
 void paxos_acceptor_close(struct paxos_acceptor *acceptor);
 
 /* Takes the list if it is a newer one of the same registers, or the first. If it cannot be saved, the acceptor does not

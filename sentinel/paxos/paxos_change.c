@@ -89,28 +89,28 @@ static void end(struct paxos *paxos, int rc, const char *text)
 static void succeed(struct paxos *paxos)
 {
     const struct paxos_change *change = paxos->change;
-    char text[ERROR_TEXT_BYTES] = "";
+    struct errmsg message;
     const char *state = !change->adds              ? "no member any more"
                         : change->has_planned_step ? "a member now"
                                                    : "a member already";
-    paxos_words_append(text, "%s is %s; the sentinels are ", change->address, state);
-    paxos_words_list(text, &paxos->members->list, ~0u, ", ");
-    end(paxos, 0, text);
+    errmsg_set(&message, 0, "%s is %s; the sentinels are ", change->address, state);
+    paxos_words_list(&message, &paxos->members->list, ~0u, ", ");
+    end(paxos, 0, message.text);
 }
 
 /* The last rewriting only hands a new member its copies early: the change has happened without it. */
 static void give_up(struct paxos *paxos)
 {
     const struct paxos_change *change = paxos->change;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (change->has_planned_step && change->stage != SURVEYING && change->next.version == paxos->members->version) {
         succeed(paxos);
         return;
     }
-    int rc = paxos_words_failure(paxos, change->serial, why);
+    int rc = paxos_words_failure(paxos, change->serial, &errmsg);
     if (change->has_planned_step)
-        paxos_words_append(why, "; the change may still take effect, so repeat it until it succeeds");
-    end(paxos, rc, why);
+        errmsg_append(&errmsg, "; the change may still take effect, so repeat it until it succeeds");
+    end(paxos, rc, errmsg.text);
 }
 
 void paxos_change_close(struct paxos *paxos)
@@ -121,18 +121,16 @@ void paxos_change_close(struct paxos *paxos)
 
 /* --- the plan: each function changes `next`, or returns an error and says why ------------------------------------- */
 
-static int plan_removal(const struct paxos_change *change, struct paxos_members *next, char *why)
+static int plan_removal(const struct paxos_change *change, struct paxos_members *next, struct errmsg *errmsg)
 {
     int place = paxos_address_find(&next->list, change->address);
     if (place < 0 && !change->has_planned_step) {
-        paxos_words_append(why, "%s is no member; the sentinels are ", change->address);
-        paxos_words_list(why, &next->list, ~0u, ", ");
+        errmsg_set(errmsg, -ENOENT, "%s is no member; the sentinels are ", change->address);
+        paxos_words_list(errmsg, &next->list, ~0u, ", ");
         return -ENOENT;
     }
-    if (place >= 0 && next->list.count == 1) {
-        paxos_words_append(why, "%s is the last sentinel: add another one first", change->address);
-        return -EINVAL;
-    }
+    if (place >= 0 && next->list.count == 1)
+        return errmsg_set(errmsg, -EINVAL, "%s is the last sentinel: add another one first", change->address);
     if (place >= 0)
         paxos_members_drop(next, (unsigned)place);
     return 0;
@@ -147,44 +145,36 @@ static int place_of_newcomer(const struct paxos_change *change, const struct pax
     return paxos_address_find(&members->list, change->address);
 }
 
-static int plan_addition(const struct paxos_change *change, struct paxos_members *next, char *why)
+static int plan_addition(const struct paxos_change *change, struct paxos_members *next, struct errmsg *errmsg)
 {
     int place = place_of_newcomer(change, next);
-    if (change->newcomer_is_foreign) {
-        paxos_words_append(why,
-                           "%s belongs to other registers: stop it, empty its directory, name these sentinels in its "
-                           "`sentinels`, and start it",
-                           change->address);
-        return -EINVAL;
-    }
-    if (!change->newcomer && change->refusal[0]) {
-        paxos_words_append(why, "%s refuses: %s; it must be a sentinel with the same password", change->address,
-                           change->refusal);
-        return -ETIMEDOUT;
-    }
-    if (!change->newcomer) {
-        paxos_words_append(why, "no sentinel answers at %s: start it first, with the same password", change->address);
-        return -ETIMEDOUT;
-    }
-    if (place < 0 && next->list.count == SENTINELS_MAX && paxos_members_find(next, change->newcomer) < 0) {
-        paxos_words_append(why, "there are %d sentinels, which is the most: remove one first", SENTINELS_MAX);
-        return -ENOSPC;
-    }
+    if (change->newcomer_is_foreign)
+        return errmsg_set(errmsg, -EINVAL,
+                          "%s belongs to other registers: stop it, empty its directory, name these sentinels in its "
+                          "`sentinels`, and start it",
+                          change->address);
+    if (!change->newcomer && change->refusal[0])
+        return errmsg_set(errmsg, -ETIMEDOUT, "%s refuses: %s; it must be a sentinel with the same password",
+                          change->address, change->refusal);
+    if (!change->newcomer)
+        return errmsg_set(errmsg, -ETIMEDOUT, "no sentinel answers at %s: start it first, with the same password",
+                          change->address);
+    if (place < 0 && next->list.count == SENTINELS_MAX && paxos_members_find(next, change->newcomer) < 0)
+        return errmsg_set(errmsg, -ENOSPC, "there are %d sentinels, which is the most: remove one first",
+                          SENTINELS_MAX);
     if (place < 0)
         paxos_members_put(next, change->newcomer, change->address);
     else if (next->ids[place] != change->newcomer && next->list.count > 1)
         paxos_members_drop(next, (unsigned)place);
-    else if (next->ids[place] != change->newcomer) {
-        paxos_words_append(why,
-                           "%s is the last member, and another sentinel answers there: first add the member at "
-                           "its new address",
-                           change->address);
-        return -EINVAL;
-    }
+    else if (next->ids[place] != change->newcomer)
+        return errmsg_set(errmsg, -EINVAL,
+                          "%s is the last member, and another sentinel answers there: first add the member at "
+                          "its new address",
+                          change->address);
     return 0;
 }
 
-static int check_majority(const struct paxos *paxos, const struct paxos_members *next, char *why)
+static int check_majority(const struct paxos *paxos, const struct paxos_members *next, struct errmsg *errmsg)
 {
     const struct paxos_change *change = paxos->change;
     unsigned answering = 0;
@@ -194,24 +184,24 @@ static int check_majority(const struct paxos *paxos, const struct paxos_members 
     }
     if (paxos_members_are_majority(next, answering))
         return 0;
-    paxos_words_append(why, "after this change no majority of the sentinels would answer: first start or remove ");
-    paxos_words_list(why, &next->list, ~answering, " or ");
+    errmsg_set(errmsg, -EINVAL, "after this change no majority of the sentinels would answer: first start or remove ");
+    paxos_words_list(errmsg, &next->list, ~answering, " or ");
     return -EINVAL;
 }
 
-static int plan(const struct paxos *paxos, struct paxos_members *ret_next, char *why)
+static int plan(const struct paxos *paxos, struct paxos_members *ret_next, struct errmsg *errmsg)
 {
     const struct paxos_change *change = paxos->change;
     if (!paxos_members_are_majority(paxos->members, change->poll.granted))
-        return paxos_words_failure(paxos, change->serial, why);
+        return paxos_words_failure(paxos, change->serial, errmsg);
     *ret_next = *paxos->members;
     if (!change->address[0]) {
         ret_next->list = *paxos_locate_routes(paxos);
         ret_next->version++;
         return 0;
     }
-    int rc = change->adds ? plan_addition(change, ret_next, why) : plan_removal(change, ret_next, why);
-    return rc < 0 ? rc : check_majority(paxos, ret_next, why);
+    int rc = change->adds ? plan_addition(change, ret_next, errmsg) : plan_removal(change, ret_next, errmsg);
+    return rc < 0 ? rc : check_majority(paxos, ret_next, errmsg);
 }
 
 /* --- the stages --------------------------------------------------------------------------------------------------- */
@@ -247,11 +237,11 @@ static void survey(struct paxos *paxos)
 {
     struct paxos_change *change = paxos->change;
     struct paxos_message hello = {.kind = PAXOS_HELLO, .tag = change->poll.tag};
-    char why[ERROR_TEXT_BYTES] = "";
+    struct errmsg errmsg;
     bool awaits_newcomer = change->adds && !change->newcomer && !change->newcomer_is_foreign;
     bool is_complete = paxos->members->registers_id && !awaits_newcomer &&
                        change->poll.granted == (1u << paxos->members->list.count) - 1;
-    int rc = plan(paxos, &change->next, why);
+    int rc = plan(paxos, &change->next, &errmsg);
     if (rc == 0 && awaits_members(paxos)) {
         paxos_poll_send(paxos, &change->poll, &hello);
     } else if (rc == 0) {
@@ -262,7 +252,7 @@ static void survey(struct paxos *paxos)
         enter(paxos, COLLECTING);
     } else if (is_complete ||
                paxos_is_due(paxos, change->progress_ms + (change->has_planned_step ? STALL_MS : SURVEY_MS))) {
-        end(paxos, rc, why);
+        end(paxos, rc, errmsg.text);
     } else {
         if (awaits_newcomer && paxos->now_ms >= change->poll.repeat_ms)
             paxos_send(paxos, change->address, 0, &hello);

@@ -27,8 +27,8 @@ static void greet_all(struct paxos *paxos)
             greet(paxos, paxos->configured.addresses[i], 0);
 }
 
-/* Do the answers so far allow the founding? If not, `ret_obstacle` says why. */
-static bool may_found(const struct paxos *paxos, char *ret_obstacle)
+/* Do the answers so far allow the founding? If not, `errmsg` says why. */
+static bool may_found(const struct paxos *paxos, struct errmsg *errmsg)
 {
     const struct paxos_founding *founding = &paxos->founding;
     const struct sentinel_list *list = &paxos->configured;
@@ -45,31 +45,30 @@ static bool may_found(const struct paxos *paxos, char *ret_obstacle)
             if (founding->ids[i] && founding->ids[other] == founding->ids[i])
                 twins = 1u << i | 1u << other;
     }
-    ret_obstacle[0] = '\0';
+    errmsg->text[0] = '\0';
     if (different) {
-        paxos_words_append(ret_obstacle,
-                           "`sentinels` must name the same addresses everywhere, spelt alike, and differs at ");
-        paxos_words_list(ret_obstacle, list, different, " and ");
+        errmsg_append(errmsg, "`sentinels` must name the same addresses everywhere, spelt alike, and differs at ");
+        paxos_words_list(errmsg, list, different, " and ");
     } else if (twins) {
-        paxos_words_list(ret_obstacle, list, twins, " and ");
-        paxos_words_append(ret_obstacle, " are the same sentinel: name it once in `sentinels`");
+        paxos_words_list(errmsg, list, twins, " and ");
+        errmsg_append(errmsg, " are the same sentinel: name it once in `sentinels`");
     } else if (refuser >= 0) {
-        paxos_words_append(ret_obstacle, "%s refuses: %s; compare `password`, `sentinels` and the certificates",
-                           list->addresses[refuser], founding->refusals[refuser]);
+        errmsg_append(errmsg, "%s refuses: %s; compare `password`, `sentinels` and the certificates",
+                      list->addresses[refuser], founding->refusals[refuser]);
     } else if (silent) {
-        paxos_words_append(ret_obstacle, "the first start needs all sentinels: start ");
-        paxos_words_list(ret_obstacle, list, silent, " and ");
+        errmsg_append(errmsg, "the first start needs all sentinels: start ");
+        paxos_words_list(errmsg, list, silent, " and ");
     } else if (!own) {
-        paxos_words_append(ret_obstacle, "no address in `sentinels` leads to this sentinel: add its own");
+        errmsg_append(errmsg, "no address in `sentinels` leads to this sentinel: add its own");
     }
-    return !ret_obstacle[0];
+    return !errmsg->text[0];
 }
 
 void paxos_founding_take(struct paxos *paxos, const struct paxos_message *answer)
 {
     struct paxos_founding *founding = &paxos->founding;
     struct paxos_members members;
-    char obstacle[ERROR_TEXT_BYTES];
+    struct errmsg obstacle;
     if (answer->acceptor == paxos->acceptor.id)
         memcpy(founding->own_address, answer->address, sizeof founding->own_address);
     int place = paxos_address_find(&paxos->configured, answer->address);
@@ -77,7 +76,7 @@ void paxos_founding_take(struct paxos *paxos, const struct paxos_message *answer
         return;
     founding->ids[place] = answer->acceptor;
     founding->configured[place] = answer->configured;
-    if (!may_found(paxos, obstacle))
+    if (!may_found(paxos, &obstacle))
         return;
     paxos_members_found(&paxos->configured, founding->ids, &members);
     paxos_learn(paxos, &members);
@@ -99,7 +98,7 @@ static void begin_greeting(struct paxos *paxos)
 /* Those who have answered are asked again too: one of them may have got a list since. */
 static void repeat_greeting(struct paxos *paxos)
 {
-    may_found(paxos, paxos->founding.obstacle);
+    may_found(paxos, &paxos->founding.obstacle);
     paxos->founding.repeat_ms = paxos->now_ms + REPEAT_MS;
     greet_all(paxos);
 }

@@ -29,7 +29,7 @@ struct paxos_founding {
     /* The answers of those without a list, by their place in the configuration. */
     uint64_t ids[SENTINELS_MAX], configured[SENTINELS_MAX];
     char refusals[SENTINELS_MAX][PAXOS_REFUSAL_BYTES]; /* of this greeting, by the same places; "": none */
-    char obstacle[ERROR_TEXT_BYTES];                   /* to the founding */
+    struct errmsg obstacle;                            /* to the founding */
     char own_address[ROSTER_ADDRESS_BYTES];            /* "": not known */
 };
 
@@ -127,12 +127,11 @@ void paxos_change_refused(struct paxos *paxos, const char *address, const char *
 void paxos_change_tick(struct paxos *paxos);
 void paxos_change_close(struct paxos *paxos);
 
-/* paxos_words.c. Each text has ERROR_TEXT_BYTES. */
-void paxos_words_append(char *text, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* paxos_words.c. */
 /* Appends the addresses at these places, with `joint` between them. */
-void paxos_words_list(char *text, const struct sentinel_list *list, unsigned places, const char *joint);
+void paxos_words_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned places, const char *joint);
 /* Why a call has failed that began at this serial. Returns its error. */
-int paxos_words_failure(const struct paxos *paxos, uint64_t serial, char *ret_text);
-void paxos_words_trouble(const struct paxos *paxos, char *ret_text);
+int paxos_words_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg);
+void paxos_words_trouble(const struct paxos *paxos, struct errmsg *errmsg);
 
 #endif

@@ -142,13 +142,13 @@ static void succeed(struct paxos *paxos, struct paxos_round *round)
 
 static void end_overdue_calls(struct paxos *paxos, struct paxos_round *round)
 {
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     struct call *call = TAILQ_LAST(&round->calls, call_queue);
     for (; call && call->end_ms == NEVER; call = TAILQ_PREV(call, call_queue, list))
         call->end_ms = paxos->now_ms + CALL_MS;
     while ((call = TAILQ_FIRST(&round->calls)) && paxos_is_due(paxos, call->end_ms)) {
         round->phase = IDLE;
-        end_call(paxos, round, call, paxos_words_failure(paxos, call->serial, why), why);
+        end_call(paxos, round, call, paxos_words_failure(paxos, call->serial, &errmsg), errmsg.text);
     }
 }
 

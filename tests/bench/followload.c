@@ -122,7 +122,7 @@ int main(int argc, char **argv)
     static struct load load;
     static struct address address;
     const struct client_options options = {.name = "followload", .timeout_ms = TIMEOUT_MS, .lasting_in_shard = true};
-    char why[ERROR_TEXT_BYTES] = "out of memory";
+    struct errmsg errmsg = {"out of memory"};
     uv_loop_t *loop = uv_default_loop();
     uv_timer_t tick = {.data = &load};
     uv_signal_t fault = {.data = &load};
@@ -135,10 +135,9 @@ int main(int argc, char **argv)
     load.first_new = SIZE_MAX;
     load.directory = argv[4];
     load.changes = calloc(load.total, sizeof *load.changes);
-    if (!load.changes || address_parse(argv[1], &address, why, sizeof why) < 0 ||
-        client_new(loop, &address, &options, &load.client) < 0 ||
-        client_await(load.client, TIMEOUT_MS, why, sizeof why) < 0)
-        fail(argv[1], why);
+    if (!load.changes || address_parse(argv[1], &address, &errmsg) < 0 ||
+        client_new(loop, &address, &options, &load.client) < 0 || client_await(load.client, TIMEOUT_MS, &errmsg) < 0)
+        fail(argv[1], errmsg.text);
     load.start_ns = uv_hrtime();
     uv_signal_init(loop, &fault);
     uv_signal_start(&fault, on_fault, SIGUSR1);

@@ -29,15 +29,15 @@ static struct conn_hub hub;
 
 static void set_up(void)
 {
-    char why[2 * PATH_MAX];
+    struct errmsg errmsg;
     log_open("fuzz", LOG_LEVEL_NONE);
     certificates_begin();
     atexit(certificates_end);
     struct tls_settings settings = certificates_settings("server", "ca");
     settings.allows_1_2 = true;
-    CHECK(tls_new(&settings, TLS_SERVER, &server, why, sizeof why) == 0);
+    CHECK(tls_new(&settings, TLS_SERVER, &server, &errmsg) == 0);
     settings = certificates_settings("client", "ca");
-    CHECK(tls_new(&settings, TLS_CLIENT, &client, why, sizeof why) == 0);
+    CHECK(tls_new(&settings, TLS_CLIENT, &client, &errmsg) == 0);
     CHECK((forger = SSL_CTX_new(TLS_client_method())));
     CHECK(SSL_CTX_use_certificate_chain_file(forger, settings.cert) == 1);
     CHECK(SSL_CTX_use_PrivateKey_file(forger, settings.cert, SSL_FILETYPE_PEM) == 1);
@@ -108,7 +108,7 @@ static void knock(struct bytes input, size_t step, bool shakes_hands)
     struct guest guest = {0};
     struct door *door;
     int pair[2];
-    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &door_settings, NULL, 0) == 0);
+    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &door_settings, NULL) == 0);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
     CHECK(conn_init(&guest.conn, &hub, true, &handler, &guest) == 0 && uv_pipe_open(&guest.conn.pipe, pair[0]) == 0);
     door_enter(door, &guest.visitor, &guest.conn);

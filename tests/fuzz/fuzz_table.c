@@ -9,11 +9,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static int read_table(struct table *table, enum table_format format, const void *text, size_t len)
 {
-    char why[320] = "";
+    struct errmsg errmsg = {0};
     CHECK(buf_append(&table->text, text, len) == 0);
-    int rc = table_parse(table, format, why, sizeof why);
-    rc = rc < 0 ? rc : table_place(table, (struct bytes){"", 0}, why, sizeof why);
-    CHECK(rc == 0 || (rc == -EINVAL && strncmp(why, "line ", 5) == 0));
+    int rc = table_parse(table, format, &errmsg);
+    rc = rc < 0 ? rc : table_place(table, (struct bytes){"", 0}, &errmsg);
+    CHECK(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
     return rc;
 }
 

@@ -20,9 +20,9 @@ static void check_grant(const struct rights *rights, const struct grant *grant)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     struct users *users = NULL;
-    char why[ERROR_TEXT_BYTES] = "";
-    int rc = users_parse(bytes_make(data, size), &users, why, sizeof why);
-    CHECK(rc == 0 || (rc == -EINVAL && strncmp(why, "line ", 5) == 0));
+    struct errmsg errmsg = {0};
+    int rc = users_parse(bytes_make(data, size), &users, &errmsg);
+    CHECK(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
     for (size_t i = 0; i < users_count(users); i++) {
         const struct user *user = users_at(users, i);
         CHECK(user_name_is_valid(bytes_of(user->name)) && users_find(users, bytes_of(user->name)) == user);

@@ -4,6 +4,7 @@
 #ifndef KV_TESTS_SUPPORT_PEER_H
 #define KV_TESTS_SUPPORT_PEER_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/topology/address.h"
@@ -236,9 +237,10 @@ static inline void peer_end(struct peer *peer)
 static inline struct address peer_address(const struct peer *peer)
 {
     struct address address;
-    char text[64], why[ERROR_TEXT_BYTES];
+    char text[64];
+    struct errmsg errmsg;
     snprintf(text, sizeof text, "kv://127.0.0.1:%d", peer->port);
-    assert_int_equal(address_parse(text, &address, why, sizeof why), 0);
+    assert_int_equal(address_parse(text, &address, &errmsg), 0);
     return address;
 }
 

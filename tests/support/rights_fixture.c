@@ -33,15 +33,15 @@ void site_use(struct site *site, const char *lines)
 {
     struct buf text = {0};
     struct users *users;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     while (*lines) {
         int name_len = (int)strcspn(lines, " \n"), len = (int)strcspn(lines, "\n");
         assert_int_equal(
             buf_printf(&text, "%.*s " ANY_HASH "%.*s\n", name_len, lines, len - name_len, lines + name_len), 0);
         lines += len + (lines[len] == '\n');
     }
-    if (users_parse(buf_bytes(&text), &users, why, sizeof why) < 0)
-        fail_msg("%s", why);
+    if (users_parse(buf_bytes(&text), &users, &errmsg) < 0)
+        fail_msg("%s", errmsg.text);
     store_use_users(&site->store, users);
     users_free(site->users);
     site->users = users;

@@ -5,7 +5,6 @@
 #include "tests/support/tree_model.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -143,11 +142,11 @@ static const struct recovery_options options = {
     .origin = {.hash_seed = HASH_SEED, .uid = 10, .gid = 20, .mode = 0755, .time_ns = ROOT_TIME},
 };
 
-char story_why[1024];
+struct errmsg story_errmsg;
 
 int story_recover(struct disk *disk, struct recovery *recovery)
 {
-    return recovery_run(disk, &options, NULL, NULL, recovery, story_why, sizeof story_why);
+    return recovery_run(disk, &options, NULL, NULL, recovery, &story_errmsg);
 }
 
 /* Recovers and expects what must be there. Leaves the place to go on in *ret. */
@@ -155,7 +154,7 @@ void story_expect_recovered(struct disk *disk, uint64_t at_least, uint64_t at_mo
 {
     int rc = story_recover(disk, ret);
     if (rc < 0)
-        fail_msg("recovery: %s", story_why);
+        fail_msg("recovery: %s", story_errmsg.text);
     if (ret->index < at_least || ret->index > at_most)
         fail_msg("recovered up to %llu, not %llu to %llu", (unsigned long long)ret->index, (unsigned long long)at_least,
                  (unsigned long long)at_most);

@@ -2,6 +2,7 @@
 #ifndef KV_TESTS_SUPPORT_STORY_H
 #define KV_TESTS_SUPPORT_STORY_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/persist/recovery/recovery.h"
 
 enum { STORY_RECORDS = 400 };
@@ -19,9 +20,9 @@ int story_snapshot(struct disk *disk, uint64_t index);
 /* All of a tree in a number: every attribute, name and byte. */
 uint64_t story_digest(const struct tree *tree);
 
-/* recovery_run as the story's tree began; what went wrong is in story_why. */
+/* recovery_run as the story's tree began; what went wrong is in story_errmsg. */
 int story_recover(struct disk *disk, struct recovery *ret_recovery);
-extern char story_why[1024];
+extern struct errmsg story_errmsg;
 
 /* Recovers, and expects a sound tree equal to the story's at the index it has come to, which lies within the two. The
  * tree is freed. */

@@ -16,6 +16,7 @@
 #define KV_CLI_BENCH_BENCH_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/cli/bench/histogram.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/topology/address.h"
@@ -93,12 +94,12 @@ struct bench_result {
 
 struct bench;
 
-/* Connects all clients. 0, or a negative error with a sentence in ret_why that begins with the address. */
-int bench_open(const struct bench_options *options, struct bench **ret_bench, char *ret_why, size_t why_bytes);
+/* Connects all clients. 0, or a negative error with a sentence in `errmsg` that begins with the address. */
+int bench_open(const struct bench_options *options, struct bench **ret_bench, struct errmsg *errmsg);
 
 /* Sends `requests` requests. Returns errors of a connection as above, never those of a single request. */
 int bench_run(struct bench *bench, const char *name, const struct bench_batch *batch, uint64_t requests,
-              struct bench_result *ret_result, char *ret_why, size_t why_bytes);
+              struct bench_result *ret_result, struct errmsg *errmsg);
 
 void bench_close(struct bench *bench);
 

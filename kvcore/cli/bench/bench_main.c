@@ -213,9 +213,9 @@ static int result_check(struct tool *tool, const char *name, const struct bench_
 static int batch_run(struct bench_command *command, struct bench *bench, const char *name,
                      const struct bench_batch *batch, uint64_t requests, struct bench_result *result)
 {
-    char why[ERROR_TEXT_BYTES];
-    int rc = bench_run(bench, name, batch, requests, result, why, sizeof why);
-    return rc < 0 ? run_failed(command->tool, rc, why) : result_check(command->tool, name, result);
+    struct errmsg errmsg;
+    int rc = bench_run(bench, name, batch, requests, result, &errmsg);
+    return rc < 0 ? run_failed(command->tool, rc, errmsg.text) : result_check(command->tool, name, result);
 }
 
 static int listing_make(struct bench_command *command, struct bench *bench, struct bench_result *result)
@@ -250,11 +250,11 @@ static int tests_run(struct bench_command *command)
 {
     static struct bench_result result;
     struct bench *bench;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     int worst = EXIT_OK;
-    int rc = bench_open(&command->options, &bench, why, sizeof why);
+    int rc = bench_open(&command->options, &bench, &errmsg);
     if (rc < 0)
-        return run_failed(command->tool, rc, why);
+        return run_failed(command->tool, rc, errmsg.text);
     for (int i = 0; i < command->test_count; i++) {
         int exit_code = test_run(command, bench, command->tests[i], &result);
         worst = exit_code ? exit_code : worst;

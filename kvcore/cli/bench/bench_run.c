@@ -1,6 +1,7 @@
 #include "kvcore/cli/bench/bench.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
 #include "kvcore/net/dialer.h"
@@ -435,7 +436,7 @@ static int watch(struct bench *bench)
 
 /* --- public ----------------------------------------------------------------------------------------------------- */
 
-int bench_open(const struct bench_options *options, struct bench **ret_bench, char *ret_why, size_t why_bytes)
+int bench_open(const struct bench_options *options, struct bench **ret_bench, struct errmsg *errmsg)
 {
     struct bench *bench = calloc(1, sizeof *bench);
     CHECK(bench);
@@ -465,7 +466,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, ch
         tracker_start(bench);
     if (bench->error) {
         int code = bench->error;
-        snprintf(ret_why, why_bytes, "%s", bench->why);
+        errmsg_set(errmsg, code, "%s", bench->why);
         bench_close(bench);
         return code;
     }
@@ -474,7 +475,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, ch
 }
 
 int bench_run(struct bench *bench, const char *name, const struct bench_batch *batch, uint64_t requests,
-              struct bench_result *ret_result, char *ret_why, size_t why_bytes)
+              struct bench_result *ret_result, struct errmsg *errmsg)
 {
     *ret_result = (struct bench_result){0};
     bench->name = name;
@@ -492,9 +493,7 @@ int bench_run(struct bench *bench, const char *name, const struct bench_batch *b
     int rc = watch(bench);
     ret_result->elapsed_ns = bench->end_ns - bench->start_ns;
     bench->result = NULL;
-    if (rc < 0)
-        snprintf(ret_why, why_bytes, "%s", bench->why);
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "%s", bench->why) : rc;
 }
 
 void bench_close(struct bench *bench)

@@ -65,7 +65,8 @@ static int count_password(struct cluster *cluster, struct census *census, const 
 
 static int count_node(struct cluster *cluster, struct census *census, const struct node_view *view)
 {
-    char id[24], why[ERROR_TEXT_BYTES];
+    char id[24];
+    struct errmsg errmsg;
     struct address parsed;
     if (!view->has_log)
         return cluster_fail(cluster, -ENOTSUP,
@@ -76,7 +77,7 @@ static int count_node(struct cluster *cluster, struct census *census, const stru
         return cluster_fail(cluster, -EINVAL, "%s and %s are the same node, or have copies of one data directory",
                             json_string_value(json_object_get(census->ids, id)), view->address);
     json_object_set_new(census->ids, id, json_string(view->address));
-    if (address_parse_host_port(view->address, &parsed, why, sizeof why) == 0 && address_is_loopback(parsed.host))
+    if (address_parse_host_port(view->address, &parsed, &errmsg) == 0 && address_is_loopback(parsed.host))
         memcpy(census->loopback, view->address, sizeof census->loopback);
     census->has_machines |= census->machine && census->machine != view->standing.host;
     census->machine = view->standing.host;

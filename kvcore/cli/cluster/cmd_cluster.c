@@ -28,7 +28,8 @@ struct line {
 /* Appends the addresses of a list with commas to `out`, with spaces between them, and returns how many they are. */
 static unsigned parse_addresses(const struct args *args, const char *list, int default_port, struct buf *out)
 {
-    char given[MEMBER_ADDRESS_BYTES + 8], address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
+    char given[MEMBER_ADDRESS_BYTES + 8], address[MEMBER_ADDRESS_BYTES];
+    struct errmsg errmsg;
     const char *at = strncmp(list, "kv://", 5) == 0 ? list + 5 : list;
     unsigned count = 0;
     if (strncmp(list, "kvs://", 6) == 0)
@@ -36,8 +37,8 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     do {
         int len = (int)strcspn(at, ",");
         snprintf(given, sizeof given, "%.*s", len, at);
-        if (!len || member_address_with_port(given, default_port, address, why, sizeof why) < 0)
-            args_fail(args, "'%s': %s", list, len ? why : "an address is missing");
+        if (!len || member_address_with_port(given, default_port, address, &errmsg) < 0)
+            args_fail(args, "'%s': %s", list, len ? errmsg.text : "an address is missing");
         CHECK(buf_printf(out, "%s%s", count++ ? " " : "", address) == 0);
         at += len;
     } while (*at++);
@@ -97,7 +98,8 @@ static struct slot_map *parse_shards(const struct line *line)
 static int find_shard(struct cluster *cluster, const struct line *line, const char *word, uint32_t *ret_shard)
 {
     const struct slot_map *map = cluster->map;
-    char address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
+    struct errmsg errmsg;
     struct node_view view;
     if (strncmp(word, "shard-", 6) == 0 && word[6] && !word[6 + strspn(word + 6, "0123456789")])
         word += 6;
@@ -107,8 +109,8 @@ static int find_shard(struct cluster *cluster, const struct line *line, const ch
                    ? 0
                    : cluster_fail(cluster, -ENOENT, "there is no shard %s; `kv cluster status` lists them", word);
     }
-    if (member_address_parse(word, address, why, sizeof why) < 0)
-        args_fail(&line->args, "'%s' is neither a shard's number nor an address: %s", word, why);
+    if (member_address_parse(word, address, &errmsg) < 0)
+        args_fail(&line->args, "'%s' is neither a shard's number nor an address: %s", word, errmsg.text);
     for (uint32_t i = 0; i < map->shard_count; i++) {
         *ret_shard = map->shards[i].number;
         if (addresses_have(map->shards[i].addresses, address))

@@ -122,8 +122,8 @@ static int check_snapshot(struct disk *disk, const char *name, struct log_progre
 static int check_nodeconf(struct disk *disk, struct check_file *file)
 {
     struct nodeconf conf;
-    char why[256];
-    int rc = nodeconf_load(disk, &conf, why, sizeof why);
+    struct errmsg errmsg;
+    int rc = nodeconf_load(disk, &conf, &errmsg);
     if (rc == -EBADMSG)
         spoil(file, "its bytes are not as they must be");
     if (rc < 0)
@@ -244,8 +244,8 @@ static int copy_log(struct disk *from, struct disk *to, const struct recovery_fi
 static int copy_nodeconf(struct disk *from, struct disk *to)
 {
     struct nodeconf conf;
-    char why[256];
-    int rc = nodeconf_load(from, &conf, why, sizeof why);
+    struct errmsg errmsg;
+    int rc = nodeconf_load(from, &conf, &errmsg);
     if (rc == -ENOENT || rc == -EBADMSG)
         return 0;
     conf.log_index = 0; /* the next start sets this again */

@@ -1,5 +1,6 @@
 /* kv check: checks the files of a data directory, and can make a sound copy of damaged ones. Does not need a running
  * store. */
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/check.h"
 #include "kvcore/cli/cmd/cut_changes.h"
@@ -170,8 +171,8 @@ static void on_name(const char *name, void *user)
 static int compare_names(const void *a, const void *b) { return strcmp(a, b); }
 
 /* Reads the copy that the next start would put in place of everything else. */
-static bool load_copy(struct check *check, struct disk *disk, const char *name, struct recovery *recovery, char *why,
-                      size_t why_bytes)
+static bool load_copy(struct check *check, struct disk *disk, const char *name, struct recovery *recovery,
+                      struct errmsg *errmsg)
 {
     struct snapshot_info info;
     struct log_damage damage;
@@ -179,27 +180,27 @@ static bool load_copy(struct check *check, struct disk *disk, const char *name, 
     int rc = snapshot_load(disk, name, &check->progress, &recovery->tree, &info, &damage);
     progress_clear(&check->line);
     if (rc < 0)
-        snprintf(why, why_bytes, "%s, which is to replace it, cannot be read: %s", name, error_text(rc));
+        errmsg_set(errmsg, rc, "%s, which is to replace it, cannot be read: %s", name, error_text(rc));
     recovery->index = rc < 0 ? 0 : info.index;
     snprintf(recovery->report, sizeof recovery->report, "%s replaces all that is there now", name);
     return rc == 0;
 }
 
 /* Would a store start from this directory? Finds out by reading it as a store does. */
-static bool would_start(struct check *check, struct disk *disk, struct recovery *recovery, char *why, size_t why_bytes)
+static bool would_start(struct check *check, struct disk *disk, struct recovery *recovery, struct errmsg *errmsg)
 {
     char copy[LOG_NAME_BYTES] = "";
     if (check_find_copy(disk, copy) == 0 && copy[0])
-        return load_copy(check, disk, copy, recovery, why, why_bytes);
+        return load_copy(check, disk, copy, recovery, errmsg);
     struct recovery_options options = {.log = true, .snapshots = true, .origin.mode = 0755};
     struct nodeconf conf = {0};
-    int rc = nodeconf_load(disk, &conf, why, why_bytes);
+    int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT) /* a new node's directory has no node.conf */
         return false;
     options.log_index = conf.log_index;
     if (nodeconf_has_marks(&conf))
         options.origin = conf.origin;
-    rc = recovery_run(disk, &options, &check->progress, NULL, recovery, why, why_bytes);
+    rc = recovery_run(disk, &options, &check->progress, NULL, recovery, errmsg);
     progress_clear(&check->line);
     return rc == 0;
 }
@@ -207,8 +208,8 @@ static bool would_start(struct check *check, struct disk *disk, struct recovery 
 static void print_verdict(struct check *check)
 {
     struct recovery recovery;
-    char why[1024];
-    bool starts = would_start(check, check->disk, &recovery, why, sizeof why);
+    struct errmsg errmsg;
+    bool starts = would_start(check, check->disk, &recovery, &errmsg);
     uint64_t index;
     if (!starts)
         worse(check, EXIT_NO);
@@ -217,12 +218,12 @@ static void print_verdict(struct check *check)
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
     if (check->files)
         output_json(json_pack("{s:s,s:o,s:b,s:s}", "directory", check->path, "files", check->files, "starts", starts,
-                              "report", starts ? recovery.report : why));
+                              "report", starts ? recovery.report : errmsg.text));
     else if (starts)
         printf("%s: a store starts from it: up to record %" PRIu64 ", %" PRIu64 " nodes%s%s\n", check->path,
                recovery.index, recovery.tree->node_count, recovery.report[0] ? "; " : "", recovery.report);
     else
-        printf("%s: no store starts from it: %s\n", check->path, why);
+        printf("%s: no store starts from it: %s\n", check->path, errmsg.text);
     if (starts)
         tree_free(recovery.tree);
 }
@@ -267,7 +268,7 @@ static int repair_directory(struct check *check, const char *out)
 {
     struct disk *to = NULL;
     struct recovery recovery;
-    char why[1024];
+    struct errmsg errmsg;
     int rc = mkdir(out, 0700) < 0 ? -errno : disk_system(out, &to);
     if (rc == 0)
         rc = check_repair(check->disk, to);
@@ -275,10 +276,10 @@ static int repair_directory(struct check *check, const char *out)
         disk_free(to);
         return fail_repair(check, out, rc);
     }
-    bool starts = would_start(check, to, &recovery, why, sizeof why);
+    bool starts = would_start(check, to, &recovery, &errmsg);
     disk_free(to);
     if (!starts) {
-        tool_complain(check->tool, "the copy %s does not start either: %s", out, why);
+        tool_complain(check->tool, "the copy %s does not start either: %s", out, errmsg.text);
         return EXIT_NO;
     }
     if (!check->tool->json)

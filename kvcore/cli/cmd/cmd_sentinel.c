@@ -156,16 +156,17 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     struct args args;
     struct address parsed;
     struct address_node node;
-    char address[MEMBER_ADDRESS_BYTES], why[ERROR_TEXT_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
+    struct errmsg errmsg;
     args_words(&args, tool, argc, argv, 1, 1);
-    if (member_address_with_port(args.words[0], KV_SENTINEL_PORT_DEFAULT, address, why, sizeof why) < 0)
-        args_fail(&args, "%s: %s", args.words[0], why);
+    if (member_address_with_port(args.words[0], KV_SENTINEL_PORT_DEFAULT, address, &errmsg) < 0)
+        args_fail(&args, "%s: %s", args.words[0], errmsg.text);
     int exit_code = sentinels_find(tool, NULL, SENTINELS_ITS_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     if (op == KV_OP_DISMISS)
         use_listed_address(tool, address);
-    CHECK(address_parse_host_port(address, &parsed, why, sizeof why) == 0);
+    CHECK(address_parse_host_port(address, &parsed, &errmsg) == 0);
     memcpy(node.host, parsed.host, sizeof node.host);
     node.port = parsed.port;
     sentinels_leave_out(tool, &node);

@@ -110,9 +110,9 @@ static void expect_one_node(const struct args *args)
 /* Reads a member's address into the request. A wrong one ends the program. */
 static void read_address(const struct args *args, char *text, char address[MEMBER_ADDRESS_BYTES])
 {
-    char why[ERROR_TEXT_BYTES];
-    if (member_address_parse(text, address, why, sizeof why) < 0)
-        args_fail(args, "%s: %s", text, why);
+    struct errmsg errmsg;
+    if (member_address_parse(text, address, &errmsg) < 0)
+        args_fail(args, "%s: %s", text, errmsg.text);
 }
 
 int run_replicaof(struct tool *tool, int argc, char **argv)

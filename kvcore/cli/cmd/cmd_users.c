@@ -2,6 +2,7 @@
 #include "kvcore/auth/hashes.h"
 #include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/commands.h"
@@ -48,11 +49,12 @@ static bool ask(const struct tool *tool, const char *prompt, char ret_password[P
 /* False after a message. */
 static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BYTES])
 {
-    char again[PASSWORD_BYTES], why[ERROR_TEXT_BYTES];
+    char again[PASSWORD_BYTES];
+    struct errmsg errmsg;
     if (!isatty(STDIN_FILENO)) {
-        if (password_read_stream(stdin, "standard input", ret_password, PASSWORD_BYTES, why, sizeof why) == 0)
+        if (password_read_stream(stdin, "standard input", ret_password, PASSWORD_BYTES, &errmsg) == 0)
             return true;
-        tool_complain(tool, "%s", why);
+        tool_complain(tool, "%s", errmsg.text);
         return false;
     }
     if (!ask(tool, "Password: ", ret_password) || !ask(tool, "The same again: ", again))
@@ -76,7 +78,7 @@ static void check_words(const struct args *args)
     static const char some_hash[] = "$y$j9T$0123456789012345678901$0123456789012345678901234567890123456789012";
     struct buf line = {0};
     struct users *users;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (!user_name_is_valid(bytes_of(args->words[0])))
         args_fail(args, "'%s' is no name for a user: write 1 to %d letters, digits, '.', '_', '-' and '@'",
                   args->words[0], USER_NAME_BYTES - 1);
@@ -85,8 +87,8 @@ static void check_words(const struct args *args)
             args_fail(args, "'%s': each right is one word; a space in a prefix is written %%20", args->words[i]);
     CHECK(buf_printf(&line, "%s %s", args->words[0], some_hash) == 0);
     add_rights(&line, args);
-    if (users_parse(buf_bytes(&line), &users, why, sizeof why) < 0)
-        args_fail(args, "%s", why + (strncmp(why, "line 1: ", 8) == 0 ? 8 : 0));
+    if (users_parse(buf_bytes(&line), &users, &errmsg) < 0)
+        args_fail(args, "%s", errmsg.text + (strncmp(errmsg.text, "line 1: ", 8) == 0 ? 8 : 0));
     users_free(users);
     buf_close(&line);
 }
@@ -183,7 +185,8 @@ static int open_locked(const char *given, int flags, char ret_path[PATH_MAX], st
 
 static int edit_file(const struct tool *tool, const char *file, const struct edit *edit)
 {
-    char path[PATH_MAX], why[ERROR_TEXT_BYTES] = "";
+    char path[PATH_MAX];
+    struct errmsg errmsg = {0};
     const char *name = edit->args->words[0], *done = NULL;
     struct buf old = {0}, text = {0};
     struct users *users = NULL;
@@ -191,13 +194,13 @@ static int edit_file(const struct tool *tool, const char *file, const struct edi
     int fd = open_locked(file, edit->hash ? O_CREAT : 0, path, &found);
     int rc = fd < 0 ? fd : buf_read_all(&old, fd, USERS_FILE_BYTES_MAX);
     if (rc == 0 && !(done = rewrite(old.len ? buf_bytes(&old) : bytes_of(""), edit, &text)))
-        snprintf(why, sizeof why, "it has no user %s", name);
+        errmsg_set(&errmsg, rc, "it has no user %s", name);
     if (rc == 0)
-        rc = done ? users_parse(buf_bytes(&text), &users, why, sizeof why) : -ENOENT;
+        rc = done ? users_parse(buf_bytes(&text), &users, &errmsg) : -ENOENT;
     if (rc == 0)
         rc = replace(path, &found, buf_bytes(&text));
     if (rc < 0)
-        tool_complain(tool, "%s is not changed: %s", file, why[0] ? why : error_text(rc));
+        tool_complain(tool, "%s is not changed: %s", file, errmsg.text[0] ? errmsg.text : error_text(rc));
     else if (tool->json)
         output_json(json_string(done));
     else

@@ -52,11 +52,11 @@ bool address_match(uv_loop_t *loop, const char *a, const char *b)
 {
     struct address first, second;
     struct resolver_result of_first, of_second;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (strcmp(a, b) == 0)
         return true;
-    if (!a[0] || !b[0] || address_parse_host_port(a, &first, why, sizeof why) < 0 ||
-        address_parse_host_port(b, &second, why, sizeof why) < 0 || first.port != second.port ||
+    if (!a[0] || !b[0] || address_parse_host_port(a, &first, &errmsg) < 0 ||
+        address_parse_host_port(b, &second, &errmsg) < 0 || first.port != second.port ||
         !resolve(loop, &first, &of_first) || !resolve(loop, &second, &of_second))
         return false;
     for (unsigned i = 0; i < of_first.count; i++)

@@ -16,14 +16,15 @@
 static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name)
 {
     struct address address;
-    char text[sizeof address.text] = SCHEME, why[ERROR_TEXT_BYTES];
+    char text[sizeof address.text] = SCHEME;
+    struct errmsg errmsg;
     size_t len = strlen(text);
     for (size_t i = 0; i < list.len && len < sizeof text - 1; i++)
         if (list.data[i] != ' ')
             text[len++] = list.data[i];
     snprintf(text + len, sizeof text - len, "/%.*s", (int)name.len, name.data);
-    if (address_parse_nameless(text, &address, why, sizeof why) < 0) {
-        tool_complain(tool, "%s names its sentinels as %s: %s", tool->address.text, text, why);
+    if (address_parse_nameless(text, &address, &errmsg) < 0) {
+        tool_complain(tool, "%s names its sentinels as %s: %s", tool->address.text, text, errmsg.text);
         return EXIT_FAILED;
     }
     address.login = tool->address.login;

@@ -16,10 +16,9 @@
 int table_fault(struct table_reader *reader, size_t line, const char *format, ...)
 {
     va_list args;
-    int len = snprintf(reader->why, reader->why_bytes, "line %zu: ", line);
+    errmsg_set(reader->errmsg, -EINVAL, "line %zu: ", line);
     va_start(args, format);
-    if ((size_t)len < reader->why_bytes)
-        vsnprintf(reader->why + len, reader->why_bytes - (size_t)len, format, args);
+    errmsg_vappend(reader->errmsg, format, args);
     va_end(args);
     return -EINVAL;
 }
@@ -48,9 +47,9 @@ int table_add(struct table_reader *reader, size_t line, struct table_field key, 
                   : table_add_plain(reader, line, bytes_make(key.data, key.len), bytes_make(value.data, value.len));
 }
 
-int table_parse(struct table *table, enum table_format format, char *why, size_t why_bytes)
+int table_parse(struct table *table, enum table_format format, struct errmsg *errmsg)
 {
-    struct table_reader reader = {.table = table, .line = 1, .why = why, .why_bytes = why_bytes};
+    struct table_reader reader = {.table = table, .line = 1, .errmsg = errmsg};
     if (text_is_utf16(buf_bytes(&table->text)))
         return table_fault(&reader, 1, "this is UTF-16: save the text as UTF-8");
     int rc = buf_append(&table->text, "", 1);
@@ -153,9 +152,9 @@ static int check_together(struct table *table, struct table_reader *reader)
     return 0;
 }
 
-int table_place(struct table *table, struct bytes directory, char *why, size_t why_bytes)
+int table_place(struct table *table, struct bytes directory, struct errmsg *errmsg)
 {
-    struct table_reader reader = {.table = table, .why = why, .why_bytes = why_bytes};
+    struct table_reader reader = {.table = table, .errmsg = errmsg};
     int rc = directory.len ? put_below(table, directory) : 0;
     if (rc == 0)
         rc = check_keys(table, &reader);

@@ -16,6 +16,7 @@
 #define KV_CLI_COPY_TABLE_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/base/errmsg.h"
 
 #include <stdio.h>
 
@@ -32,13 +33,13 @@ struct table {
     struct buf rows; /* array of struct table_row */
 };
 
-/* The functions return 0, -ENOMEM, or -EINVAL with a sentence in `why` that names the line. */
+/* The functions return 0, -ENOMEM, or -EINVAL with a sentence in `errmsg` that names the line. */
 
-int table_parse(struct table *table, enum table_format format, char *why, size_t why_bytes);
+int table_parse(struct table *table, enum table_format format, struct errmsg *errmsg);
 
 /* Puts the keys below a directory's key ("": the root) and sorts the rows by key. Checks that each key is valid, and
  * that all keys can exist together. */
-int table_place(struct table *table, struct bytes directory, char *why, size_t why_bytes);
+int table_place(struct table *table, struct bytes directory, struct errmsg *errmsg);
 
 static inline size_t table_count(const struct table *table) { return table->rows.len / sizeof(struct table_row); }
 

@@ -2,6 +2,7 @@
 #ifndef KV_CLI_COPY_TABLE_FORMATS_H
 #define KV_CLI_COPY_TABLE_FORMATS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/table.h"
 
@@ -9,8 +10,7 @@ struct table_reader {
     struct table *table;
     char *at, *end; /* the rest of the text, which ends with a NUL */
     size_t line;    /* the line of `at` */
-    char *why;
-    size_t why_bytes;
+    struct errmsg *errmsg;
 };
 
 /* A part of the text, which may be changed in place. */
@@ -19,7 +19,7 @@ struct table_field {
     size_t len;
 };
 
-/* Writes "line N: ..." to `why` and returns -EINVAL. */
+/* Writes "line N: ..." to `errmsg` and returns -EINVAL. */
 int table_fault(struct table_reader *reader, size_t line, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

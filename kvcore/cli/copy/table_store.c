@@ -197,15 +197,15 @@ int table_import(struct copy *copy, enum table_format format, const char *file, 
 {
     struct table table = {0};
     struct import import = {.copy = copy, .file = strcmp(file, "-") == 0 ? "standard input" : file, .table = &table};
-    char why[ERROR_TEXT_BYTES] = "";
+    struct errmsg errmsg = {0};
     int exit_code = EXIT_FAILED, rc = read_file(file, &table.text);
     if (rc == 0)
-        rc = table_parse(&table, format, why, sizeof why);
+        rc = table_parse(&table, format, &errmsg);
     if (rc == 0)
-        rc = table_place(&table, bytes_of(directory), why, sizeof why);
+        rc = table_place(&table, bytes_of(directory), &errmsg);
     if (rc < 0)
-        tool_complain(copy->tool, "%s: %s%s", import.file, why[0] ? why : error_text(rc),
-                      why[0] ? "; nothing is changed" : "");
+        tool_complain(copy->tool, "%s: %s%s", import.file, errmsg.text[0] ? errmsg.text : error_text(rc),
+                      errmsg.text[0] ? "; nothing is changed" : "");
     else
         exit_code = table_count(&table) ? import_rows(&import) : EXIT_OK;
     table_close(&table);

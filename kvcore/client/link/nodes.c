@@ -1,9 +1,9 @@
 #include "kvcore/client/link/nodes.h"
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/topology/member_address.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -57,13 +57,14 @@ void nodes_close(struct nodes *nodes)
 
 static bool parse(struct bytes host_port, struct address *ret_address)
 {
-    char text[sizeof ret_address->host + 32], why[ERROR_TEXT_BYTES];
+    char text[sizeof ret_address->host + 32];
+    struct errmsg errmsg;
     if (!host_port.len || host_port.len >= sizeof text || memchr(host_port.data, 0, host_port.len))
         return false;
     memcpy(text, host_port.data, host_port.len);
     text[host_port.len] = 0;
     member_address_normalize(text);
-    return address_parse_host_port(text, ret_address, why, sizeof why) == 0 && ret_address->port;
+    return address_parse_host_port(text, ret_address, &errmsg) == 0 && ret_address->port;
 }
 
 static bool is_at(const struct client_node *node, const struct address *address)
@@ -170,38 +171,24 @@ static int weight(const struct client_node *node, bool was_up)
     return node->code == -ETIMEDOUT ? 2 : 0;
 }
 
-struct text {
-    char *data;
-    size_t len, bytes;
-};
-
-__attribute__((format(printf, 2, 3))) static void text_add(struct text *text, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    int len = vsnprintf(text->data + text->len, text->bytes - text->len, format, args);
-    va_end(args);
-    text->len = text->len + (size_t)len < text->bytes ? text->len + (size_t)len : text->bytes - 1;
-}
-
-static void name(const struct client_node *node, struct text *text)
+static void name(const struct client_node *node, struct errmsg *errmsg)
 {
     if (!node->at.host[0])
-        text_add(text, "the socket");
+        errmsg_append(errmsg, "the socket");
     else
-        text_add(text, strchr(node->at.host, ':') ? "[%s]:%d" : "%s:%d", node->at.host, node->at.port);
+        errmsg_append(errmsg, strchr(node->at.host, ':') ? "[%s]:%d" : "%s:%d", node->at.host, node->at.port);
 }
 
 /* Adds "a:7400, b:7400: connection refused" for this node and all behind it that failed for the same reason. */
-static void explain(const struct client_node *first, struct text *text)
+static void explain(const struct client_node *first, struct errmsg *errmsg)
 {
-    name(first, text);
+    name(first, errmsg);
     for (const struct client_node *node = first; (node = TAILQ_NEXT(node, list));)
         if (strcmp(node->why, first->why) == 0) {
-            text_add(text, ", ");
-            name(node, text);
+            errmsg_append(errmsg, ", ");
+            name(node, errmsg);
         }
-    text_add(text, ": %s", first->why);
+    errmsg_append(errmsg, ": %s", first->why);
 }
 
 static bool is_explained(const struct nodes *nodes, const struct client_node *node)
@@ -219,17 +206,18 @@ static bool is_explained(const struct nodes *nodes, const struct client_node *no
 void nodes_judge(const struct nodes *nodes, bool was_up, struct verdict *ret_verdict)
 {
     const struct client_node *node, *first = TAILQ_FIRST(&nodes->list), *heaviest = first;
-    struct text text = {ret_verdict->why, 0, sizeof ret_verdict->why};
+    struct errmsg errmsg = {0};
     TAILQ_FOREACH(node, &nodes->list, list) {
         if (weight(node, was_up) > weight(heaviest, was_up))
             heaviest = node;
         if (nodes->count > 1 && !is_explained(nodes, node)) {
-            text_add(&text, "%s", node == first ? "" : "; ");
-            explain(node, &text);
+            errmsg_append(&errmsg, "%s", node == first ? "" : "; ");
+            explain(node, &errmsg);
         }
     }
     if (nodes->count == 1)
-        text_add(&text, "%s", first->why);
+        errmsg_append(&errmsg, "%s", first->why);
+    errmsg_copy(&errmsg, ret_verdict->why, sizeof ret_verdict->why);
     ret_verdict->code = heaviest->code;
     ret_verdict->refused = heaviest->refused || heaviest->code == -ENXIO;
 }

@@ -197,9 +197,9 @@ static int peer_new(struct peers *peers, const char *address, struct peer **ret_
 {
     const struct hello hello = {.name = peers->name, .login = &peers->login};
     struct address parsed;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (strlen(address) >= MEMBER_ADDRESS_BYTES || !address[0] ||
-        address_parse_host_port(address, &parsed, why, sizeof why) < 0)
+        address_parse_host_port(address, &parsed, &errmsg) < 0)
         return -EINVAL;
     struct peer *peer = calloc(1, sizeof *peer);
     if (!peer)

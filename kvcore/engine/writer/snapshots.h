@@ -30,6 +30,7 @@
 #ifndef KV_ENGINE_WRITER_SNAPSHOTS_H
 #define KV_ENGINE_WRITER_SNAPSHOTS_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/engine/writer/disk_budget.h"
 #include "kvcore/engine/writer/journal.h"
@@ -65,8 +66,9 @@ struct snapshot_policy {
     bool at_exit;
 };
 
-/* Parses "900 1 60 10000", also with colons between the numbers; "" for no rules. -EINVAL with a sentence in `why`. */
-int snapshot_rules_parse(struct snapshot_policy *policy, const char *text, char *why, size_t why_bytes);
+/* Parses "900 1 60 10000", also with colons between the numbers; "" for no rules. -EINVAL with a sentence in
+ * `errmsg`. */
+int snapshot_rules_parse(struct snapshot_policy *policy, const char *text, struct errmsg *errmsg);
 
 /* Everything that the decision depends on. */
 struct snapshots_state {

@@ -1,8 +1,8 @@
 /* Decides when a snapshot is due. Pure. */
+#include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/snapshots.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #define SEPARATORS " \t:" /* a colon where a space is hard to write: mount options */
@@ -53,21 +53,18 @@ static bool take_number(const char **text, uint64_t *ret_number)
     return true;
 }
 
-int snapshot_rules_parse(struct snapshot_policy *policy, const char *text, char *why, size_t why_bytes)
+int snapshot_rules_parse(struct snapshot_policy *policy, const char *text, struct errmsg *errmsg)
 {
     struct snapshot_rule rules[SNAPSHOT_RULES_MAX] = {0};
     unsigned count = 0;
     for (const char *at = text + strspn(text, SEPARATORS); *at; count++) {
-        if (count == SNAPSHOT_RULES_MAX) {
-            snprintf(why, why_bytes, "save takes at most %d rules", SNAPSHOT_RULES_MAX);
-            return -EINVAL;
-        }
-        if (!take_number(&at, &rules[count].seconds) || !take_number(&at, &rules[count].changes)) {
-            snprintf(why, why_bytes,
-                     "save takes pairs of seconds and changes, such as \"900 1 60 10000\", or \"\" for none; not '%s'",
-                     text);
-            return -EINVAL;
-        }
+        if (count == SNAPSHOT_RULES_MAX)
+            return errmsg_set(errmsg, -EINVAL, "save takes at most %d rules", SNAPSHOT_RULES_MAX);
+        if (!take_number(&at, &rules[count].seconds) || !take_number(&at, &rules[count].changes))
+            return errmsg_set(
+                errmsg, -EINVAL,
+                "save takes pairs of seconds and changes, such as \"900 1 60 10000\", or \"\" for none; not '%s'",
+                text);
     }
     memcpy(policy->rules, rules, count * sizeof *rules);
     policy->rule_count = count;

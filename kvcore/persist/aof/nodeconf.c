@@ -110,7 +110,7 @@ static int decode(const char *bytes, int64_t len, int64_t born_ns, struct nodeco
     return 0;
 }
 
-int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, char *why, size_t why_bytes)
+int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, struct errmsg *errmsg)
 {
     char bytes[4096];
     struct disk_file *file;
@@ -122,16 +122,16 @@ int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, char *why, size_
         rc = rc < 0 ? rc : decode(bytes, len, born_ns, ret_conf);
     }
     if (rc == KV_VERSION)
-        snprintf(why, why_bytes,
-                 "the data directory is of format %u, and this kvfs knows no more than %d: start a newer one",
-                 get_u32(bytes + AT_VERSION), NODECONF_VERSION);
+        errmsg_set(errmsg, rc,
+                   "the data directory is of format %u, and this kvfs knows no more than %d: start a newer one",
+                   get_u32(bytes + AT_VERSION), NODECONF_VERSION);
     else if (rc == -EBADMSG)
-        snprintf(why, why_bytes,
-                 NODECONF_NAME
-                 " is damaged. Nothing was changed. `kv check --repair OUT DIR` writes a copy of the data "
-                 "with a new one");
+        errmsg_set(errmsg, rc,
+                   NODECONF_NAME
+                   " is damaged. Nothing was changed. `kv check --repair OUT DIR` writes a copy of the data "
+                   "with a new one");
     else if (rc < 0)
-        snprintf(why, why_bytes, "cannot read " NODECONF_NAME ": %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot read " NODECONF_NAME ": %s", error_text(rc));
     return rc;
 }
 

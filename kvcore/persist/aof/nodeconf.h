@@ -2,6 +2,7 @@
 #ifndef KV_PERSIST_AOF_NODECONF_H
 #define KV_PERSIST_AOF_NODECONF_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 
 #define NODECONF_NAME "node.conf"
@@ -39,8 +40,8 @@ struct nodeconf {
 static inline bool nodeconf_has_marks(const struct nodeconf *conf) { return conf->sequence_mark; }
 
 /* -ENOENT: the directory has no node.conf yet; -EBADMSG: it is damaged; KV_VERSION: a newer kvfs wrote it, and the data
- * may be in an unknown format; -errno. `why` is a sentence about the error. */
-int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, char *why, size_t why_bytes);
+ * may be in an unknown format; -errno. `errmsg` is a sentence about the error. */
+int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, struct errmsg *errmsg);
 
 /* Replaces node.conf, which is safely on disk when this returns. A copy stays one while conf->is_copy is set. After an
  * error either the old or the new one is there. -errno. */

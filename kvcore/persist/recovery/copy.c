@@ -283,7 +283,7 @@ static int install(struct disk *disk, const char *copy, uint64_t index, const st
     return rc < 0 ? rc : disk_sync_names(disk);
 }
 
-int copy_install(struct disk *disk, char *why, size_t why_bytes)
+int copy_install(struct disk *disk, struct errmsg *errmsg)
 {
     struct names found = {0};
     struct nodeconf conf = {0};
@@ -292,14 +292,13 @@ int copy_install(struct disk *disk, char *why, size_t why_bytes)
     if (rc == 0 && found.count == 0)
         return 0;
     if (rc == 0) {
-        rc = nodeconf_load(disk, &conf, why, why_bytes);
+        rc = nodeconf_load(disk, &conf, errmsg);
         if (rc < 0 && rc != -ENOENT)
             return rc;
         (void)copy_index_of(found.names[0], &index);
         rc = install(disk, found.names[0], index, &conf);
     }
-    if (rc < 0)
-        snprintf(why, why_bytes, "cannot replace the store by the copy of its primary: %s; start it again",
-                 error_text(rc));
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot replace the store by the copy of its primary: %s; start it again",
+                               error_text(rc))
+                  : rc;
 }

@@ -15,6 +15,7 @@
 #define KV_PERSIST_RECOVERY_COPY_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/damage.h"
 #include "kvcore/persist/aof/log_end.h"
@@ -53,9 +54,9 @@ int copy_end(struct copy_target *target);
 /* Gives up a copy that is not complete. Accepts NULL. */
 void copy_drop(struct copy_target *target);
 
-/* Replaces the store by the copy, if there is a complete one. Negative with a sentence in `why`: call it again, since
- * the old store may be gone in part. Nobody may be using the directory. */
-int copy_install(struct disk *disk, char *why, size_t why_bytes);
+/* Replaces the store by the copy, if there is a complete one. Negative with a sentence in `errmsg`: call it again,
+ * since the old store may be gone in part. Nobody may be using the directory. */
+int copy_install(struct disk *disk, struct errmsg *errmsg);
 
 /* "copy-<20 digits>.rdb"; false: the name is not that of a complete copy. */
 void copy_name(uint64_t index, char name[LOG_NAME_BYTES]);

@@ -364,11 +364,11 @@ static int settle_kept(struct disk *disk, uint64_t index)
     return rc;
 }
 
-static int finish(struct disk *disk, uint64_t index, char *why, size_t why_bytes)
+static int finish(struct disk *disk, uint64_t index, struct errmsg *errmsg)
 {
     struct nodeconf conf = {0};
     uint64_t segment;
-    int rc = nodeconf_load(disk, &conf, why, why_bytes);
+    int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT)
         return rc;
     rc = cut_files(disk, index, &segment);
@@ -376,27 +376,26 @@ static int finish(struct disk *disk, uint64_t index, char *why, size_t why_bytes
         rc = settle_nodeconf(disk, &conf, index, segment);
     if (rc == 0)
         rc = settle_kept(disk, index);
-    if (rc < 0)
-        snprintf(why, why_bytes, "cannot cut the log before record %" PRIu64 ": %s; start it again", index,
-                 error_text(rc));
-    return rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot cut the log before record %" PRIu64 ": %s; start it again", index,
+                               error_text(rc))
+                  : rc;
 }
 
 static void note_begun(const char *name, void *user) { (void)is_begun(name, user); }
 
-int cut_finish(struct disk *disk, char *why, size_t why_bytes)
+int cut_finish(struct disk *disk, struct errmsg *errmsg)
 {
     uint64_t index = 0;
     int rc = disk_list(disk, note_begun, &index);
     if (rc < 0)
-        snprintf(why, why_bytes, "cannot read the data directory: %s", error_text(rc));
-    return rc < 0 || index == 0 ? rc : finish(disk, index, why, why_bytes);
+        errmsg_set(errmsg, rc, "cannot read the data directory: %s", error_text(rc));
+    return rc < 0 || index == 0 ? rc : finish(disk, index, errmsg);
 }
 
-int log_cut(struct disk *disk, struct log_end end, char *why, size_t why_bytes)
+int log_cut(struct disk *disk, struct log_end end, struct errmsg *errmsg)
 {
     struct cut cut = {.disk = disk, .end = end};
-    int rc = cut_finish(disk, why, why_bytes);
+    int rc = cut_finish(disk, errmsg);
     if (rc < 0)
         return rc;
     rc = recovery_files_list(disk, true, true, &cut.files);
@@ -409,11 +408,11 @@ int log_cut(struct disk *disk, struct log_end end, char *why, size_t why_bytes)
         rc = keep(&cut);
     recovery_files_close(&cut.files);
     if (rc == 0 && goes)
-        return finish(disk, cut.last.index + 1, why, why_bytes);
+        return finish(disk, cut.last.index + 1, errmsg);
     if (rc == -ENODATA)
-        snprintf(why, why_bytes, "what is on disk does not lead up to record %" PRIu64 ": the store needs a whole copy",
-                 end.index);
+        errmsg_set(errmsg, rc, "what is on disk does not lead up to record %" PRIu64 ": the store needs a whole copy",
+                   end.index);
     else if (rc < 0)
-        snprintf(why, why_bytes, "cannot keep the records that are to be cut off the log: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot keep the records that are to be cut off the log: %s", error_text(rc));
     return rc;
 }

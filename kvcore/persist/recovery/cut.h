@@ -14,18 +14,19 @@
 #ifndef KV_PERSIST_RECOVERY_CUT_H
 #define KV_PERSIST_RECOVERY_CUT_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/damage.h"
 #include "kvcore/persist/aof/log_end.h"
 
 /* Ends the log behind its last record that a log which ends at `end` may have (log_end_reaches), and removes the
- * snapshots that hold more. Does nothing if no record lies behind that. Negative with a sentence in `why`; -ENODATA:
+ * snapshots that hold more. Does nothing if no record lies behind that. Negative with a sentence in `errmsg`; -ENODATA:
  * the rest would not lead up to that record, or not be whole, so that the store needs a whole copy (copy.h). Nobody may
  * be using the directory. May take as long as a start. */
-int log_cut(struct disk *disk, struct log_end end, char *why, size_t why_bytes);
+int log_cut(struct disk *disk, struct log_end end, struct errmsg *errmsg);
 
-/* Ends a cut that was interrupted. 0; negative with a sentence in `why`: call it again. */
-int cut_finish(struct disk *disk, char *why, size_t why_bytes);
+/* Ends a cut that was interrupted. 0; negative with a sentence in `errmsg`: call it again. */
+int cut_finish(struct disk *disk, struct errmsg *errmsg);
 
 /* Is this the name of a file with records that were given up, or are being so? Then *ret_index is the first one's. */
 bool cut_index_of(const char *name, uint64_t *ret_index);

@@ -36,8 +36,7 @@ struct run {
     struct log_damage spoilt; /* damage of that snapshot */
     struct replay replay;
     char report[512];
-    char *why;
-    size_t why_bytes;
+    struct errmsg *errmsg;
 };
 
 #define ADVICE                                                                                                         \
@@ -61,10 +60,11 @@ static void on_snapshot_progress(struct log_progress *progress, uint64_t done_by
 static int fail_on(struct run *run, const char *name, int rc)
 {
     if (rc == KV_VERSION)
-        snprintf(run->why, run->why_bytes,
-                 "%s was written by a newer kvfs, in a format that this one does not know: start the newer one", name);
+        errmsg_set(run->errmsg, rc,
+                   "%s was written by a newer kvfs, in a format that this one does not know: start the newer one",
+                   name);
     else
-        snprintf(run->why, run->why_bytes, "cannot read %s: %s", name, error_text(rc));
+        errmsg_set(run->errmsg, rc, "cannot read %s: %s", name, error_text(rc));
     return rc;
 }
 
@@ -164,19 +164,17 @@ static int refuse(struct run *run, const struct beyond *beyond, const char *reas
     char name[LOG_NAME_BYTES] = "the log";
     if (run->replay.segment < run->files.segment_count)
         segment_name(run->files.segments[run->replay.segment], name);
-    snprintf(run->why, run->why_bytes,
-             "%s is damaged at byte %" PRIu64 ": %s. %" PRIu64 " whole records lie behind it%s. " ADVICE, name,
-             run->replay.end, run->replay.text, beyond->records, reason, run->replay.index);
-    return -EBADMSG;
+    return errmsg_set(run->errmsg, -EBADMSG,
+                      "%s is damaged at byte %" PRIu64 ": %s. %" PRIu64 " whole records lie behind it%s. " ADVICE, name,
+                      run->replay.end, run->replay.text, beyond->records, reason, run->replay.index);
 }
 
 /* A snapshot is damaged, and the log does not reach the index that its name proves. */
 static int refuse_snapshot(struct run *run)
 {
-    snprintf(run->why, run->why_bytes,
-             "%s is damaged at byte %" PRIu64 ": %s, and the log does not hold all that it had. " ADVICE,
-             run->spoilt.file, run->spoilt.offset, run->spoilt.text, run->replay.index);
-    return -EBADMSG;
+    return errmsg_set(run->errmsg, -EBADMSG,
+                      "%s is damaged at byte %" PRIu64 ": %s, and the log does not hold all that it had. " ADVICE,
+                      run->spoilt.file, run->spoilt.offset, run->spoilt.text, run->replay.index);
 }
 
 /* Neither a snapshot nor the log has the first records, so that a repair could save nothing. */
@@ -186,13 +184,13 @@ static int refuse_headless(struct run *run)
     if (run->files.segment_count)
         snprintf(log, sizeof log, "a log that begins with record %" PRIu64, run->files.segments[0]);
     if (run->spoilt.file[0])
-        snprintf(run->why, run->why_bytes,
-                 "%s is damaged at byte %" PRIu64
-                 ": %s. Beside it there is no sound snapshot, and %s. " HEADLESS_ADVICE,
-                 run->spoilt.file, run->spoilt.offset, run->spoilt.text, log);
+        errmsg_set(run->errmsg, -EBADMSG,
+                   "%s is damaged at byte %" PRIu64
+                   ": %s. Beside it there is no sound snapshot, and %s. " HEADLESS_ADVICE,
+                   run->spoilt.file, run->spoilt.offset, run->spoilt.text, log);
     else
-        snprintf(run->why, run->why_bytes,
-                 "there is no snapshot, and %s: what was before it is missing. " HEADLESS_ADVICE, log);
+        errmsg_set(run->errmsg, -EBADMSG,
+                   "there is no snapshot, and %s: what was before it is missing. " HEADLESS_ADVICE, log);
     return -EBADMSG;
 }
 
@@ -201,11 +199,11 @@ static int refuse_without_log(struct run *run)
 {
     char name[LOG_NAME_BYTES];
     segment_name(run->options->log_index, name);
-    snprintf(run->why, run->why_bytes,
-             "the log is missing: by node.conf there must be %s or a later one. Put it back; or, to go on with what is "
-             "left as a new node, remove node.conf as well",
-             name);
-    return -EBADMSG;
+    return errmsg_set(
+        run->errmsg, -EBADMSG,
+        "the log is missing: by node.conf there must be %s or a later one. Put it back; or, to go on with what is "
+        "left as a new node, remove node.conf as well",
+        name);
 }
 
 static bool has_log_from(const struct recovery_files *files, uint64_t index)
@@ -327,9 +325,9 @@ static int run_all(struct run *run, struct recovery *ret_recovery)
 }
 
 int recovery_run(struct disk *disk, const struct recovery_options *options, struct log_progress *progress,
-                 struct recovery_target *target, struct recovery *ret_recovery, char *why, size_t why_bytes)
+                 struct recovery_target *target, struct recovery *ret_recovery, struct errmsg *errmsg)
 {
-    struct run run = {disk, options, progress, target, .why = why, .why_bytes = why_bytes};
+    struct run run = {disk, options, progress, target, .errmsg = errmsg};
     int rc = recovery_files_list(disk, options->log, options->snapshots, &run.files);
     rc = rc < 0 ? fail_on(&run, "the data directory", rc) : run_all(&run, ret_recovery);
     if (rc < 0)

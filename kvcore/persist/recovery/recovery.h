@@ -10,6 +10,7 @@
 #ifndef KV_PERSIST_RECOVERY_RECOVERY_H
 #define KV_PERSIST_RECOVERY_RECOVERY_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/damage.h"
 #include "kvcore/persist/aof/log_hints.h"
@@ -50,9 +51,9 @@ struct recovery {
 };
 
 /* Blocks until recovery is done. Uses only its arguments, so it may run in any thread. `progress` may be NULL. `target`
- * may be NULL: then only the tree is recovered. Negative with a sentence in `why`: -EBADMSG (damage), KV_VERSION,
+ * may be NULL: then only the tree is recovered. Negative with a sentence in `errmsg`: -EBADMSG (damage), KV_VERSION,
  * -errno, -ENOMEM. */
 int recovery_run(struct disk *disk, const struct recovery_options *options, struct log_progress *progress,
-                 struct recovery_target *target, struct recovery *ret_recovery, char *why, size_t why_bytes);
+                 struct recovery_target *target, struct recovery *ret_recovery, struct errmsg *errmsg);
 
 #endif

@@ -71,7 +71,7 @@ static void add_rights(struct buf *text, unsigned place, const char *right)
 void users_restrict(struct primary *primary)
 {
     struct buf text = {0};
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     for (unsigned number = 0; number < SIM_USERS; number++) {
         CHECK(buf_printf(&text, "\nuser%u $1$$0123456789012345678901 read=l* write=c* write=d2/c write=d0/x write=d1/x",
                          number) == 0);
@@ -79,7 +79,7 @@ void users_restrict(struct primary *primary)
             if (rights[number][place] != '-')
                 add_rights(&text, place, rights[number][place] == 'w' ? "write" : "read");
     }
-    CHECK(users_parse(buf_bytes(&text), &universe.table, why, sizeof why) == 0);
+    CHECK(users_parse(buf_bytes(&text), &universe.table, &errmsg) == 0);
     buf_close(&text);
     store_use_users(&primary->store, universe.table);
     for (unsigned dir = 0; dir < DIRS; dir++)

@@ -71,7 +71,7 @@ int paxos_machine_start(struct paxos_machine *machine)
     if (disk_sim_is_off(machine->disk))
         disk_sim_power_on(machine->disk);
     int rc = paxos_new(&machine->host, machine->disk, &machine->configured, chance_next(&machine->world->chance),
-                       &machine->paxos, machine->why, sizeof machine->why);
+                       &machine->paxos, &machine->errmsg);
     machine->registers = rc == 0 ? paxos_registers(machine->paxos) : NULL;
     machine->wake_ms = machine->world->now_ms;
     return rc;

@@ -3,6 +3,7 @@
 #ifndef KV_TESTS_SIM_MODELS_PAXOS_WORLD_H
 #define KV_TESTS_SIM_MODELS_PAXOS_WORLD_H
 
+#include "kvcore/base/errmsg.h"
 #include "sentinel/paxos/paxos_parts.h"
 #include "tests/support/disk_sim.h"
 
@@ -18,7 +19,7 @@ struct paxos_machine {
     struct paxos *paxos;         /* NULL: it is down */
     struct registers *registers; /* of `paxos` */
     int64_t wake_ms;
-    char why[ERROR_TEXT_BYTES]; /* of a start that has failed */
+    struct errmsg errmsg; /* of a start that has failed */
 };
 
 struct paxos_world {

@@ -2,7 +2,6 @@
 #include "tests/sim/models/paxos_world.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -510,7 +509,7 @@ static void each_disk_call_may_fail(void **state)
             disk_sim_fail(machine->disk, DISK_SIM_ALL, nth, -EIO, way == FAILS_FOR_GOOD);
         for (unsigned run = 0; run < 2; run++, stop(A)) {
             if (paxos_machine_start(machine) < 0)
-                assert_contains(machine->why, "cannot use");
+                assert_contains(machine->errmsg.text, "cannot use");
             struct outcome swapped = at(A) ? swap(A, "r", version) : (struct outcome){.rc = -EIO};
             version = swapped.rc == 0 ? swapped.version : version;
         }
@@ -527,8 +526,8 @@ static void each_disk_call_may_fail(void **state)
 static void assert_refused(const char *file)
 {
     assert_true(paxos_machine_start(&world.machines[A]) < 0);
-    assert_contains(world.machines[A].why, file);
-    assert_contains(world.machines[A].why, "empty the directory");
+    assert_contains(world.machines[A].errmsg.text, file);
+    assert_contains(world.machines[A].errmsg.text, "empty the directory");
 }
 
 static void a_damaged_file_stops_the_start(void **state)

@@ -15,7 +15,6 @@
 #include "tests/support/disk_sim.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 #include <xxhash.h>
@@ -124,8 +123,8 @@ static struct origin step_acceptor(struct search *search, uint32_t state, uint32
         return search->votes_steps.origins[number];
     struct paxos_acceptor acceptor;
     struct disk *disk = disk_sim_new(1);
-    char why[ERROR_TEXT_BYTES];
-    CHECK(paxos_acceptor_open(&acceptor, disk, search->members.ids[0], why, sizeof why) == 0);
+    struct errmsg errmsg;
+    CHECK(paxos_acceptor_open(&acceptor, disk, search->members.ids[0], &errmsg) == 0);
     uint32_t answer = play_acceptor(search, &acceptor, step);
     const struct paxos_vote *vote = paxos_acceptor_find(&acceptor, "r");
     struct word kept = {0};
@@ -220,10 +219,10 @@ static uint32_t step_proposer(struct search *search, uint32_t state, uint32_t in
         return search->stances_steps.origins[number].from;
     struct player player = {.host = {on_send, on_wake, NULL}, .search = search};
     struct disk *disk = disk_sim_new(1);
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     player.stance.who = ((const struct stance *)item_of(&search->stances, state))->who;
     paxos_flaws_plant(search->flaw);
-    CHECK(paxos_new(&player.host, disk, &search->members.list, player.stance.who, &player.paxos, why, sizeof why) == 0);
+    CHECK(paxos_new(&player.host, disk, &search->members.list, player.stance.who, &player.paxos, &errmsg) == 0);
     paxos_learn(player.paxos, &search->members);
     play_proposer(&player, step);
     player.stance.counter = player.paxos->ballot.counter;

@@ -9,7 +9,6 @@
 #include "tests/support/tree_dump.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
 #include <cmocka.h>
@@ -205,30 +204,30 @@ void members_crash(struct members *members, bool power)
 /* --- loading again ------------------------------------------------------------------------------------------------ */
 
 struct reload {
-    int (*prepare)(struct reload *reload, struct disk *disk, char *why, size_t why_bytes);
+    int (*prepare)(struct reload *reload, struct disk *disk, struct errmsg *errmsg);
     struct log_end end;
     struct disk *from;
     bool needs_copy; /* the log could not be cut there */
     bool done;
 };
 
-static int cut(struct reload *reload, struct disk *disk, char *why, size_t why_bytes)
+static int cut(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
-    int rc = log_cut(disk, reload->end, why, why_bytes);
+    int rc = log_cut(disk, reload->end, errmsg);
     reload->needs_copy = rc == -ENODATA;
     return reload->needs_copy ? 0 : rc;
 }
 
-static int copy(struct reload *reload, struct disk *disk, char *why, size_t why_bytes)
+static int copy(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
     int rc = send_copy(reload->from, disk, PIECE_BYTES);
-    return rc < 0 ? rc : copy_install(disk, why, why_bytes);
+    return rc < 0 ? rc : copy_install(disk, errmsg);
 }
 
-static int prepare(void *user, struct disk *disk, char *why, size_t why_bytes)
+static int prepare(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     struct reload *reload = user;
-    return reload->prepare(reload, disk, why, why_bytes);
+    return reload->prepare(reload, disk, errmsg);
 }
 
 static void on_loaded(void *user, int rc, const char *why)

@@ -5,7 +5,6 @@
 
 #include <errno.h>
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -73,7 +72,7 @@ void node_sim_stop(struct node_sim *node)
     finish(node);
 }
 
-int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
+int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
 {
     const struct server_options server = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     const struct engine_options options = {.disk = node->disk,
@@ -86,8 +85,8 @@ int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
     socket_of(node, &address);
     node->closed = false;
     assert_int_equal(uv_loop_init(&node->loop), 0);
-    assert_int_equal(engine_open(&node->engine, &node->loop, &options, why, why_bytes), 0);
-    int rc = engine_load_now(&node->engine, why, why_bytes);
+    assert_int_equal(engine_open(&node->engine, &node->loop, &options, errmsg), 0);
+    int rc = engine_load_now(&node->engine, errmsg);
     if (rc < 0) {
         engine_close(&node->engine, on_engine_closed, node);
         finish(node);
@@ -95,15 +94,15 @@ int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes)
     }
     assert_int_equal(server_new(&node->loop, &node->engine.store, &server, &node->server), 0);
     server_use_journal(node->server, engine_journal(&node->engine));
-    assert_int_equal(listeners_add_unix(server_listeners(node->server), address.sun_path, why, why_bytes), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(node->server), address.sun_path, errmsg), 0);
     return 0;
 }
 
 void node_sim_start(struct node_sim *node)
 {
-    char why[1024] = "";
-    if (node_sim_try_start(node, why, sizeof why) < 0)
-        fail_msg("the node does not start: %s", why);
+    struct errmsg errmsg = {0};
+    if (node_sim_try_start(node, &errmsg) < 0)
+        fail_msg("the node does not start: %s", errmsg.text);
 }
 
 void node_sim_kill(struct node_sim *node, bool power)

@@ -4,6 +4,7 @@
 #ifndef KV_TESTS_SIM_NODE_NODE_SIM_H
 #define KV_TESTS_SIM_NODE_NODE_SIM_H
 
+#include "kvcore/base/errmsg.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/server/server.h"
@@ -31,7 +32,7 @@ void node_sim_free(struct node_sim *node);
 /* Loads what the disk holds. Fails the test where that cannot be. */
 void node_sim_start(struct node_sim *node);
 /* The same, but tells why it cannot be, and then nothing of the node is left. */
-int node_sim_try_start(struct node_sim *node, char *why, size_t why_bytes);
+int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg);
 /* One turn of the loop. */
 void node_sim_turn(struct node_sim *node);
 /* Turns, with all the pool's work, until nothing more happens at this instant. */

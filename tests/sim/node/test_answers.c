@@ -6,7 +6,6 @@
 #include "tests/support/loop_sim.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <sys/socket.h>
 
 #include <cmocka.h>
@@ -105,8 +104,8 @@ static void operations_about_the_shard_are_the_services(void **state)
 static void require_password(void)
 {
     static const struct door_settings settings = {.password = "secret"};
-    char why[ERROR_TEXT_BYTES];
-    assert_int_equal(server_guard(f.node.server, &settings, why, sizeof why), 0);
+    struct errmsg errmsg;
+    assert_int_equal(server_guard(f.node.server, &settings, &errmsg), 0);
 }
 
 static void the_service_hears_nobody_without_the_password(void **state)

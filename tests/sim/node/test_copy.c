@@ -15,7 +15,6 @@
 #include "tests/support/story.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -84,13 +83,13 @@ static void note_old(const char *name, void *user)
 /* Starts as a node does. Returns whether that is the new store. */
 static bool start_store(struct disk *disk)
 {
-    char why[256];
+    struct errmsg errmsg;
     struct recovery recovery;
     struct nodeconf conf;
     bool has_old = false;
-    assert_int_equal(copy_install(disk, why, sizeof why), 0);
+    assert_int_equal(copy_install(disk, &errmsg), 0);
     leftovers_remove(disk, "");
-    assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
     assert_int_equal(conf.promised_epoch, PROMISED);
     bool is_new = conf.installed;
@@ -109,11 +108,11 @@ static void a_copy_replaces_the_store(void **state)
     struct disk *old = old_store();
     for (size_t i = 0; i < sizeof pieces / sizeof pieces[0]; i++) {
         struct disk *disk = synced_store(old);
-        char why[256];
-        assert_int_equal(copy_install(disk, why, sizeof why), 0);
+        struct errmsg errmsg;
+        assert_int_equal(copy_install(disk, &errmsg), 0);
         assert_int_equal(send_copy(primary, disk, pieces[i]), 0);
         assert_true(start_store(disk));
-        assert_int_equal(copy_install(disk, why, sizeof why), 0);
+        assert_int_equal(copy_install(disk, &errmsg), 0);
         disk_free(disk);
     }
     disk_free(old);
@@ -129,16 +128,16 @@ static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
     for (uint64_t nth = 1; interrupted; nth++)
         for (uint64_t again = 0; again < 30; again += 3) {
             struct disk *disk = synced_store(old);
-            char why[256];
+            struct errmsg errmsg;
             disk_sim_power_off(disk, nth);
             int rc = send_copy(primary, disk, 1 << 20);
             if (rc == 0)
-                (void)copy_install(disk, why, sizeof why);
+                (void)copy_install(disk, &errmsg);
             interrupted = disk_sim_is_off(disk);
             disk_sim_power_on(disk);
             if (again) {
                 disk_sim_power_off(disk, again);
-                (void)copy_install(disk, why, sizeof why);
+                (void)copy_install(disk, &errmsg);
                 disk_sim_power_on(disk);
             }
             bool is_new = start_store(disk);
@@ -158,11 +157,11 @@ static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
     uint64_t calls = 1;
     for (uint64_t nth = 1; nth <= calls; nth++) {
         struct disk *disk = synced_store(old);
-        char why[256] = "";
+        struct errmsg errmsg = {0};
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
         int rc = send_copy(primary, disk, 1 << 20);
-        if (rc == 0 && copy_install(disk, why, sizeof why) < 0)
-            assert_true(why[0]);
+        if (rc == 0 && copy_install(disk, &errmsg) < 0)
+            assert_true(errmsg.text[0]);
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         disk_sim_fail(disk, 0, 0, 0, false);
         assert_true(start_store(disk) || rc < 0);
@@ -240,13 +239,13 @@ static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
         struct disk *disk = another(original);
         struct recovery recovery;
         struct nodeconf conf;
-        char why[256];
+        struct errmsg errmsg;
         assert_int_equal(send_copy(primary, disk, 1 << 20), 0);
         disk_sim_power_off(disk, 1 + nth % 125);
-        (void)copy_install(disk, why, sizeof why);
+        (void)copy_install(disk, &errmsg);
         disk_sim_power_on(disk);
-        assert_int_equal(copy_install(disk, why, sizeof why), 0);
-        assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+        assert_int_equal(copy_install(disk, &errmsg), 0);
+        assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
         assert_true(conf.is_copy);
         story_expect_recovered(disk, NEW_INDEX, NEW_INDEX, &recovery);
         assert_int_equal(recovery.records, 0);

@@ -14,13 +14,12 @@
 #include "tests/support/story.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
 enum { ALL = 150, CUT = 80, NODE = 7 };
 
-static char why[256];
+static struct errmsg errmsg;
 
 static struct log_end at(uint64_t index) { return (struct log_end){1, index}; }
 
@@ -91,9 +90,9 @@ static bool start_store(struct disk *disk)
     struct recovery recovery;
     struct nodeconf conf;
     char name[LOG_NAME_BYTES] = "";
-    assert_int_equal(cut_finish(disk, why, sizeof why), 0);
+    assert_int_equal(cut_finish(disk, &errmsg), 0);
     leftovers_remove(disk, "");
-    assert_int_equal(nodeconf_load(disk, &conf, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
     assert_true(conf.ended);
     bool is_cut = conf.last_index == CUT;
@@ -112,11 +111,11 @@ static void records_that_are_cut_off_are_in_a_file(void **state)
 {
     (void)state;
     struct disk *store = make_store(), *disk = another(store);
-    assert_int_equal(log_cut(disk, at(ALL), why, sizeof why), 0); /* there is nothing to cut */
+    assert_int_equal(log_cut(disk, at(ALL), &errmsg), 0); /* there is nothing to cut */
     assert_false(start_store(disk));
-    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
     assert_true(start_store(disk));
-    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
     assert_true(start_store(disk));
     disk_free(disk);
     disk_free(store);
@@ -133,12 +132,12 @@ static void a_loss_of_power_leaves_the_log_whole_or_cut(void **state)
         for (uint64_t again = 0; again < 60; again += 5) {
             struct disk *disk = another(store);
             disk_sim_power_off(disk, nth);
-            int rc = log_cut(disk, at(CUT), why, sizeof why);
+            int rc = log_cut(disk, at(CUT), &errmsg);
             interrupted = disk_sim_is_off(disk);
             disk_sim_power_on(disk);
             if (again) {
                 disk_sim_power_off(disk, again);
-                (void)cut_finish(disk, why, sizeof why);
+                (void)cut_finish(disk, &errmsg);
                 disk_sim_power_on(disk);
             }
             bool is_cut = start_store(disk);
@@ -159,10 +158,10 @@ static void a_call_that_fails_leaves_the_log_whole_or_cut(void **state)
     for (uint64_t nth = 1; nth <= calls; nth++) {
         struct disk *disk = another(store);
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
-        why[0] = '\0';
+        errmsg.text[0] = '\0';
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
-        int rc = log_cut(disk, at(CUT), why, sizeof why);
-        assert_true(rc == 0 || why[0]);
+        int rc = log_cut(disk, at(CUT), &errmsg);
+        assert_true(rc == 0 || errmsg.text[0]);
         calls = disk_sim_calls(disk, DISK_SIM_ALL) - calls;
         disk_sim_fail(disk, 0, 0, 0, false);
         assert_true(start_store(disk) || rc < 0);
@@ -181,7 +180,7 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
     size_t len;
     for (int i = 0; i < 3; i++) {
         struct recovery recovery;
-        assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+        assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
         story_expect_recovered(disk, CUT, CUT, &recovery);
         const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.hints};
         assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
@@ -219,7 +218,7 @@ static void records_without_effects_leave_no_file(void **state)
     assert_int_equal(aof_append(aof, ALL + 1, buf_bytes(&record)), 0);
     assert_int_equal(aof_close(aof), 0);
 
-    assert_int_equal(log_cut(disk, at(ALL), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(ALL), &errmsg), 0);
 
     assert_int_equal(disk_list(disk, note_cut, name), 0);
     assert_string_equal(name, "");
@@ -237,18 +236,18 @@ static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
     size_t len;
     snapshot_name(CUT / 2, name);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1; /* the log alone leads there, too */
-    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
     disk_free(disk);
     disk = another(store);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
     segment_name(1, name);
     assert_int_equal(disk_remove(disk, name), 0);
-    assert_int_equal(log_cut(disk, at(CUT), why, sizeof why), -ENODATA);
-    assert_non_null(strstr(why, "whole copy"));
+    assert_int_equal(log_cut(disk, at(CUT), &errmsg), -ENODATA);
+    assert_non_null(strstr(errmsg.text, "whole copy"));
     disk_free(disk);
     disk = another(store);
-    assert_int_equal(log_cut(disk, at(CUT / 2), why, sizeof why), 0);
-    assert_int_equal(log_cut(disk, at(0), why, sizeof why), 0);
+    assert_int_equal(log_cut(disk, at(CUT / 2), &errmsg), 0);
+    assert_int_equal(log_cut(disk, at(0), &errmsg), 0);
     disk_free(disk);
     disk_free(store);
 }
@@ -259,7 +258,7 @@ static struct log_end end_on(struct disk *disk)
 {
     struct recovery recovery;
     if (story_recover(disk, &recovery) < 0)
-        fail_msg("%s", story_why);
+        fail_msg("%s", story_errmsg.text);
     tree_free(recovery.tree);
     return (struct log_end){recovery.last_epoch, recovery.index};
 }
@@ -284,8 +283,8 @@ static void a_log_is_cut_until_it_leads_into_the_other(void **state)
         while (start == FEED_CUTS) {
             struct log_end end;
             assert_int_equal(feed_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
-            if (start == FEED_CUTS && log_cut(replica, end, why, sizeof why) < 0)
-                fail_msg("%s", why);
+            if (start == FEED_CUTS && log_cut(replica, end, &errmsg) < 0)
+                fail_msg("%s", errmsg.text);
             cuts += start == FEED_CUTS;
         }
         assert_int_equal(start, FEED_GOES_ON);

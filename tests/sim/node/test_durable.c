@@ -11,7 +11,6 @@
 #include "tests/support/loop_sim.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -137,11 +136,11 @@ static void expect_no_broken_snapshot(const char *name, void *user)
 /* The power goes off while it starts, perhaps more than once. False: it did not. */
 static bool start_with_trouble(struct node_sim *node, struct chance *chance)
 {
-    char why[1024];
+    struct errmsg errmsg;
     bool went_off = false;
     while (chance_below(chance, 3) == 0) {
         disk_sim_power_off(node->disk, 1 + chance_below(chance, 60));
-        if (node_sim_try_start(node, why, sizeof why) == 0)
+        if (node_sim_try_start(node, &errmsg) == 0)
             node_sim_kill(node, true);
         else
             disk_sim_power_on(node->disk);
@@ -496,7 +495,8 @@ static void remove_file(const char *name) { assert_int_equal(disk_remove(f.node.
 static void a_log_that_was_taken_away_is_missed(void **state)
 {
     (void)state;
-    char first[LOG_NAME_BYTES], why[1024];
+    char first[LOG_NAME_BYTES];
+    struct errmsg errmsg;
     segment_name(1, first);
     begin(0, DURABILITY_WRITTEN);
     assert_int_equal(set("a", 5), 0);
@@ -507,10 +507,10 @@ static void a_log_that_was_taken_away_is_missed(void **state)
 
     segment_name(2, first);
     remove_file(first);
-    assert_int_equal(node_sim_try_start(&f.node, why, sizeof why), -EBADMSG);
-    assert_non_null(strstr(why, "the log is missing"));
+    assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
+    assert_non_null(strstr(errmsg.text, "the log is missing"));
     f.node.keeping.persistence = PERSISTENCE_SNAPSHOTS; /* also where none is to be kept any more */
-    assert_int_equal(node_sim_try_start(&f.node, why, sizeof why), -EBADMSG);
+    assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
     remove_file(NODECONF_NAME);
     node_sim_start(&f.node);
     client_sim_open(&f.client, &f.node);

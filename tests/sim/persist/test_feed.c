@@ -11,7 +11,6 @@
 #include "tests/support/story.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -229,10 +228,9 @@ static void a_log_that_was_loaded_again_costs_as_few_reads(void **state)
     struct recovery_target target = {.apply = apply_nothing};
     struct recovery found;
     struct aof *aof = long_log(disk, true);
-    char why[512];
+    struct errmsg errmsg;
     assert_int_equal(aof_close(aof), 0);
-    assert_int_equal(
-        recovery_run(disk, &(struct recovery_options){.log = true}, NULL, &target, &found, why, sizeof why), 0);
+    assert_int_equal(recovery_run(disk, &(struct recovery_options){.log = true}, NULL, &target, &found, &errmsg), 0);
     const struct aof_end end = {found.index, found.segment, found.segment_bytes, found.synced, &found.hints};
     assert_int_equal(aof_open(disk, &(struct aof_options){64 << 20, 1}, &end, &aof), 0);
     for (uint64_t had = LONG_RECORDS; had > 0; had -= SYNC_EVERY)

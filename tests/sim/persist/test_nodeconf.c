@@ -6,11 +6,10 @@
 #include "tests/support/disk_sim.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
-static char why[256];
+static struct errmsg errmsg;
 
 static int save(struct disk *disk, uint64_t epoch, uint64_t log_index)
 {
@@ -32,7 +31,7 @@ static void what_was_saved_is_there_after_every_power_loss(void **state)
         while (epoch < 20 && save(disk, epoch + 1, 3) == 0)
             epoch++;
         disk_sim_power_on(disk);
-        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
         assert_int_equal(found.node_id, 77);
         assert_int_equal(found.log_index, found.promised_epoch ? 3 : 0);
         assert_true(found.promised_epoch == epoch || found.promised_epoch == epoch + 1);
@@ -51,7 +50,7 @@ static void a_call_that_fails_is_told_and_leaves_the_one_before(void **state)
         disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
         int rc = save(disk, 2, 0);
         disk_sim_fail(disk, 0, 0, 0, false);
-        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
         assert_true(found.promised_epoch == 2 || (rc == -EIO && found.promised_epoch == 1));
         disk_free(disk);
         if (rc == 0)
@@ -72,7 +71,7 @@ static void a_full_disk_has_room_for_the_next_one(void **state)
         assert_int_equal(save(disk, 2, 0), 0);
         disk_sim_power_off(disk, 0);
         disk_sim_power_on(disk);
-        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+        assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
         assert_int_equal(found.promised_epoch, 2);
         assert_false(found.is_copy);
         disk_free(disk);
@@ -85,19 +84,19 @@ static void damage_and_newer_formats_are_refused(void **state)
     struct disk *disk = disk_sim_new(1);
     struct nodeconf found;
     size_t len;
-    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), -ENOENT);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), -ENOENT);
     assert_int_equal(save(disk, 1, 0), 0);
     char *bytes = disk_sim_bytes(disk, NODECONF_NAME, &len);
     assert_int_equal(len, NODECONF_BYTES);
     for (size_t bit = 0; bit < 8 * len; bit++) {
         bytes[bit / 8] ^= (char)(1 << bit % 8);
-        assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), -EBADMSG);
+        assert_int_equal(nodeconf_load(disk, &found, &errmsg), -EBADMSG);
         bytes[bit / 8] ^= (char)(1 << bit % 8);
     }
     put_u32(bytes + 8, NODECONF_VERSION + 1);
     put_u32(bytes + len - 4, crc32c(0, bytes, len - 4));
-    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), KV_VERSION);
-    assert_non_null(strstr(why, "newer"));
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), KV_VERSION);
+    assert_non_null(strstr(errmsg.text, "newer"));
     disk_free(disk);
 }
 
@@ -118,7 +117,7 @@ static void all_that_was_saved_comes_back(void **state)
     struct nodeconf found;
     memset(&found, 0, sizeof found);
     assert_int_equal(nodeconf_save(disk, &conf), 0);
-    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
     assert_memory_equal(&found, &conf, sizeof conf);
     disk_free(disk);
 }
@@ -130,9 +129,9 @@ static void a_copy_is_known_for_one(void **state)
     struct nodeconf found;
     assert_int_equal(save(disk, 1, 0), 0);
     copy = disk_sim_clone(disk);
-    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
     assert_false(found.is_copy);
-    assert_int_equal(nodeconf_load(copy, &found, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(copy, &found, &errmsg), 0);
     assert_true(found.is_copy);
     disk_free(copy);
     disk_free(disk);
@@ -152,7 +151,7 @@ static void format_1_has_no_marks(void **state)
     assert_int_equal(disk_open(disk, NODECONF_NAME, DISK_WRITE | DISK_CREATE, &file), 0);
     assert_int_equal(disk_write(file, 0, bytes, sizeof bytes), 0);
     disk_close(file);
-    assert_int_equal(nodeconf_load(disk, &found, why, sizeof why), 0);
+    assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
     assert_true(found.node_id == 77 && found.promised_epoch == 5 && found.log_index == 6);
     assert_false(nodeconf_has_marks(&found) || found.is_copy || found.ended);
     disk_free(disk);

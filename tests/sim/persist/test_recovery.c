@@ -9,7 +9,6 @@
 #include "tests/support/story.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 
 #include <cmocka.h>
 
@@ -78,9 +77,9 @@ static void expect_refused_at(const struct layout *layout, uint64_t offset)
 {
     char place[LOG_NAME_BYTES + 64];
     snprintf(place, sizeof place, "%s is damaged at byte %llu:", layout->name, (unsigned long long)offset);
-    if (!strstr(story_why, place))
-        fail_msg("not '%s' but: %s", place, story_why);
-    assert_non_null(strstr(story_why, "kv check"));
+    if (!strstr(story_errmsg.text, place))
+        fail_msg("not '%s' but: %s", place, story_errmsg.text);
+    assert_non_null(strstr(story_errmsg.text, "kv check"));
 }
 
 static void a_flipped_bit_anywhere_is_refused_where_it_is(void **state)
@@ -381,7 +380,7 @@ static void a_damaged_snapshot_falls_back_if_the_log_is_all_there(void **state)
         assert_int_equal(disk_remove(disk, layout.name), 0);
     }
     assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
-    assert_non_null(strstr(story_why, "snapshot-00000000000000000020.rdb is damaged"));
+    assert_non_null(strstr(story_errmsg.text, "snapshot-00000000000000000020.rdb is damaged"));
     disk_free(disk);
 }
 
@@ -419,7 +418,7 @@ static void every_read_that_fails_is_told_and_nothing_is_written(void **state)
             break;
         }
         assert_int_equal(rc, -EIO);
-        assert_non_null(strstr(story_why, "cannot read"));
+        assert_non_null(strstr(story_errmsg.text, "cannot read"));
     }
     assert_int_equal(disk_sim_calls(disk, changes), changed);
     disk_free(disk);
@@ -455,7 +454,7 @@ static void progress_and_records_are_told_in_order(void **state)
     struct watcher watcher = {.progress = {on_progress}, .target = {.apply = apply}};
     const struct recovery_options options = {.log = true, .origin = {.hash_seed = 1, .mode = 0755}};
     struct recovery recovery;
-    assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, story_why, 1024), 0);
+    assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, &story_errmsg), 0);
     assert_int_equal(watcher.records, RECORDS);
     assert_int_equal(watcher.done, watcher.total);
     assert_int_equal(recovery.epoch, 1);

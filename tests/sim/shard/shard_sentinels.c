@@ -351,16 +351,16 @@ void sim_on_sentinel(int place, const struct message *message)
 void sim_sentinel_start(int place)
 {
     struct sentinel *sentinel = sentinel_at(place);
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL},
                                   .place = place,
                                   .id = chance_next(&sim.chance) | 1ull << 32,
                                   .disk = sentinel->disk,
                                   .synced = sentinel->synced};
     sim_say("%s starts", sim_address_of(place));
-    if (paxos_new(&sentinel->host, sentinel->disk, &configured, chance_next(&sim.chance), &sentinel->paxos, why,
-                  sizeof why) < 0) {
-        sim_fail("%s does not start: %.150s", sim_address_of(place), why);
+    if (paxos_new(&sentinel->host, sentinel->disk, &configured, chance_next(&sim.chance), &sentinel->paxos, &errmsg) <
+        0) {
+        sim_fail("%s does not start: %.150s", sim_address_of(place), errmsg.text);
         return;
     }
     monitor_init(&sentinel->monitor, &sim.settings, sim.tells ? on_event : NULL, sentinel, sim_clock_ms(place));

@@ -7,7 +7,6 @@
 
 #include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +17,7 @@
 
 #include <cmocka.h>
 
-static char why[1024];
+static struct errmsg errmsg;
 
 /* Reads these lines as a file. */
 static int read_text(struct config *config, const char *text)
@@ -29,8 +28,8 @@ static int read_text(struct config *config, const char *text)
     assert_int_equal(write(fd, text, strlen(text)), strlen(text));
     close(fd);
     config_init(config);
-    why[0] = '\0';
-    int rc = config_read(config, path, why, sizeof why);
+    errmsg.text[0] = '\0';
+    int rc = config_read(config, path, &errmsg);
     unlink(path);
     return rc;
 }
@@ -59,8 +58,8 @@ static void an_unknown_word_is_refused_with_its_line(void **state)
     (void)state;
     struct config config;
     assert_true(read_text(&config, "dir = /tmp/d\nmaxmemroy = 2gb\n") < 0);
-    assert_non_null(strstr(why, "maxmemroy"));
-    assert_non_null(strstr(why, ":2:"));
+    assert_non_null(strstr(errmsg.text, "maxmemroy"));
+    assert_non_null(strstr(errmsg.text, ":2:"));
 }
 
 static void comments_leave_the_count_of_lines_alone(void **state)
@@ -86,8 +85,8 @@ static void comments_leave_the_count_of_lines_alone(void **state)
             char text[256];
             snprintf(text, sizeof text, "%s%s# the end\n", comments[i], wrong[j]);
             assert_true(read_text(&config, text) < 0);
-            if (!strstr(why, ":3: "))
-                fail_msg("\"%s\" of:\n%s", why, text);
+            if (!strstr(errmsg.text, ":3: "))
+                fail_msg("\"%s\" of:\n%s", errmsg.text, text);
         }
 }
 
@@ -96,11 +95,11 @@ static void each_value_of_a_list_has_its_own_line(void **state)
     (void)state;
     struct config config;
     assert_true(read_text(&config, "# the nodes\nlisten = {\n  a:1,\n  b:99999,\n  c:3\n}\n") < 0);
-    assert_non_null(strstr(why, ":4: "));
+    assert_non_null(strstr(errmsg.text, ":4: "));
     assert_true(read_text(&config, "listen = {a:1}\n# more\nlisten += {b:99999}\n") < 0);
-    assert_non_null(strstr(why, ":3: "));
+    assert_non_null(strstr(errmsg.text, ":3: "));
     assert_true(read_text(&config, "maxmemory = 1gb\nmaxmemory = 0\n") < 0);
-    assert_non_null(strstr(why, ":2: "));
+    assert_non_null(strstr(errmsg.text, ":2: "));
 }
 
 static void comment_signs_in_a_value_are_part_of_it(void **state)
@@ -147,7 +146,7 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         if (read_text(&config, cases[i].text) < 0)
-            fail_msg("\"%s\" of: %s", why, cases[i].text);
+            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
         assert_string_equal(config.door.password, cases[i].password);
     }
     struct config config;
@@ -203,8 +202,8 @@ static void a_value_that_would_be_misread_is_refused_with_the_reason(void **stat
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         assert_true(read_text(&config, cases[i].text) < 0);
-        if (!strstr(why, cases[i].why))
-            fail_msg("\"%s\" of: %s", why, cases[i].text);
+        if (!strstr(errmsg.text, cases[i].why))
+            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
     }
 }
 
@@ -227,16 +226,16 @@ static void paths_and_addresses_are_neither_empty_nor_cut(void **state)
     config_init(&config);
     memset(path, 'p', sizeof path - 1);
     path[sizeof path - 1] = '\0';
-    assert_int_equal(config_set(&config, "dir", path, why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "longer than 4095 bytes"));
-    assert_int_equal(config_set(&config, "unix", path, why, sizeof why), -EINVAL);
+    assert_int_equal(config_set(&config, "dir", path, &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "longer than 4095 bytes"));
+    assert_int_equal(config_set(&config, "unix", path, &errmsg), -EINVAL);
     assert_string_equal(config.dir, "");
-    assert_int_equal(config_set(&config, "dir", path + 1, why, sizeof why), 0);
+    assert_int_equal(config_set(&config, "dir", path + 1, &errmsg), 0);
     assert_string_equal(config.dir, path + 1);
-    assert_int_equal(config_set(&config, "dir", "", why, sizeof why), -EINVAL);
-    assert_int_equal(config_set(&config, "unix", "", why, sizeof why), -EINVAL);
-    assert_int_equal(config_set(&config, "listen", "", why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "empty"));
+    assert_int_equal(config_set(&config, "dir", "", &errmsg), -EINVAL);
+    assert_int_equal(config_set(&config, "unix", "", &errmsg), -EINVAL);
+    assert_int_equal(config_set(&config, "listen", "", &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "empty"));
 }
 
 /* --- where a node listens --- */
@@ -256,12 +255,12 @@ static void a_socket_whose_queue_is_full_is_alive(void **state)
             assert_int_equal(errno, EAGAIN);
     }
     alarm(3); /* it would hang */
-    assert_int_equal(endpoint_clear(address.sun_path, why, sizeof why), -EADDRINUSE);
+    assert_int_equal(endpoint_clear(address.sun_path, &errmsg), -EADDRINUSE);
     alarm(0);
     close(waiting[0]);
     close(waiting[1]);
     close(listener);
-    assert_int_equal(endpoint_clear(address.sun_path, why, sizeof why), 0);
+    assert_int_equal(endpoint_clear(address.sun_path, &errmsg), 0);
     assert_int_equal(access(address.sun_path, F_OK), -1);
 }
 
@@ -292,7 +291,7 @@ static void a_value_that_makes_no_sense_is_refused_with_the_reason(void **state)
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
         struct config config;
         assert_true(read_text(&config, wrong[i]) < 0);
-        assert_true(strlen(why) > 20);
+        assert_true(strlen(errmsg.text) > 20);
     }
 }
 
@@ -307,10 +306,10 @@ static void a_node_open_to_other_machines_needs_a_password(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         config_init(&config);
-        assert_int_equal(config_set(&config, "listen", cases[i].listen, why, sizeof why), 0);
-        assert_int_equal(config_check(&config, why, sizeof why), cases[i].allowed ? 0 : -EACCES);
+        assert_int_equal(config_set(&config, "listen", cases[i].listen, &errmsg), 0);
+        assert_int_equal(config_check(&config, &errmsg), cases[i].allowed ? 0 : -EACCES);
         strcpy(config.door.password, "x");
-        assert_int_equal(config_check(&config, why, sizeof why), 0);
+        assert_int_equal(config_check(&config, &errmsg), 0);
     }
 }
 
@@ -325,11 +324,11 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
     assert_string_equal(config.replica_of, "10.0.0.1:7400");
     assert_string_equal(config.announce, "b:7500");
     assert_int_equal(config.min_in_sync, 16);
-    assert_int_equal(config_set(&config, "replica-of", "a, b:1,[::1]", why, sizeof why), 0);
+    assert_int_equal(config_set(&config, "replica-of", "a, b:1,[::1]", &errmsg), 0);
     assert_string_equal(config.replica_of, "a:7400,b:1,[::1]:7400");
-    assert_int_equal(config_set(&config, "replica-of", "a,,b", why, sizeof why), -EINVAL);
-    assert_int_equal(config_set(&config, "replica-of", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", why, sizeof why), -EINVAL);
-    assert_int_equal(config_set(&config, "replica-of", "none", why, sizeof why), 0);
+    assert_int_equal(config_set(&config, "replica-of", "a,,b", &errmsg), -EINVAL);
+    assert_int_equal(config_set(&config, "replica-of", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", &errmsg), -EINVAL);
+    assert_int_equal(config_set(&config, "replica-of", "none", &errmsg), 0);
     assert_string_equal(config.replica_of, "");
     static const struct {
         const char *word, *value;
@@ -348,9 +347,9 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
                  {"sentinel-port", "65536"},
                  {"announce-sentinel-port", "a:1"}};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        assert_int_equal(config_set(&config, wrong[i].word, wrong[i].value, why, sizeof why), -EINVAL);
-        if (strncmp(why, wrong[i].word, strlen(wrong[i].word)) != 0)
-            fail_msg("\"%s\" of: %s = %s", why, wrong[i].word, wrong[i].value);
+        assert_int_equal(config_set(&config, wrong[i].word, wrong[i].value, &errmsg), -EINVAL);
+        if (strncmp(errmsg.text, wrong[i].word, strlen(wrong[i].word)) != 0)
+            fail_msg("\"%s\" of: %s = %s", errmsg.text, wrong[i].word, wrong[i].value);
     }
 }
 
@@ -380,9 +379,9 @@ static void what_cannot_be_a_replica_is_refused_with_the_option(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         assert_int_equal(read_text(&config, cases[i].text), 0);
-        int rc = config_check(&config, why, sizeof why);
-        if (rc != (cases[i].why ? -EINVAL : 0) || (rc < 0 && !strstr(why, cases[i].why)))
-            fail_msg("%d, \"%s\" of: %s", rc, why, cases[i].text);
+        int rc = config_check(&config, &errmsg);
+        if (rc != (cases[i].why ? -EINVAL : 0) || (rc < 0 && !strstr(errmsg.text, cases[i].why)))
+            fail_msg("%d, \"%s\" of: %s", rc, errmsg.text, cases[i].text);
     }
 }
 
@@ -401,15 +400,15 @@ static void a_data_directory_has_one_owner(void **state)
     struct datadir second;
     assert_non_null(mkdtemp(path));
     snprintf(inner, sizeof inner, "%s/a/b", path);
-    assert_int_equal(datadir_open(&first, inner, why, sizeof why), 0);
-    assert_int_equal(datadir_open(&second, inner, why, sizeof why), -EBUSY);
+    assert_int_equal(datadir_open(&first, inner, &errmsg), 0);
+    assert_int_equal(datadir_open(&second, inner, &errmsg), -EBUSY);
     char pid[32];
     snprintf(pid, sizeof pid, "process %ld", (long)getpid());
-    assert_non_null(strstr(why, pid));
+    assert_non_null(strstr(errmsg.text, pid));
     datadir_end(&first); /* from now on it is waited for */
     signal(SIGALRM, close_first);
     alarm(1);
-    assert_int_equal(datadir_open(&second, inner, why, sizeof why), 0);
+    assert_int_equal(datadir_open(&second, inner, &errmsg), 0);
     datadir_close(&second);
     snprintf(lock, sizeof lock, "%s/LOCK", inner);
     unlink(lock);
@@ -427,10 +426,10 @@ static void an_owner_that_ends_without_having_said_so_is_waited_for_a_little(voi
     char path[] = "/tmp/kvfs-test-dir-XXXXXX", lock[64];
     struct datadir second;
     assert_non_null(mkdtemp(path));
-    assert_int_equal(datadir_open(&first, path, why, sizeof why), 0);
+    assert_int_equal(datadir_open(&first, path, &errmsg), 0);
     signal(SIGALRM, close_first);
     assert_int_equal(setitimer(ITIMER_REAL, &soon, NULL), 0);
-    assert_int_equal(datadir_open(&second, path, why, sizeof why), 0);
+    assert_int_equal(datadir_open(&second, path, &errmsg), 0);
     datadir_close(&second);
     snprintf(lock, sizeof lock, "%s/LOCK", path);
     unlink(lock);

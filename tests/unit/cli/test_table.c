@@ -5,21 +5,20 @@
 #include "tests/support/seed.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <stdlib.h>
 
 #include <cmocka.h>
 
-static char why[320];
+static struct errmsg errmsg;
 
 static int read_text(struct table *table, enum table_format format, struct bytes text)
 {
     *table = (struct table){0};
-    why[0] = '\0';
+    errmsg.text[0] = '\0';
     assert_int_equal(buf_append(&table->text, text.data, text.len), 0);
-    int rc = table_parse(table, format, why, sizeof why);
-    return rc < 0 ? rc : table_place(table, bytes_of(""), why, sizeof why);
+    int rc = table_parse(table, format, &errmsg);
+    return rc < 0 ? rc : table_place(table, bytes_of(""), &errmsg);
 }
 
 /* "key=value key=value", with the bytes that are no letters as in C. */
@@ -48,8 +47,10 @@ static void expect(enum table_format format, const struct reading *cases, size_t
     for (size_t i = 0; i < count; i++) {
         struct table table;
         int rc = read_text(&table, format, bytes_of(cases[i].text));
-        if (taken ? rc < 0 || strcmp(show(&table), cases[i].rows) != 0 : rc != -EINVAL || !strstr(why, cases[i].rows))
-            fail_msg("%d, \"%s\", \"%s\" of:\n%s", rc, rc < 0 ? why : show(&table), cases[i].rows, cases[i].text);
+        if (taken ? rc < 0 || strcmp(show(&table), cases[i].rows) != 0
+                  : rc != -EINVAL || !strstr(errmsg.text, cases[i].rows))
+            fail_msg("%d, \"%s\", \"%s\" of:\n%s", rc, rc < 0 ? errmsg.text : show(&table), cases[i].rows,
+                     cases[i].text);
         table_close(&table);
     }
 }
@@ -191,7 +192,7 @@ static void what_is_written_is_read_back_as_it_was(void **state)
         fclose(out);
         struct table table;
         if (read_text(&table, format, bytes_make(text, len)) < 0)
-            fail_msg("%s of:\n%s", why, text);
+            fail_msg("%s of:\n%s", errmsg.text, text);
         assert_int_equal(table_count(&table), count);
         for (size_t i = 0; i < count; i++)
             if (!bytes_equal(table_rows(&table)[i].key, rows[i].key) ||
@@ -238,7 +239,7 @@ static void any_text_is_taken_or_refused(void **state)
         for (size_t i = chance_below(&chance, 12); i > 0; i--)
             strcat(text, parts[chance_below(&chance, sizeof parts / sizeof parts[0])]);
         int rc = read_text(&table, TABLE_LINES + chance_below(&chance, 3), bytes_of(text));
-        assert_true(rc == 0 || (rc == -EINVAL && strncmp(why, "line ", 5) == 0));
+        assert_true(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
         table_close(&table);
     }
 }

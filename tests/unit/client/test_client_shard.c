@@ -82,10 +82,11 @@ static int teardown_shard(void **state)
 static void begin(const char *nodes, const struct client_options *given)
 {
     struct address address;
-    char text[256], why[ERROR_TEXT_BYTES];
+    char text[256];
+    struct errmsg errmsg;
     struct client_options options = *given;
     snprintf(text, sizeof text, "%s%s", strstr(nodes, "://") ? "" : "kv://", nodes);
-    assert_int_equal(address_parse(text, &address, why, sizeof why), 0);
+    assert_int_equal(address_parse(text, &address, &errmsg), 0);
     options.name = "test";
     options.on_state = on_state;
     options.user = &shard->f;
@@ -740,11 +741,11 @@ static void a_slow_primary_is_not_left_for_a_deposed_one(void **state)
 static void a_name_that_one_sentinel_does_not_know_is_no_refusal(void **state)
 {
     (void)state;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     node(2)->hello_error = -ENOENT;
     begin_at_sentinels();
-    assert_int_equal(client_await(shard->f.client, 5000, why, sizeof why), -ECONNREFUSED);
-    assert_non_null(strstr(why, "no shard is watched under the name 'cache'"));
+    assert_int_equal(client_await(shard->f.client, 5000, &errmsg), -ECONNREFUSED);
+    assert_non_null(strstr(errmsg.text, "no shard is watched under the name 'cache'"));
 }
 
 int main(void)

@@ -162,13 +162,12 @@ static void server_start(void)
     struct engine_options engine = {.dir = f.dir[0] ? f.dir : NULL, .mode = "server", .lease_ms = 10000};
     struct server_options server = {.connections_max = 1000, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.port};
-    char why[1024];
+    struct errmsg errmsg;
     keeping_init(&engine.keeping);
-    if (engine_open(&f.engine, &f.loop, &engine, why, sizeof why) < 0 ||
-        engine_load_now(&f.engine, why, sizeof why) < 0 ||
+    if (engine_open(&f.engine, &f.loop, &engine, &errmsg) < 0 || engine_load_now(&f.engine, &errmsg) < 0 ||
         server_new(&f.loop, &f.engine.store, &server, &f.server) < 0 ||
-        listeners_add_tcp(server_listeners(f.server), &address, 1, why, sizeof why) < 0)
-        fail_msg("%s", why);
+        listeners_add_tcp(server_listeners(f.server), &address, 1, &errmsg) < 0)
+        fail_msg("%s", errmsg.text);
     f.port = socket_address_port(&server_listeners(f.server)->bound[0]);
     server_use_journal(f.server, engine_journal(&f.engine));
     f.running = true;

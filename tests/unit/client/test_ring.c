@@ -5,7 +5,6 @@
 #include "tests/support/seed.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 
 #include <cmocka.h>
@@ -13,8 +12,8 @@
 static struct slot_map *ring_of(const char *text, uint32_t left_out)
 {
     static struct address address;
-    char why[256];
-    assert_int_equal(address_parse(text, &address, why, sizeof why), 0);
+    struct errmsg errmsg;
+    assert_int_equal(address_parse(text, &address, &errmsg), 0);
     struct slot_map *map = ring_new(&address, left_out);
     assert_non_null(map);
     return map;

@@ -4,7 +4,6 @@
 #include "kvcore/base/error.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 
 #include <cmocka.h>
@@ -15,9 +14,9 @@ static struct nodes nodes;
 static int setup(void **state)
 {
     struct address address;
-    char errmsg[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     (void)state;
-    assert_int_equal(address_parse("kv://a:1,b:1,c:1", &address, errmsg, sizeof errmsg), 0);
+    assert_int_equal(address_parse("kv://a:1,b:1,c:1", &address, &errmsg), 0);
     return nodes_init(&nodes, &address);
 }
 

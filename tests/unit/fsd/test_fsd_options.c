@@ -5,7 +5,6 @@
 #include "kvcore/base/error.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,7 +16,7 @@
 #include <cmocka.h>
 
 static struct options options;
-static char why[512];
+static struct errmsg errmsg;
 static bool is_root;
 
 /* Parses a command line whose words are separated by single spaces. */
@@ -31,8 +30,8 @@ static int parse(const char *line)
         argv[argc++] = word;
     options_close(&options);
     options = (struct options){0};
-    why[0] = '\0';
-    return options_parse(argc, argv, is_root, &options, why, sizeof why);
+    errmsg.text[0] = '\0';
+    return options_parse(argc, argv, is_root, &options, &errmsg);
 }
 
 static int close_options(void **state)
@@ -75,7 +74,7 @@ static void one_name_is_the_mount_point_of_the_users_own_store(void **state)
     assert_string_equal(options.store.path, "/home/u/.local/share/kvfs");
     unsetenv("HOME");
     assert_int_equal(parse("kvfs /mnt"), -EINVAL);
-    assert_non_null(strstr(why, "no store given"));
+    assert_non_null(strstr(errmsg.text, "no store given"));
 }
 
 static void relative_names_become_absolute(void **state)
@@ -123,7 +122,7 @@ static void mount_of_a_replica_is_read_only(void **state)
     assert_int_equal(parse("kvfs kv://a,b /mnt"), 0);
     assert_false(options.from_replica || options.mount_flags & MS_RDONLY);
     assert_int_equal(parse("kvfs /data /mnt -o replica"), -EINVAL);
-    assert_non_null(strstr(why, "a store in a directory has no replicas"));
+    assert_non_null(strstr(errmsg.text, "a store in a directory has no replicas"));
 }
 
 static void soft_fails_after_timeo_and_hard_never(void **state)
@@ -143,7 +142,7 @@ static void submounts_of_a_server_are_refused_with_soft(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft"), -EINVAL);
-    assert_non_null(strstr(why, "submounts: not with soft"));
+    assert_non_null(strstr(errmsg.text, "submounts: not with soft"));
     assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft,hard"), 0);
     assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
 }
@@ -155,7 +154,7 @@ static void unknown_option_is_refused_by_name(void **state)
                                         "kvfs -frobnicate /s /mnt", "kvfs /s /mnt -o frobnicate=1"};
     for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++) {
         assert_int_equal(parse(lines[i]), -EINVAL);
-        assert_non_null(strstr(why, "frobnicate"));
+        assert_non_null(strstr(errmsg.text, "frobnicate"));
     }
     assert_int_equal(parse("kvfs /s /mnt -o rox"), -EINVAL);
     assert_int_equal(parse("kvfs /s /mnt -o uid"), -EINVAL);
@@ -170,7 +169,7 @@ static void bad_numbers_are_refused_with_the_option(void **state)
         char line[128];
         snprintf(line, sizeof line, "kvfs /s /mnt -o %s", bad[i]);
         assert_int_equal(parse(line), -EINVAL);
-        assert_true(why[0]);
+        assert_true(errmsg.text[0]);
     }
 }
 
@@ -179,7 +178,7 @@ static void wrong_count_of_names_is_refused(void **state)
     (void)state;
     assert_int_equal(parse("kvfs"), -EINVAL);
     assert_int_equal(parse("kvfs /a /b /c"), -EINVAL);
-    assert_non_null(strstr(why, "/c"));
+    assert_non_null(strstr(errmsg.text, "/c"));
     assert_int_equal(parse("kvfs /s /mnt -o"), -EINVAL);
 }
 
@@ -187,16 +186,16 @@ static void a_forgotten_empty_or_swapped_name_is_told_as_such(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://:geheim@host"), -EINVAL);
-    assert_non_null(strstr(why, "only a store is given"));
-    assert_null(strstr(why, "geheim"));
+    assert_non_null(strstr(errmsg.text, "only a store is given"));
+    assert_null(strstr(errmsg.text, "geheim"));
     assert_int_equal(parse("kvfs /mnt kv://:geheim@host"), -EINVAL);
-    assert_non_null(strstr(why, "the store comes first"));
-    assert_null(strstr(why, "geheim"));
+    assert_non_null(strstr(errmsg.text, "the store comes first"));
+    assert_null(strstr(errmsg.text, "geheim"));
     char *const no_mountpoint[] = {"kvfs", "/s", ""}, *const no_store[] = {"kvfs", "", "/mnt"};
-    assert_int_equal(options_parse(3, (char **)no_mountpoint, false, &options, why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "mount point's name is empty"));
-    assert_int_equal(options_parse(3, (char **)no_store, false, &options, why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "store's name is empty"));
+    assert_int_equal(options_parse(3, (char **)no_mountpoint, false, &options, &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "mount point's name is empty"));
+    assert_int_equal(options_parse(3, (char **)no_store, false, &options, &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "store's name is empty"));
 }
 
 static void switches_and_mount_options_do_not_mix(void **state)
@@ -206,7 +205,7 @@ static void switches_and_mount_options_do_not_mix(void **state)
                                         "mount.kvfs /s /mnt -o -s", "kvfs /s /mnt -x-",       "kvfs -o -h"};
     for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++) {
         assert_int_equal(parse(lines[i]), -EINVAL);
-        assert_non_null(strstr(why, "unknown option"));
+        assert_non_null(strstr(errmsg.text, "unknown option"));
     }
 }
 
@@ -388,7 +387,7 @@ static void a_mount_is_found_where_it_is_now(void **state)
 static int check(const char *path, bool nonempty)
 {
     char real[4096];
-    return mountpoint_check(path, nonempty, real, sizeof real, why, sizeof why);
+    return mountpoint_check(path, nonempty, real, sizeof real, &errmsg);
 }
 
 static void unfit_mount_points_are_refused_with_the_reason(void **state)
@@ -399,13 +398,13 @@ static void unfit_mount_points_are_refused_with_the_reason(void **state)
     assert_int_equal(check(dir, false), 0);
     snprintf(path, sizeof path, "%s/file", dir);
     assert_int_equal(check(path, false), -ENOENT);
-    assert_non_null(strstr(why, "does not exist"));
+    assert_non_null(strstr(errmsg.text, "does not exist"));
     FILE *file = fopen(path, "w");
     assert_non_null(file);
     fclose(file);
     assert_int_equal(check(path, false), -ENOTDIR);
     assert_int_equal(check(dir, false), -ENOTEMPTY);
-    assert_non_null(strstr(why, "not empty"));
+    assert_non_null(strstr(errmsg.text, "not empty"));
     assert_int_equal(check(dir, true), 0);
     unlink(path);
     rmdir(dir);

@@ -5,7 +5,6 @@
 
 #include <ftw.h>
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -14,7 +13,8 @@
 static struct {
     uv_loop_t loop;
     struct settings settings;
-    char top[256], why[2 * ERROR_TEXT_BYTES];
+    char top[256];
+    struct errmsg errmsg;
     int socket;
     struct registers *registers;
     int results[2];
@@ -54,7 +54,7 @@ static int end(void **state)
 
 static int open_registers(struct registers **ret_registers)
 {
-    return builtin_registers_new(&test.loop, &test.settings, ret_registers, test.why, sizeof test.why);
+    return builtin_registers_new(&test.loop, &test.settings, ret_registers, &test.errmsg);
 }
 
 static void on_closed(void *user)
@@ -75,7 +75,7 @@ static void the_directory_is_made_and_has_one_owner_at_a_time(void **state)
     struct registers *second;
     assert_int_equal(open_registers(&test.registers), 0);
     assert_int_equal(open_registers(&second), -EBUSY);
-    assert_non_null(strstr(test.why, "/not/there/' is in use by another sentinel"));
+    assert_non_null(strstr(test.errmsg.text, "/not/there/' is in use by another sentinel"));
     close_registers();
     assert_int_equal(open_registers(&test.registers), 0);
     close_registers();
@@ -91,7 +91,7 @@ static void damage_is_told_with_the_directory(void **state)
     snprintf(path, sizeof path, "%s/acceptor", test.settings.dir);
     assert_int_equal(truncate(path, 20), 0);
     assert_int_equal(open_registers(&test.registers), -EBADMSG);
-    assert_non_null(strstr(test.why, "/not/there/': the file 'acceptor' is damaged"));
+    assert_non_null(strstr(test.errmsg.text, "/not/there/': the file 'acceptor' is damaged"));
     snprintf(test.settings.dir, sizeof test.settings.dir, "%s/not/there/acceptor/below", test.top);
     assert_int_equal(open_registers(&test.registers), -ENOTDIR);
 }

@@ -2,7 +2,6 @@
 #include "replica/sync/convene.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <string.h>
 
@@ -39,8 +38,8 @@ static void a_primary_that_is_back_waits_for_those_in_sync(void **state)
     struct standing members[] = {who(A, FIRST, 9, shard_of(3, 2)), who(B, FIRST, 9, shard_of(3, 2))};
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
-    assert_non_null(strstr(convened.why, "b:1 may have"));
-    assert_null(strstr(convened.why, "c:1"));
+    assert_non_null(strstr(convened.errmsg.text, "b:1 may have"));
+    assert_null(strstr(convened.errmsg.text, "c:1"));
     convene_start(members, 2, 0, &convened);
     assert_int_equal(convened.what, CONVENED_FOLLOWS); /* the configuration names A */
     assert_int_equal(convened.roster.config.primary, A);
@@ -120,7 +119,7 @@ static void a_promotion_is_refused_where_it_might_lose_something(void **state)
                                  who(A, FIRST, 9, shard_of(3, 3))};
     convene_promotion(members, 2, 1, false, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
-    assert_non_null(strstr(convened.why, "1 of 3 members are missing"));
+    assert_non_null(strstr(convened.errmsg.text, "1 of 3 members are missing"));
     convene_promotion(members, 2, 2, false, 0, &convened); /* each change is with two of the three */
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_false(convened.lost);
@@ -133,7 +132,7 @@ static void a_promotion_is_refused_where_it_might_lose_something(void **state)
     members[2].serves = true;
     convene_promotion(members, 3, 2, true, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
-    assert_non_null(strstr(convened.why, "a:1 is the primary, and answers"));
+    assert_non_null(strstr(convened.errmsg.text, "a:1 is the primary, and answers"));
 }
 
 static void a_promotion_is_refused_where_another_has_more(void **state)
@@ -143,7 +142,7 @@ static void a_promotion_is_refused_where_another_has_more(void **state)
     struct standing members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
     convene_promotion(members, 2, 2, true, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
-    assert_non_null(strstr(convened.why, "c:1 has more"));
+    assert_non_null(strstr(convened.errmsg.text, "c:1 has more"));
     members[0].incarnation = SECOND; /* it may lack something, and so may C */
     members[0].tail.index = 9;
     convene_promotion(members, 2, 2, false, 0, &convened);
@@ -161,7 +160,7 @@ static void a_promotion_is_refused_where_another_was_just_promoted(void **state)
     members[1].role = SHARD_LEADS; /* it serves only when a replica follows it */
     convene_promotion(members, 2, 2, false, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
-    assert_non_null(strstr(convened.why, "c:1 is the primary already"));
+    assert_non_null(strstr(convened.errmsg.text, "c:1 is the primary already"));
 }
 
 int main(void)

@@ -7,7 +7,6 @@
 #include "sentinel/etcd/http.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 
 #include <cmocka.h>
@@ -160,10 +159,10 @@ static void overwrite_id(const char *text)
 
 static void open_registers(struct registers **ret_registers)
 {
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     if (!etcd_pid)
         skip();
-    assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, why, sizeof why), 0);
+    assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, &errmsg), 0);
 }
 
 static bool is_well(const struct registers *registers) { return registers->id && !registers->trouble[0]; }

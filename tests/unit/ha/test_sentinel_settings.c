@@ -2,8 +2,6 @@
 #include "sentinel/core/settings.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -13,7 +11,7 @@
 #define BASE "dir = /d\nsentinels = {a, b, c}\n"
 
 static struct settings settings;
-static char why[1024];
+static struct errmsg errmsg;
 
 /* Reads these lines as a file, and checks the result. */
 static int read_text(const char *text)
@@ -24,22 +22,22 @@ static int read_text(const char *text)
     assert_int_equal(write(fd, text, strlen(text)), strlen(text));
     close(fd);
     settings_init(&settings);
-    why[0] = '\0';
-    int rc = settings_read(&settings, path, why, sizeof why);
+    errmsg.text[0] = '\0';
+    int rc = settings_read(&settings, path, &errmsg);
     unlink(path);
-    return rc < 0 ? rc : settings_check(&settings, why, sizeof why);
+    return rc < 0 ? rc : settings_check(&settings, &errmsg);
 }
 
 static void expect_read(const char *text)
 {
     if (read_text(text) < 0)
-        fail_msg("%s\nis refused: %s", text, why);
+        fail_msg("%s\nis refused: %s", text, errmsg.text);
 }
 
 static void expect_refused(const char *text, const char *line, const char *words)
 {
-    if (read_text(text) == 0 || !strstr(why, line) || !strstr(why, words))
-        fail_msg("%s\ngives '%s', not '%s' and '%s'", text, why, line, words);
+    if (read_text(text) == 0 || !strstr(errmsg.text, line) || !strstr(errmsg.text, words))
+        fail_msg("%s\ngives '%s', not '%s' and '%s'", text, errmsg.text, line, words);
 }
 
 static void every_word_is_understood(void **state)

@@ -3,15 +3,13 @@
 
 #include <errno.h>
 #include <setjmp.h>
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include <cmocka.h>
 
 static struct address address;
-static char why[200];
+static struct errmsg errmsg;
 
 static void stores_are_told_apart_by_their_scheme(void **state)
 {
@@ -38,7 +36,7 @@ static void stores_are_told_apart_by_their_scheme(void **state)
         {"kv", ADDRESS_DIRECTORY, "", 0, "kv"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        assert_int_equal(address_parse(cases[i].text, &address, why, sizeof why), 0);
+        assert_int_equal(address_parse(cases[i].text, &address, &errmsg), 0);
         assert_int_equal(address.kind, cases[i].kind);
         assert_string_equal(address.host, cases[i].host);
         assert_int_equal(address.port, cases[i].port);
@@ -51,7 +49,7 @@ static void stores_are_told_apart_by_their_scheme(void **state)
 static void the_password_is_kept_out_of_the_text(void **state)
 {
     (void)state;
-    assert_int_equal(address_parse("kv://:p@ss/:wo@host:1234", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv://:p@ss/:wo@host:1234", &address, &errmsg), 0);
     assert_string_equal(address.login.password, "p@ss/:wo");
     assert_string_equal(address.host, "host");
     assert_int_equal(address.port, 1234);
@@ -79,7 +77,7 @@ static void an_address_is_taken_as_other_urls_are(void **state)
         {"kv://:pw@host/a%40b", "pw", "host", 7400, "a@b", "kv://host/a%40b"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        assert_int_equal(address_parse(cases[i].text, &address, why, sizeof why), 0);
+        assert_int_equal(address_parse(cases[i].text, &address, &errmsg), 0);
         assert_int_equal(address.kind, ADDRESS_TCP);
         assert_string_equal(address.login.password, cases[i].password);
         assert_string_equal(address.host, cases[i].host);
@@ -87,7 +85,7 @@ static void an_address_is_taken_as_other_urls_are(void **state)
         assert_string_equal(address.path, cases[i].directory);
         assert_string_equal(address.text, cases[i].shown);
     }
-    assert_int_equal(address_parse("KV+Unix://Kv.sock", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("KV+Unix://Kv.sock", &address, &errmsg), 0);
     assert_string_equal(address.path, "Kv.sock");
 }
 
@@ -108,13 +106,13 @@ static void a_user_and_tls_are_part_of_the_address(void **state)
         {"kv://[fe80::a]/x@y", "", "", "kv://[fe80::a]/x@y", false},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        assert_int_equal(address_parse(cases[i].given, &address, why, sizeof why), 0);
+        assert_int_equal(address_parse(cases[i].given, &address, &errmsg), 0);
         assert_string_equal(address.login.user, cases[i].user);
         assert_string_equal(address.login.password, cases[i].password);
         assert_string_equal(address.text, cases[i].text);
         assert_int_equal(address.is_secure, cases[i].is_secure);
     }
-    assert_int_equal(address_parse("kv+sentinel://a,b/cache/dir", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv+sentinel://a,b/cache/dir", &address, &errmsg), 0);
     address_make_secure(&address);
     assert_string_equal(address.text, "kvs+sentinel://a,b/cache/dir");
     assert_int_equal(address_store_len(&address), strlen("kvs+sentinel://a,b/cache"));
@@ -173,8 +171,8 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
-        assert_int_equal(address_parse(cases[i].text, &address, why, sizeof why), -EINVAL);
-        assert_string_equal(why, cases[i].why);
+        assert_int_equal(address_parse(cases[i].text, &address, &errmsg), -EINVAL);
+        assert_string_equal(errmsg.text, cases[i].why);
         assert_int_equal(address.host[0], 'x');
     }
 }
@@ -188,8 +186,7 @@ static void assert_node(int which, const char *host, int port)
 static void an_address_may_name_several_nodes(void **state)
 {
     (void)state;
-    assert_int_equal(address_parse("kv://:a,b@w@a,b:7401,[::1]:7402,[fe80::1%25eth0]/x,y", &address, why, sizeof why),
-                     0);
+    assert_int_equal(address_parse("kv://:a,b@w@a,b:7401,[::1]:7402,[fe80::1%25eth0]/x,y", &address, &errmsg), 0);
     assert_int_equal(address.kind, ADDRESS_TCP);
     assert_string_equal(address.login.password, "a,b@w");
     assert_string_equal(address.host, "a");
@@ -200,7 +197,7 @@ static void an_address_may_name_several_nodes(void **state)
     assert_node(2, "fe80::1%eth0", 7400);
     assert_string_equal(address.path, "x,y");
     assert_string_equal(address.text, "kv://a,b:7401,[::1]:7402,[fe80::1%eth0]/x,y");
-    assert_int_equal(address_parse("kv://:7401,:7402", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv://:7401,:7402", &address, &errmsg), 0);
     assert_int_equal(address.port, 7401);
     assert_node(0, "127.0.0.1", 7402);
 }
@@ -209,7 +206,7 @@ static void an_address_may_name_several_nodes(void **state)
 static void a_node_that_is_named_twice_counts_once(void **state)
 {
     (void)state;
-    assert_int_equal(address_parse("kv://a,b,A:7400,b:7401,b", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv://a,b,A:7400,b:7401,b", &address, &errmsg), 0);
     assert_int_equal(address.other_count, 2);
     assert_node(0, "b", 7400);
     assert_node(1, "b", 7401);
@@ -230,11 +227,11 @@ static void what_does_not_fit_is_refused(void **state)
             memcpy(text, cases[i].head, head);
             memset(text + head, 'a', cases[i].fits + over);
             strcpy(text + head + cases[i].fits + over, cases[i].tail);
-            assert_int_equal(address_parse(text, &address, why, sizeof why), over ? -EINVAL : 0);
+            assert_int_equal(address_parse(text, &address, &errmsg), over ? -EINVAL : 0);
         }
     memset(text, 'a', 5000);
     text[5000] = 0;
-    assert_int_equal(address_parse_host_port(text, &address, why, sizeof why), -EINVAL);
+    assert_int_equal(address_parse_host_port(text, &address, &errmsg), -EINVAL);
 }
 
 static void a_listener_names_a_host_a_port_or_both(void **state)
@@ -251,14 +248,14 @@ static void a_listener_names_a_host_a_port_or_both(void **state)
         {"::1", "::1", 7400},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        assert_int_equal(address_parse_host_port(cases[i].text, &address, why, sizeof why), 0);
+        assert_int_equal(address_parse_host_port(cases[i].text, &address, &errmsg), 0);
         assert_int_equal(address.kind, ADDRESS_TCP);
         assert_string_equal(address.host, cases[i].host);
         assert_int_equal(address.port, cases[i].port);
         assert_string_equal(address.text, cases[i].text);
     }
-    assert_int_equal(address_parse_host_port("", &address, why, sizeof why), -EINVAL);
-    assert_int_equal(address_parse_host_port("a:b:c", &address, why, sizeof why), -EINVAL);
+    assert_int_equal(address_parse_host_port("", &address, &errmsg), -EINVAL);
+    assert_int_equal(address_parse_host_port("a:b:c", &address, &errmsg), -EINVAL);
 }
 
 static void a_member_is_named_by_host_and_port(void **state)
@@ -290,11 +287,11 @@ static void a_member_is_named_by_host_and_port(void **state)
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         char member[MEMBER_ADDRESS_BYTES] = "untouched";
-        int rc = member_address_parse(cases[i].text, member, why, sizeof why);
+        int rc = member_address_parse(cases[i].text, member, &errmsg);
         assert_int_equal(rc, cases[i].member ? 0 : -EINVAL);
         assert_string_equal(member, cases[i].member ? cases[i].member : "untouched");
-        if (rc < 0 && !strstr(why, cases[i].why))
-            fail_msg("\"%s\" of: %s", why, cases[i].text);
+        if (rc < 0 && !strstr(errmsg.text, cases[i].why))
+            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
     }
 }
 
@@ -315,22 +312,22 @@ static void sentinels_are_named_with_a_shard(void **state)
 {
     (void)state;
     struct address other;
-    assert_int_equal(address_parse("kv+sentinel://:p@a,b:1/cache/x/y", &address, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv+sentinel://:p@a,b:1/cache/x/y", &address, &errmsg), 0);
     assert_true(address.by_sentinels);
     assert_int_equal(address.port, 27400);
     assert_string_equal(address.monitor, "cache");
     assert_string_equal(address.path, "x/y");
     assert_string_equal(address.text, "kv+sentinel://a,b:1/cache/x/y");
     assert_int_equal(address_store_len(&address), strlen("kv+sentinel://a,b:1/cache"));
-    assert_int_equal(address_parse("kv+sentinel://b:1/cache/", &other, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv+sentinel://b:1/cache/", &other, &errmsg), 0);
     assert_true(address_overlap(&address, &other));
-    assert_int_equal(address_parse("kv+sentinel://b:1/other", &other, why, sizeof why), 0);
+    assert_int_equal(address_parse("kv+sentinel://b:1/other", &other, &errmsg), 0);
     assert_false(address_overlap(&address, &other));
-    assert_int_equal(address_parse("kv+sentinel://a/", &other, why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "/NAME"));
-    assert_int_equal(address_parse_nameless("kv+sentinel://a/", &other, why, sizeof why), 0);
-    assert_int_equal(address_parse("kv+sentinel://a/b,c", &other, why, sizeof why), -EINVAL);
-    assert_int_equal(address_parse("kv+sentinel:a/b", &other, why, sizeof why), -EINVAL);
+    assert_int_equal(address_parse("kv+sentinel://a/", &other, &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "/NAME"));
+    assert_int_equal(address_parse_nameless("kv+sentinel://a/", &other, &errmsg), 0);
+    assert_int_equal(address_parse("kv+sentinel://a/b,c", &other, &errmsg), -EINVAL);
+    assert_int_equal(address_parse("kv+sentinel:a/b", &other, &errmsg), -EINVAL);
 }
 
 int main(void)

@@ -5,7 +5,6 @@
 #include "tests/support/seed.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <sys/socket.h>
 
@@ -239,14 +238,13 @@ int main(void)
         cmocka_unit_test_teardown(a_server_without_tls_says_so, teardown),
         cmocka_unit_test_teardown(a_client_without_tls_is_understood_on_the_same_socket, teardown),
     };
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     for (size_t i = 0; i < sizeof values; i++)
         values[i] = (char)(i * 2654435761u >> 13);
     certificates_begin();
     struct tls_settings client = certificates_settings("client", "ca"), server = certificates_settings("server", "ca");
-    int failed = tls_new(&client, TLS_CLIENT, &client_tls, why, sizeof why) < 0 ||
-                 tls_new(&server, TLS_SERVER, &server_tls, why, sizeof why) < 0 ||
-                 cmocka_run_group_tests(tests, NULL, NULL);
+    int failed = tls_new(&client, TLS_CLIENT, &client_tls, &errmsg) < 0 ||
+                 tls_new(&server, TLS_SERVER, &server_tls, &errmsg) < 0 || cmocka_run_group_tests(tests, NULL, NULL);
     tls_free(client_tls);
     tls_free(server_tls);
     certificates_end();

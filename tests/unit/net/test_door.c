@@ -9,7 +9,6 @@
 #include <crypt.h>
 #include <poll.h>
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -94,10 +93,10 @@ static void write_users(const char *text, const char *first, const char *second)
 static void open_door(void)
 {
     static const struct door_events events = {.on_users = on_users, .what = "node"};
-    char why[2 * PATH_MAX];
+    struct errmsg errmsg;
     assert_int_equal(door_new(&f.loop, &events, NULL, &f.door), 0);
-    assert_int_equal(door_guard(f.door, &settings, why, sizeof why), 0);
-    assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, 1, why, sizeof why), 0);
+    assert_int_equal(door_guard(f.door, &settings, &errmsg), 0);
+    assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, 1, &errmsg), 0);
     f.port = socket_address_port(&f.listeners.bound[0]);
 }
 
@@ -495,7 +494,7 @@ static void a_file_counts_when_its_writer_has_closed_it(void **state)
 static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(void **state)
 {
     (void)state;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     settings.tls = certificates_settings("server", "ca");
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
     open_door();
@@ -504,7 +503,7 @@ static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(
     assert_non_null(strstr(plain->text, "write kvs://"));
     loop_until(&f.loop, plain->is_closed);
     struct tls_settings client = certificates_settings("client", "ca");
-    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, why, sizeof why), 0);
+    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
     assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
     assert_int_equal(f.served, 1);
 }
@@ -512,12 +511,12 @@ static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(
 static void a_certificate_alone_lets_a_long_first_request_in(void **state)
 {
     (void)state;
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     struct tls_settings client = certificates_settings("client", "ca");
     settings = (struct door_settings){.tls = certificates_settings("server", "ca")};
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
     open_door();
-    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, why, sizeof why), 0);
+    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
     struct caller *caller = call_from(1);
     send_set(caller, 100000);
     assert_int_equal(last_answer(caller), 0);

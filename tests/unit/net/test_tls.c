@@ -3,7 +3,6 @@
 #include "tests/support/certificates.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,7 +11,7 @@
 
 #include <cmocka.h>
 
-static char why[2 * PATH_MAX];
+static struct errmsg errmsg;
 
 #define assert_has(text, part)                                                                                         \
     do {                                                                                                               \
@@ -28,8 +27,8 @@ struct meeting {
 static struct tls *tls_of(struct tls_settings settings, enum tls_side side)
 {
     struct tls *tls = NULL;
-    if (tls_new(&settings, side, &tls, why, sizeof why) < 0)
-        fail_msg("%s", why);
+    if (tls_new(&settings, side, &tls, &errmsg) < 0)
+        fail_msg("%s", errmsg.text);
     return tls;
 }
 
@@ -179,11 +178,11 @@ static void version_1_2_needs_to_be_allowed(void **state)
     (void)state;
     struct tls_settings client = certificates_settings("client", "ca"), server = certificates_settings("server", "ca");
     const struct tls_word *word = tls_word_find("tls-protocols", TLS_FOR_CLIENTS);
-    assert_int_equal(tls_settings_set(&client, word, "TLSv1.2", why, sizeof why), 0);
+    assert_int_equal(tls_settings_set(&client, word, "TLSv1.2", &errmsg), 0);
     expect(meet_once(client, server, "localhost", 999), "no version of TLS in common", "no version of TLS in common");
-    assert_int_equal(tls_settings_set(&server, word, "TLSv1.2 TLSv1.3", why, sizeof why), 0);
+    assert_int_equal(tls_settings_set(&server, word, "TLSv1.2 TLSv1.3", &errmsg), 0);
     expect(meet_once(client, server, "localhost", 999), NULL, NULL);
-    assert_int_equal(tls_settings_set(&server, word, "TLSv1.1+TLSv1.3", why, sizeof why), -EINVAL);
+    assert_int_equal(tls_settings_set(&server, word, "TLSv1.1+TLSv1.3", &errmsg), -EINVAL);
 }
 
 static void a_renewed_certificate_serves_new_links_and_a_broken_one_does_not(void **state)
@@ -235,8 +234,8 @@ static void a_file_that_does_not_fit_is_named(void **state)
         struct tls_settings settings = certificates_settings(cases[i].cert, cases[i].ca);
         struct tls *tls = NULL;
         strcpy(settings.key, cases[i].key ? certificates_path(cases[i].key) : "");
-        assert_int_equal(tls_new(&settings, TLS_SERVER, &tls, why, sizeof why), -EINVAL);
-        assert_has(why, cases[i].says);
+        assert_int_equal(tls_new(&settings, TLS_SERVER, &tls, &errmsg), -EINVAL);
+        assert_has(errmsg.text, cases[i].says);
         assert_null(tls);
     }
 }
@@ -260,9 +259,9 @@ static void a_setting_that_would_do_nothing_is_refused(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct tls_settings settings = certificates_settings(cases[i].has_certificate ? "server" : NULL, NULL);
         const struct tls_word *word = tls_word_find(cases[i].word, TLS_FOR_MEMBERS);
-        assert_int_equal(tls_settings_set(&settings, word, cases[i].text, why, sizeof why), 0);
-        assert_int_equal(tls_settings_check(&settings, cases[i].calls, why, sizeof why), cases[i].says ? -EINVAL : 0);
-        assert_has(why, cases[i].says ? cases[i].says : "");
+        assert_int_equal(tls_settings_set(&settings, word, cases[i].text, &errmsg), 0);
+        assert_int_equal(tls_settings_check(&settings, cases[i].calls, &errmsg), cases[i].says ? -EINVAL : 0);
+        assert_has(errmsg.text, cases[i].says ? cases[i].says : "");
     }
     assert_null(tls_word_find("tls-auth-clients", TLS_FOR_CLIENTS));
 }

@@ -4,9 +4,9 @@
 static struct users *parse(const char *text)
 {
     struct users *users = NULL;
-    char why[ERROR_TEXT_BYTES];
-    if (users_parse(bytes_of(text), &users, why, sizeof why) < 0)
-        fail_msg("%s", why);
+    struct errmsg errmsg;
+    if (users_parse(bytes_of(text), &users, &errmsg) < 0)
+        fail_msg("%s", errmsg.text);
     return users;
 }
 
@@ -55,25 +55,28 @@ static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
     };
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        char text[256], why[ERROR_TEXT_BYTES];
+        char text[256];
+        struct errmsg errmsg;
         struct users *users = NULL;
         snprintf(text, sizeof text, "bo " ANY_HASH "\r\n\r\n%s\n", cases[i][0]);
-        assert_int_equal(users_parse(bytes_of(text), &users, why, sizeof why), -EINVAL);
-        if (strncmp(why, "line 3: ", 8) != 0 || !strstr(why, cases[i][1]) || strstr(why, "hunter2") || users)
-            fail_msg("%s: %s", cases[i][0], why);
+        assert_int_equal(users_parse(bytes_of(text), &users, &errmsg), -EINVAL);
+        if (strncmp(errmsg.text, "line 3: ", 8) != 0 || !strstr(errmsg.text, cases[i][1]) ||
+            strstr(errmsg.text, "hunter2") || users)
+            fail_msg("%s: %s", cases[i][0], errmsg.text);
     }
 }
 
 static void a_prefix_has_a_greatest_length(void **state)
 {
-    char text[2 * PREFIX_BYTES_MAX], why[ERROR_TEXT_BYTES];
+    char text[2 * PREFIX_BYTES_MAX];
+    struct errmsg errmsg;
     struct users *users = NULL;
     (void)state;
     sprintf(text, "al " ANY_HASH " read=%0200d/%0200d/%0*d", 1, 2, PREFIX_BYTES_MAX - 402, 3);
     users_free(parse(text));
     strcat(text, "x");
-    assert_int_equal(users_parse(bytes_of(text), &users, why, sizeof why), -EINVAL);
-    assert_non_null(strstr(why, "longer than 512 bytes"));
+    assert_int_equal(users_parse(bytes_of(text), &users, &errmsg), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "longer than 512 bytes"));
 }
 
 static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state)

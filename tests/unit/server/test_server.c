@@ -5,7 +5,6 @@
 #include "kvcore/server/server.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -42,14 +41,14 @@ static int setup_for(uint32_t connections_max)
 {
     struct engine_options engine = {.mode = "server"};
     struct server_options server = {.connections_max = connections_max, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
-    char why[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     memset(&f, 0, sizeof f);
     f.address.sun_family = AF_UNIX;
     snprintf(f.address.sun_path, sizeof f.address.sun_path, "/tmp/kvfs-test-server-%ld", (long)getpid());
     uv_loop_init(&f.loop);
-    assert_int_equal(engine_open(&f.engine, &f.loop, &engine, why, sizeof why), 0);
+    assert_int_equal(engine_open(&f.engine, &f.loop, &engine, &errmsg), 0);
     assert_int_equal(server_new(&f.loop, &f.engine.store, &server, &f.server), 0);
-    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, why, sizeof why), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, &errmsg), 0);
     return 0;
 }
 

@@ -5,7 +5,6 @@
 #include "kvcore/engine/writer/sync_gate.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 
 #include <cmocka.h>
@@ -116,8 +115,8 @@ static void who_leaves_is_told_nothing(void **state)
 static struct snapshot_policy policy_of(const char *rules)
 {
     struct snapshot_policy policy = {0};
-    char why[256];
-    assert_int_equal(snapshot_rules_parse(&policy, rules, why, sizeof why), 0);
+    struct errmsg errmsg;
+    assert_int_equal(snapshot_rules_parse(&policy, rules, &errmsg), 0);
     return policy;
 }
 
@@ -163,10 +162,10 @@ static void wrong_words_are_refused_with_a_sentence(void **state)
                                            {"keep-snapshots", "0"}, {"snapshot-at-exit", "1"}, {"other", "1"}};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
         struct keeping keeping;
-        char why[256] = "";
+        struct errmsg errmsg = {0};
         keeping_init(&keeping);
-        assert_int_equal(keeping_set(&keeping, wrong[i][0], wrong[i][1], why, sizeof why), -EINVAL);
-        assert_non_null(strstr(why, wrong[i][0]));
+        assert_int_equal(keeping_set(&keeping, wrong[i][0], wrong[i][1], &errmsg), -EINVAL);
+        assert_non_null(strstr(errmsg.text, wrong[i][0]));
     }
 }
 
@@ -174,12 +173,12 @@ static void snapshots_alone_take_a_last_one_unless_told_not_to(void **state)
 {
     (void)state;
     struct keeping keeping;
-    char why[256];
+    struct errmsg errmsg;
     keeping_init(&keeping);
-    assert_int_equal(keeping_set(&keeping, "persistence", "snapshots", why, sizeof why), 0);
+    assert_int_equal(keeping_set(&keeping, "persistence", "snapshots", &errmsg), 0);
     keeping_settle(&keeping);
     assert_true(keeping.snapshots.at_exit);
-    assert_int_equal(keeping_set(&keeping, "snapshot-at-exit", "no", why, sizeof why), 0);
+    assert_int_equal(keeping_set(&keeping, "snapshot-at-exit", "no", &errmsg), 0);
     keeping_settle(&keeping);
     assert_false(keeping.snapshots.at_exit);
 }

@@ -7,7 +7,6 @@
 #include "kvcore/store/session/cleanup.h"
 
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <sys/socket.h>
 #include <sys/un.h>
@@ -48,17 +47,17 @@ static int setup(void **state)
     (void)state;
     struct engine_options engine = {.mode = "server", .history_bytes = HISTORY_BYTES_DEFAULT};
     struct server_options server = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
-    char errmsg[ERROR_TEXT_BYTES];
+    struct errmsg errmsg;
     memset(&f, 0, sizeof f);
     f.clock = (struct clock){clock_system()->real_ns, mono_ms};
     f.now_ms = clock_mono_ms(clock_system());
     f.address.sun_family = AF_UNIX;
     snprintf(f.address.sun_path, sizeof f.address.sun_path, "/tmp/kvfs-test-time-slice-%ld", (long)getpid());
     uv_loop_init(&f.loop);
-    assert_int_equal(engine_open(&f.engine, &f.loop, &engine, errmsg, sizeof errmsg), 0);
+    assert_int_equal(engine_open(&f.engine, &f.loop, &engine, &errmsg), 0);
     f.engine.store.options.clock = &f.clock;
     assert_int_equal(server_new(&f.loop, &f.engine.store, &server, &f.server), 0);
-    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, errmsg, sizeof errmsg), 0);
+    assert_int_equal(listeners_add_unix(server_listeners(f.server), f.address.sun_path, &errmsg), 0);
     f.client = connect_client();
     f.other = connect_client();
     return 0;
