@@ -17,6 +17,7 @@
 #include "fsd/locks/closes.h"
 #include "fsd/options.h"
 #include "fsd/request/part.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"
@@ -111,7 +112,7 @@ static int __attribute__((format(printf, 2, 3))) fail(int code, const char *form
 
 static void on_change(struct local_watcher *watcher, const struct kv_change *changes, size_t count)
 {
-    struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
+    struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     for (size_t i = 0; i < count; i++)
         feed_changed(&kvfs->feed, &changes[i]);
 }
@@ -120,24 +121,24 @@ static void on_change(struct local_watcher *watcher, const struct kv_change *cha
  * may have open outlives its name, whoever removes that: it goes when the kernel forgets it. */
 static bool wants(struct local_watcher *watcher, uint64_t id)
 {
-    struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
+    struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     return inodes_hold(&kvfs->fs.inodes, id);
 }
 
 static bool knows(struct local_watcher *watcher, uint64_t id)
 {
-    return fs_kernel_knows(&((struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher)))->fs, id);
+    return fs_kernel_knows(&container_of(watcher, struct kvfs, watcher)->fs, id);
 }
 
 static void on_late(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply)
 {
-    struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
+    struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     feed_late(&kvfs->feed, op, reply);
 }
 
 static void on_inuse_query(struct local_watcher *watcher)
 {
-    struct kvfs *kvfs = (struct kvfs *)((char *)watcher - offsetof(struct kvfs, watcher));
+    struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     open_reporter_query(&kvfs->feed.reporter);
 }
 

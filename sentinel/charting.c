@@ -5,6 +5,7 @@
  * monitor whose shard has left the map is retired, not freed: answers and hints of the registers may still come.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
 #include "sentinel/sentinel_parts.h"
 
@@ -158,7 +159,7 @@ static void on_timer(uv_timer_t *timer)
     struct sentinel *sentinel = timer->data;
     struct charting *charting = &sentinel->charting;
     struct registers *registers = sentinel->registers;
-    int64_t now_ms = sentinel_now_ms();
+    int64_t now_ms = clock_now_ms();
     bool relists = charting->has_read && is_home_behind(sentinel) && now_ms - charting->relisted_ms >= RELIST_MS;
     charting->relisted_ms = relists ? now_ms : charting->relisted_ms;
     charting->is_stale = false;

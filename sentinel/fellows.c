@@ -1,5 +1,6 @@
 /* The other sentinels: their votes when a primary is missed, and a roll call for `kv sentinel status` and `check`. */
 #include "kvcore/base/error.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"
 #include "sentinel/sentinel_parts.h"
 
@@ -69,7 +70,7 @@ static void on_vote(void *user, const struct kv_reply *reply)
     struct opinion opinion;
     if (!sentinel->closing && !read_opinion(sentinel, reply, &opinion) && opinion.misses &&
         opinion.sentinel != sentinel->id) {
-        monitor_voted(&poll->watching->monitor, opinion.sentinel, poll->epoch, sentinel_now_ms());
+        monitor_voted(&poll->watching->monitor, opinion.sentinel, poll->epoch, clock_now_ms());
         watching_wake(poll->watching);
     }
     free(poll);

@@ -3,6 +3,7 @@
 #include "kvcore/base/version.h"
 #include "kvcore/net/endpoint.h"
 #include "kvcore/net/socket_address.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
 #include "sentinel/sentinel_parts.h"
 
@@ -206,7 +207,7 @@ static void locate(const struct caller *caller, const struct register_request *r
         endpoint_of_peer(fd, address, sizeof address);
     port = strrchr(address, ':') ? strrchr(address, ':') : address;
     snprintf(port, (size_t)(address + sizeof address - port), "%s", request->address);
-    monitor_located(&watching->monitor, request->node, address, sentinel_now_ms());
+    monitor_located(&watching->monitor, request->node, address, clock_now_ms());
 }
 
 static void on_register(struct caller *caller, const struct message *message)

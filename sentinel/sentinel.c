@@ -1,11 +1,12 @@
 /* A sentinel's life, and its connections. */
 #include "sentinel/sentinel.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/os/random.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdlib.h>
-#include <sys/random.h>
 
 enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
 
@@ -73,7 +74,7 @@ static void close_timer(struct sentinel *sentinel, uv_timer_t *timer)
 
 static struct sentinel *sentinel_of(struct listeners *listeners)
 {
-    return (struct sentinel *)((char *)listeners - offsetof(struct sentinel, listeners));
+    return container_of(listeners, struct sentinel, listeners);
 }
 
 static void on_listener_closed(struct listeners *listeners) { finish_if_closed(sentinel_of(listeners)); }
@@ -138,9 +139,8 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
 {
     static const struct door_events door_events = {.what = "sentinel"};
     const struct settings *settings = sentinel->settings;
-    int rc = getrandom(&sentinel->id, sizeof sentinel->id, 0) == sizeof sentinel->id ? 0 : -EIO;
-    if (rc == 0)
-        rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
+    sentinel->id = random_nonzero();
+    int rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
     if (rc == 0)
         rc = door_guard(sentinel->door, &settings->door, errmsg);
     if (rc == 0)

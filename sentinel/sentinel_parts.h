@@ -72,7 +72,6 @@ struct sentinel {
     struct charting charting;
 };
 
-static inline int64_t sentinel_now_ms(void) { return clock_mono_ms(clock_system()); }
 static inline int64_t sentinel_wall_ms(void) { return clock_real_ns(clock_system()) / 1000000; }
 
 /* --- sentinel.c --- */

@@ -1,6 +1,8 @@
 /* What a sentinel knows, as rows. docs/reference/protocol.md names their fields. */
 #include "sentinel/sentinel_parts.h"
 
+#include "kvcore/os/clock.h"
+
 #include <stdio.h>
 
 static uint32_t count_in_sync(const struct shard_config *config)
@@ -48,7 +50,7 @@ static const char *state_of_node(const struct monitor *monitor, uint32_t i, bool
 static void add_nodes(const struct monitor *monitor, struct kv_fields *fields)
 {
     const struct shard_config *config = &monitor->roster.config;
-    int64_t now_ms = sentinel_now_ms();
+    int64_t now_ms = clock_now_ms();
     for (uint32_t i = 0; i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
         bool is_primary = config->members[i].node == config->primary;
@@ -114,6 +116,6 @@ void sight_add_rows(struct sentinel *sentinel, const struct kv_request *request,
         else if (request->op == KV_OP_NODES)
             add_nodes(monitor, fields);
         else if (request->op == KV_OP_ADVICE)
-            advise_on_shard(monitor, &sentinel->fellowship, are_safe, sentinel_now_ms(), fields);
+            advise_on_shard(monitor, &sentinel->fellowship, are_safe, clock_now_ms(), fields);
     }
 }

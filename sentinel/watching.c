@@ -1,5 +1,6 @@
 /* Carries out what a shard's monitor says: with its nodes, the other sentinels and the register. */
 #include "kvcore/base/error.h"
+#include "kvcore/os/clock.h"
 #include "sentinel/sentinel_parts.h"
 
 #include <stdlib.h>
@@ -30,7 +31,7 @@ static void report_to_own_monitor(const struct probe *probe, const struct standi
         return;
     struct watching *own = sentinel_find(probe->watching->sentinel, bytes_of(home->name));
     if (own)
-        monitor_located(&own->monitor, standing->node, probe->address, sentinel_now_ms());
+        monitor_located(&own->monitor, standing->node, probe->address, clock_now_ms());
 }
 
 static void on_standing(void *user, const struct kv_reply *reply)
@@ -43,7 +44,7 @@ static void on_standing(void *user, const struct kv_reply *reply)
         monitor_missed(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
     else if (standing_decode(kv_reply_bytes(reply), &standing) < 0)
         monitor_missed(monitor, probe->address, "its answer is of another version of kvfs");
-    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, sentinel_now_ms()))) {
+    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, clock_now_ms()))) {
         node->clock_ahead_ms = standing.time_ms ? standing.time_ms - sentinel_wall_ms() : 0;
         report_to_own_monitor(probe, &standing);
     }
@@ -81,12 +82,12 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     if (watching->sentinel->closing)
         return;
     if (rc < 0)
-        monitor_refused(&watching->monitor, why, sentinel_now_ms());
+        monitor_refused(&watching->monitor, why, clock_now_ms());
     else if (roster_from_value(value, &roster) < 0)
         monitor_refused(&watching->monitor, "the register of this name holds no roster that this kvfs can read",
-                        sentinel_now_ms());
+                        clock_now_ms());
     else
-        monitor_answered(&watching->monitor, &roster, sentinel_now_ms());
+        monitor_answered(&watching->monitor, &roster, clock_now_ms());
     watching_wake(watching);
 }
 
@@ -102,7 +103,7 @@ static void call_register(struct watching *watching, const struct monitor_todo *
         rc = registers->ops->swap(registers, name, todo->expected, &value, on_value, watching);
     buf_close(&bytes);
     if (rc < 0)
-        monitor_refused(&watching->monitor, error_text(rc), sentinel_now_ms());
+        monitor_refused(&watching->monitor, error_text(rc), clock_now_ms());
 }
 
 static void on_change(void *user)
@@ -119,7 +120,7 @@ static void on_timer(uv_timer_t *timer)
     struct watching *watching = timer->data;
     const struct registers *registers = watching->sentinel->registers;
     struct monitor_todo todo;
-    int64_t now_ms = sentinel_now_ms();
+    int64_t now_ms = clock_now_ms();
     monitor_step(&watching->monitor, registers->id, &registers->sentinels, now_ms, &todo);
     uv_update_time(timer->loop);
     uv_timer_start(timer, on_timer, (uint64_t)(todo.wake_ms - now_ms), 0);
@@ -166,7 +167,7 @@ void watching_renew(struct watching *watching, const struct monitor_settings *se
         return;
     watching->settings = *settings;
     if (watching->is_retired)
-        monitor_init(&watching->monitor, &watching->settings, on_event, watching, sentinel_now_ms());
+        monitor_init(&watching->monitor, &watching->settings, on_event, watching, clock_now_ms());
     else if (!watching->monitor.roster.config.version)
         monitor_list_nodes(&watching->monitor);
     watching->is_retired = false;

@@ -237,7 +237,7 @@ int guard_main(void)
         int64_t until_ms = atomic_load(&page->until_ms);
         if (is_half_dead(page->kvfs))
             abort_connection(connection, page->mountpoint);
-        if (!until_ms || until_ms == done_ms || clock_mono_ms(clock_system()) < until_ms + LATER_MS)
+        if (!until_ms || until_ms == done_ms || clock_now_ms() < until_ms + LATER_MS)
             continue;
         if (page->names)
             epoch_begins(DEVICE_FD);

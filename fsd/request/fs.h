@@ -208,10 +208,7 @@ void fs_reply_known(fuse_req_t req, const struct fs_question *question, const st
 void fs_reply_stat(fuse_req_t req, bool asks_birth, const struct kv_attr *attr, double timeout_s);
 /* May `known` be used? The leases may have run out while kvfs was stopped or the machine slept, and the loop may not
  * have noticed yet. */
-static inline bool fs_knows(const struct fs *fs)
-{
-    return fs->leased && clock_mono_ms(clock_system()) < fs->trusted_until_ms;
-}
+static inline bool fs_knows(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->trusted_until_ms; }
 /* May the kernel keep what this answer says? */
 bool fs_may_keep(const struct fs_call *call, bool leased);
 /* Counts the kernel's lookup and fills *ret_entry for the answer. -ENOMEM. */

@@ -78,7 +78,7 @@ static void send_deferred(struct deferred_statfs *statfs)
 static void on_poll(uv_timer_t *timer)
 {
     struct overlay *overlay = timer->data;
-    if (overlay->state == OVERLAY_DRAINING && clock_mono_ms(clock_system()) >= overlay->fs->negatives_expire_ms) {
+    if (overlay->state == OVERLAY_DRAINING && clock_now_ms() >= overlay->fs->negatives_expire_ms) {
         overlay->state = OVERLAY_READY;
         overlay->end_epochs(overlay->user);
     }

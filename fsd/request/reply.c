@@ -118,7 +118,7 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
     enum { MARGIN_MS = 100 }; /* the timeout starts when the caller has read the reply */
     if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
         return attr_timeout(&no_expiry, true, 0);
-    fs->negatives_expire_ms = clock_mono_ms(clock_system()) + FS_NEGATIVE_KEEP_MS + MARGIN_MS;
+    fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_KEEP_MS + MARGIN_MS;
     return FS_NEGATIVE_KEEP_MS / 1000.0;
 }
 

@@ -5,6 +5,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/os/random.h"
 
 #include <stdlib.h>
 
@@ -282,10 +283,7 @@ void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_requ
 
 int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struct attr_view *view)
 {
-    uint64_t seed;
-    int rc = uv_random(NULL, NULL, &seed, sizeof seed, 0, NULL);
-    if (rc < 0)
-        return rc;
+    uint64_t seed = random_nonzero();
     *fs = (struct fs){.backend = backend, .view = *view};
     known_init(&fs->known, seed);
     dentries_init(&fs->dentries, seed);
@@ -295,7 +293,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     fs->timer.data = fs;
     busy_poll_init(&fs->busy, loop);
     refresh_init(&fs->refresh, loop, fs);
-    rc = releases_init(&fs->releases, loop, backend);
+    int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->timer);
 }
 

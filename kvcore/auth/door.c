@@ -5,13 +5,13 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/endpoint.h"
+#include "kvcore/os/random.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/tls/tls.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/random.h>
 #include <xxhash.h>
 
 enum {
@@ -348,9 +348,8 @@ void door_add_info(const struct door *door, struct kv_fields *fields)
 int door_guard(struct door *door, const struct door_settings *settings, struct errmsg *errmsg)
 {
     int rc = 0;
-    if (getrandom(door->secret, sizeof door->secret, 0) != sizeof door->secret ||
-        getrandom(&door->seed, sizeof door->seed, 0) != sizeof door->seed)
-        return errmsg_set(errmsg, -EIO, "there are no random numbers: %s", strerror(errno));
+    random_fill(door->secret, sizeof door->secret);
+    random_fill(&door->seed, sizeof door->seed);
     memcpy(door->password, settings->password, sizeof door->password);
     door->plaintext = settings->tls.plaintext;
     if (settings->tls.cert[0])

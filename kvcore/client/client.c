@@ -150,7 +150,7 @@ void client_confirm_locks(struct client *client)
 void client_check_lease(struct client *client)
 {
     const struct member *member;
-    if (!client->until_ms || clock_mono_ms(clock_system()) < client->until_ms)
+    if (!client->until_ms || clock_now_ms() < client->until_ms)
         return;
     TAILQ_FOREACH(member, &client->members, list)
         channel_check_lease(member->channel);

@@ -3,10 +3,10 @@
 #include "kvcore/client/client_parts.h"
 #include "kvcore/client/link/uplink.h"
 #include "kvcore/client/route/root.h"
+#include "kvcore/os/random.h"
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/random.h>
 
 static bool wants_lease(const struct client *client)
 {
@@ -340,8 +340,8 @@ static uint64_t session_key(struct client *client)
     TAILQ_FOREACH(member, &client->members, list)
         if (!client->session && router_shard_number(member->shard) != ROUTER_NO_SHARD)
             client->session = channel_session(member->channel);
-    if (!client->session && getrandom(&client->session, sizeof client->session, 0) < 0)
-        client->session = 0;
+    if (!client->session)
+        client->session = random_nonzero();
     return client->session;
 }
 

@@ -1,6 +1,7 @@
 #include "kvcore/coherence/coherence.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/coherence/changes.h"
 #include "kvcore/coherence/grants.h"
@@ -22,7 +23,7 @@ enum {
 
 static struct lease_client *member_of(struct lessee *lessee)
 {
-    return (struct lease_client *)((char *)lessee - offsetof(struct lease_client, lessee));
+    return container_of(lessee, struct lease_client, lessee);
 }
 
 static int64_t now_of(const struct coherence *coherence) { return clock_mono_ms(coherence->clock); }
@@ -287,8 +288,7 @@ static bool is_entry_hidden(void *user, const struct lessee *lessee)
 {
     const struct coherence *coherence = user;
     const struct member_sight *sight = &coherence->sight;
-    const struct lease_client *member =
-        (const struct lease_client *)((const char *)lessee - offsetof(struct lease_client, lessee));
+    const struct lease_client *member = container_of(lessee, struct lease_client, lessee);
     return sight->hides_name && sight->hides_name(sight->owner, member, coherence->entry.id, coherence->entry.name);
 }
 

@@ -1,11 +1,13 @@
 #include "kvcore/engine/engine.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/engine_parts.h"
 #include "kvcore/engine/heap.h"
 #include "kvcore/engine/start.h"
+#include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
 
@@ -73,7 +75,7 @@ static void on_expiry_timer(uv_timer_t *timer)
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     (void)from;
-    struct engine *engine = (struct engine *)((char *)sink - offsetof(struct engine, sink));
+    struct engine *engine = container_of(sink, struct engine, sink);
     memory_mind(&engine->memory);
     marks_note(&engine->marks, effect);
     if (effect->kind == EFFECT_ALIGN && engine->follower.member)
@@ -92,11 +94,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 /* Makes two histories: an empty one for now, and one that recovery fills from the log. */
 static int make_history(struct engine *engine, uint64_t history_bytes)
 {
-    uint64_t id;
-    int rc = start_draw(&id);
-    if (rc < 0)
-        return rc;
-    rc = watches_open(&engine->watches, &engine->store, history_bytes, id);
+    int rc = watches_open(&engine->watches, &engine->store, history_bytes, random_nonzero());
     return rc < 0 ? rc : loading_open(&engine->loading, history_bytes);
 }
 
@@ -116,9 +114,8 @@ static int make_store(struct engine *engine, const struct engine_options *option
         store.stays_alone = "this store runs in the process that has mounted it; a cluster is made of kvcored";
     else if (!persistence_logs(engine->keeping.persistence))
         store.stays_alone = "a node of a cluster needs a log: give it a data directory, and a persistence with log";
-    uint64_t chance;
-    if (start_draw(&store.hash_seed) < 0 || start_draw(&chance) < 0)
-        return -EIO;
+    store.hash_seed = random_nonzero();
+    uint64_t chance = random_nonzero();
     engine->loading.origin = (struct origin){
         store.hash_seed, 0, clock_real_ns(store.clock), store.root_uid, store.root_gid, store.root_mode};
     /* Another seed, so that a name's hash does not reveal its position in a directory. */
@@ -142,10 +139,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
 
 /* --- the store's backing: log, snapshots, disk -------------------------------------------------------------------- */
 
-static struct engine *engine_of(struct store_backing *backing)
-{
-    return (struct engine *)((char *)backing - offsetof(struct engine, backing));
-}
+static struct engine *engine_of(struct store_backing *backing) { return container_of(backing, struct engine, backing); }
 
 static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
 {
@@ -176,7 +170,7 @@ static uint64_t room(struct store_backing *backing)
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
-    const struct engine *engine = (struct engine *)((char *)source - offsetof(struct engine, info));
+    const struct engine *engine = container_of(source, struct engine, info);
     const struct recovery *recovery = &engine->loading.recovery;
     bool loading = engine->store.loading; /* while loading, the thread of recovery writes `recovery` */
     memory_add_info(&engine->memory, fields);

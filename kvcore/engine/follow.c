@@ -1,6 +1,7 @@
 #include "kvcore/engine/follow.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
@@ -183,7 +184,7 @@ static void on_news_turn(uv_prepare_t *news)
 
 static void on_journal_news(struct journal *journal)
 {
-    struct engine *engine = (struct engine *)((char *)journal - offsetof(struct engine, journal));
+    struct engine *engine = container_of(journal, struct engine, journal);
     if (engine->follower.on_log && !engine->closing)
         uv_prepare_start(&engine->follower.news, on_news_turn);
 }

@@ -1,5 +1,6 @@
 /* Loads the store from its directory, opens the log and the snapshots there, and closes them. */
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
@@ -43,7 +44,7 @@ static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint
 
 static struct engine_loading *loading_of(struct recovery_target *target)
 {
-    return (struct engine_loading *)((char *)target - offsetof(struct engine_loading, target));
+    return container_of(target, struct engine_loading, target);
 }
 
 static void take_notes(struct recovery_target *target, struct bytes notes)
@@ -118,7 +119,7 @@ static void recover(struct engine *engine)
 
 static void on_log_failure(struct journal *journal)
 {
-    marks_doubt(&((struct engine *)((char *)journal - offsetof(struct engine, journal)))->marks);
+    marks_doubt(&container_of(journal, struct engine, journal)->marks);
 }
 
 /* Opens the log where recovery has ended, and begins the new epoch there, if there is one. */
@@ -392,7 +393,7 @@ bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, co
 /* Called in the only thread, so it can draw the progress bar itself. */
 static void on_progress_now(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
-    struct engine *engine = (struct engine *)((char *)progress - offsetof(struct engine, loading.progress));
+    struct engine *engine = container_of(progress, struct engine, loading.progress);
     progress_show_part(&engine->bar, done_bytes, total_bytes);
 }
 

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
+#include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 
 enum { INDEX_SLACK = 1 << 20 }; /* changes that the store makes without calling marks_admit */
@@ -127,15 +128,12 @@ int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_star
 {
     const struct tree *tree = marks->store->state.tree;
     const struct epoch_found found = {epoch, marks->store->state.index, tree_next_sequence(tree), 0, false};
-    uint64_t chance;
-    int rc = start_draw(&chance);
-    if (rc < 0)
-        return rc;
+    uint64_t chance = random_nonzero();
     pthread_mutex_lock(&marks->lock);
     struct nodeconf conf = marks->conf;
     bool skips = lost || conf.lacks;
     start->index = epoch_lead(&conf, &found, epoch, lost, chance);
-    rc = skips ? nodeconf_save(marks->disk, &conf) : 0;
+    int rc = skips ? nodeconf_save(marks->disk, &conf) : 0;
     if (rc == 0)
         marks->conf = conf;
     pthread_mutex_unlock(&marks->lock);

@@ -1,18 +1,8 @@
 #include "kvcore/engine/start.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
-
-#include <sys/random.h>
-
-int start_draw(uint64_t *ret_number)
-{
-    *ret_number = 0;
-    while (*ret_number == 0)
-        if (getrandom(ret_number, sizeof *ret_number, 0) != sizeof *ret_number)
-            return -EIO;
-    return 0;
-}
 
 int start_identify(struct engine_loading *loading, struct disk *disk)
 {
@@ -24,7 +14,8 @@ int start_identify(struct engine_loading *loading, struct disk *disk)
     } else if (rc < 0 || !loading->conf.is_copy) {
         return rc;
     }
-    return start_draw(&loading->conf.node_id);
+    loading->conf.node_id = random_nonzero();
+    return 0;
 }
 
 static struct origin origin_of(const struct tree *tree)
@@ -69,10 +60,7 @@ int start_plan(struct engine_loading *loading, struct disk *disk, bool tells_wha
 {
     struct tree *tree = loading->recovery.tree;
     uint64_t index = 0;
-    uint64_t chance;
-    int rc = start_draw(&chance);
-    if (rc < 0)
-        return rc;
+    uint64_t chance = random_nonzero();
     if (!nodeconf_has_marks(&loading->conf))
         originate(loading, chance);
     else if (member)

@@ -5,9 +5,6 @@
 
 #include "kvcore/engine/engine.h"
 
-/* A random number other than 0. -EIO. */
-int start_draw(uint64_t *ret_number);
-
 /* Before recovery: reads node.conf, which tells this node's id and whether a newer kvfs has used the directory. A
  * directory without node.conf gets one when everything else has been read. A copy gets a node id of its own, since the
  * original may still be running. Negative, perhaps with a sentence in loading->errmsg. */

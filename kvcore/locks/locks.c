@@ -2,6 +2,7 @@
 #include "kvcore/locks/locks.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
@@ -523,7 +524,7 @@ struct node_visitor {
 static bool visit_wait(struct interval_query *query, struct interval *entry)
 {
     const struct node_visitor *visitor = query->user;
-    const struct lock_wait *wait = (struct lock_wait *)((char *)entry - offsetof(struct lock_wait, of_locker));
+    const struct lock_wait *wait = container_of(entry, struct lock_wait, of_locker);
     visitor->on_node(visitor->user, wait->file->node);
     return false;
 }

@@ -9,19 +9,18 @@
  */
 #include "kvcore/locks/locks_internal.h"
 
+#include "kvcore/base/container_of.h"
+
 static struct lock_family *family_in(const struct lock_wait *wait)
 {
     return &wait->file->families[family_of(&wait->claim)];
 }
 
-static struct lock_wait *wait_of_range(struct interval *range)
-{
-    return (struct lock_wait *)((char *)range - offsetof(struct lock_wait, range));
-}
+static struct lock_wait *wait_of_range(struct interval *range) { return container_of(range, struct lock_wait, range); }
 
 static struct lock_wait *wait_of_locker(struct interval *entry)
 {
-    return (struct lock_wait *)((char *)entry - offsetof(struct lock_wait, of_locker));
+    return container_of(entry, struct lock_wait, of_locker);
 }
 
 /* --- heaps --- */

@@ -16,4 +16,7 @@ struct clock *clock_system(void);
 static inline int64_t clock_real_ns(struct clock *clock) { return clock->real_ns(clock); }
 static inline int64_t clock_mono_ms(struct clock *clock) { return clock->mono_ms(clock); }
 
+/* The system's monotonic time, for code that has no struct clock. */
+static inline int64_t clock_now_ms(void) { return clock_mono_ms(clock_system()); }
+
 #endif

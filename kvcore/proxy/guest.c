@@ -1,5 +1,6 @@
 #include "kvcore/proxy/guest.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/triage.h"
 
@@ -68,7 +69,7 @@ struct client *guest_client(struct guest *guest)
 
 void guest_on_admit(struct visitor *visitor, const struct kv_request *hello)
 {
-    struct guest *guest = (struct guest *)((char *)visitor - offsetof(struct guest, visitor));
+    struct guest *guest = container_of(visitor, struct guest, visitor);
     if (visitor->user && !(guest->pool = pool_join(guest->proxy, visitor->user->name, hello->value)))
         conn_close(&guest->conn, -ENOMEM);
 }

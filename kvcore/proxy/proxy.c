@@ -1,15 +1,14 @@
 #include "kvcore/proxy/proxy.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/guest.h"
 
 enum { STOP_MS = 2000, STOP_LOOK_MS = 5 };
 
-#define PROXY_OF(pointer, member) ((struct proxy *)((char *)(pointer)-offsetof(struct proxy, member)))
-
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
-    struct proxy *proxy = PROXY_OF(listeners, listeners);
+    struct proxy *proxy = container_of(listeners, struct proxy, listeners);
     struct guest *guest = guest_new(proxy, unix_socket);
     if (!guest)
         return -ENOMEM;
@@ -25,11 +24,11 @@ static void on_state(void *user, bool connected, const char *why)
     log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", why);
 }
 
-static void on_news(struct scouts *scouts) { seekers_review(PROXY_OF(scouts, scouts)); }
+static void on_news(struct scouts *scouts) { seekers_review(container_of(scouts, struct proxy, scouts)); }
 
 static void on_lost(struct scouts *scouts, uint32_t shard, const char *why)
 {
-    unsigned count = tunnels_close(&PROXY_OF(scouts, scouts)->tunnels, shard);
+    unsigned count = tunnels_close(&container_of(scouts, struct proxy, scouts)->tunnels, shard);
     if (count)
         log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, why);
 }
@@ -43,7 +42,7 @@ void proxy_leave_out(const struct proxy *proxy, struct client *client)
 
 static void on_change(struct probes *probes)
 {
-    struct proxy *proxy = PROXY_OF(probes, probes);
+    struct proxy *proxy = container_of(probes, struct proxy, probes);
     const struct guest *guest;
     const struct pool *pool;
     proxy_leave_out(proxy, proxy->pool);

@@ -1,5 +1,6 @@
 #include "kvcore/proxy/scouts.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/uplink.h"
 
@@ -150,7 +151,7 @@ static void dismiss(struct scouts *scouts, const struct slot_map *map)
 
 static void on_map(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct scouts *scouts = (struct scouts *)((char *)call - offsetof(struct scouts, reading));
+    struct scouts *scouts = container_of(call, struct scouts, reading);
     struct slot_map *map = NULL;
     scouts->reads = false;
     if (scouts->closing)

@@ -1,6 +1,7 @@
 #include "kvcore/server/local.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/reply_copy.h"
@@ -239,7 +240,7 @@ static void keep_changes(struct buf *kept, const struct kv_change *changes, size
  * also those by expiry, are reported at once. */
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
-    struct local *local = (struct local *)((char *)sink - offsetof(struct local, sink));
+    struct local *local = container_of(sink, struct local, sink);
     struct kv_change changes[CHANGES_MAX];
     if (!local->watcher)
         return;
@@ -252,13 +253,13 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 
 static bool wants(struct store_keeper *keeper, uint64_t id)
 {
-    struct local *local = (struct local *)((char *)keeper - offsetof(struct local, keeper));
+    struct local *local = container_of(keeper, struct local, keeper);
     return local->watcher && local->watcher->wants(local->watcher, id);
 }
 
 static bool is_cached(struct store_keeper *keeper, uint64_t id, bool recall)
 {
-    struct local_watcher *watcher = ((struct local *)((char *)keeper - offsetof(struct local, keeper)))->watcher;
+    struct local_watcher *watcher = container_of(keeper, struct local, keeper)->watcher;
     if (!watcher || !watcher->knows(watcher, id))
         return false;
     if (recall)
@@ -268,7 +269,7 @@ static bool is_cached(struct store_keeper *keeper, uint64_t id, bool recall)
 
 static void query_open_inodes(struct store_keeper *keeper)
 {
-    struct local *local = (struct local *)((char *)keeper - offsetof(struct local, keeper));
+    struct local *local = container_of(keeper, struct local, keeper);
     if (local->watcher)
         local->watcher->on_inuse_query(local->watcher);
 }

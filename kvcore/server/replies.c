@@ -1,6 +1,8 @@
 /* Sends replies, at once or when what they wait for has happened, and recalls. */
 #include "kvcore/server/server_internal.h"
 
+#include "kvcore/base/container_of.h"
+
 enum {
     HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
 };
@@ -83,7 +85,7 @@ bool replies_send_deferred(struct server *server, bool is_bulk)
 /* NULL: the session has no connection. */
 static struct peer *peer_of_member(struct lease_client *member)
 {
-    return ((struct session *)((char *)member - offsetof(struct session, member)))->connection;
+    return container_of(member, struct session, member)->connection;
 }
 
 static void append(struct peer *peer, const struct buf *bytes)

@@ -1,6 +1,7 @@
 #include "kvcore/server/server.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
@@ -17,7 +18,7 @@ enum {
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
-    const struct server *server = (struct server *)((char *)source - offsetof(struct server, info));
+    const struct server *server = container_of(source, struct server, info);
     fields_number(fields, "clients.connections", server->peer_count);
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
@@ -71,7 +72,7 @@ static void on_news(struct coherence *coherence) { schedule_late_work(coherence-
 
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
-    struct server *server = (struct server *)((char *)sink - offsetof(struct server, sink));
+    struct server *server = container_of(sink, struct server, sink);
     (void)from;
     if (effect->kind == EFFECT_PLACE && !server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
@@ -79,7 +80,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 
 static void on_admit(struct visitor *visitor, const struct kv_request *hello)
 {
-    struct peer *peer = (struct peer *)((char *)visitor - offsetof(struct peer, visitor));
+    struct peer *peer = container_of(visitor, struct peer, visitor);
     if (hello)
         store_session_login(peer->server->store, peer->session, visitor->user);
 }
@@ -175,7 +176,7 @@ static void finish_if_closed(struct server *server)
 
 static struct server *server_of(struct listeners *listeners)
 {
-    return (struct server *)((char *)listeners - offsetof(struct server, listeners));
+    return container_of(listeners, struct server, listeners);
 }
 
 static void on_listener_closed(struct listeners *listeners) { finish_if_closed(server_of(listeners)); }

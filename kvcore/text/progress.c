@@ -10,7 +10,7 @@ enum { SHOW_NS = 200000000, BAR_CELLS = 24 };
 
 void progress_begin(struct progress *progress, const char *what, bool quiet)
 {
-    uint64_t now_ns = (uint64_t)clock_mono_ms(clock_system()) * 1000000;
+    uint64_t now_ns = (uint64_t)clock_now_ms() * 1000000;
     *progress = (struct progress){
         .what = what, .wanted = !quiet && isatty(STDERR_FILENO), .started_ns = now_ns, .shown_ns = now_ns};
 }
@@ -42,7 +42,7 @@ static void show_bar(uint64_t bytes, uint64_t total_bytes, double seconds)
 /* Begins the line if it is time for an update. */
 static bool begin_line(struct progress *progress, double *ret_seconds)
 {
-    uint64_t now_ns = (uint64_t)clock_mono_ms(clock_system()) * 1000000;
+    uint64_t now_ns = (uint64_t)clock_now_ms() * 1000000;
     if (!progress->wanted || now_ns - progress->shown_ns < SHOW_NS)
         return false;
     fprintf(stderr, "\r\033[K%s:", progress->what);

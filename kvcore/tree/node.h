@@ -21,6 +21,7 @@
 #define KV_TREE_NODE_H
 
 #include "kvcore/base/bytes.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/mem.h"
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/rope.h"
@@ -84,8 +85,8 @@ static inline bool node_is_file(const struct node *node) { return S_ISREG(node->
 static inline struct node *dentry_node(const struct dentry *dentry)
 {
     if (dentry->kind == DENTRY_INSIDE)
-        return (struct node *)((char *)dentry - offsetof(struct node, dentry));
-    return ((struct link *)((char *)dentry - offsetof(struct link, dentry)))->node;
+        return container_of(dentry, struct node, dentry);
+    return container_of(dentry, struct link, dentry)->node;
 }
 
 /* NULL: a plain node without an ext. */
@@ -160,10 +161,7 @@ void link_insert(struct link **at, struct link *link);
 /* Removes a link from its node's list, and frees it. */
 void link_free(struct link *link, struct mem *mem);
 
-static inline struct link *link_of(const struct dentry *dentry)
-{
-    return (struct link *)((char *)dentry - offsetof(struct link, dentry));
-}
+static inline struct link *link_of(const struct dentry *dentry) { return container_of(dentry, struct link, dentry); }
 
 /* The name behind this one, of the same node; NULL: there is no other. */
 static inline const struct dentry *node_next_dentry(const struct dentry *dentry)

@@ -4,6 +4,7 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
+#include "kvcore/os/random.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -65,7 +66,7 @@ void membership_part_closed(void *user)
 static bool holds_lease(void *user)
 {
     struct membership *membership = user;
-    bool holds = member_may_read(&membership->member, membership_now_ms());
+    bool holds = member_may_read(&membership->member, clock_now_ms());
     membership->lease_lapsed |= !holds;
     return holds;
 }
@@ -93,7 +94,7 @@ static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
     journal_share(membership_journal(membership), true);
     membership->server.use_lease(membership->server.server, holds_lease, membership);
     for (uint32_t i = 0; i < config->count; i++)
-        feeders_expect(&membership->feeders, config->members[i].node, before.index, membership_now_ms());
+        feeders_expect(&membership->feeders, config->members[i].node, before.index, clock_now_ms());
     return 0;
 }
 
@@ -212,7 +213,7 @@ void membership_settle(struct membership *membership)
     if (!membership->member.in_shard)
         return;
     release_replies(membership);
-    if (membership->lease_lapsed && member_may_read(&membership->member, membership_now_ms())) {
+    if (membership->lease_lapsed && member_may_read(&membership->member, clock_now_ms())) {
         membership->lease_lapsed = false;
         membership->server.lease_back(membership->server.server);
     }
@@ -232,8 +233,8 @@ void membership_push(struct membership *membership, bool beats)
 {
     const struct shard *shard = &membership->member.shard;
     struct fed head = {.epoch = shard->epoch,
-                       .beat_ms = member_leads(&membership->member) ? shard_beat_ms(shard, membership_now_ms())
-                                                                    : membership_now_ms(),
+                       .beat_ms =
+                           member_leads(&membership->member) ? shard_beat_ms(shard, clock_now_ms()) : clock_now_ms(),
                        .time_ns = engine_time_ns(membership->engine),
                        .committed = shard->committed,
                        .end = shard->tail.index,
@@ -259,7 +260,7 @@ static void on_log(void *user)
         upstream_synced(membership->upstream, engine_log_synced(membership->engine));
     if (!member_leads(&membership->member) || !membership->member.shard.begun)
         return;
-    member_log_grew(&membership->member, end.index, engine_log_synced(membership->engine), membership_now_ms());
+    member_log_grew(&membership->member, end.index, engine_log_synced(membership->engine), clock_now_ms());
     membership_push(membership, false);
     membership_settle(membership);
 }
@@ -267,8 +268,7 @@ static void on_log(void *user)
 static void keep_log(struct membership *membership)
 {
     if (membership_journal(membership))
-        aof_keep_from(membership_journal(membership)->aof,
-                      feeders_needed_from(&membership->feeders, membership_now_ms()));
+        aof_keep_from(membership_journal(membership)->aof, feeders_needed_from(&membership->feeders, clock_now_ms()));
 }
 
 /* Has the log rejected a write since the last call? */
@@ -284,12 +284,12 @@ static void on_tick(uv_timer_t *timer)
 {
     struct membership *membership = timer->data;
     membership_end_handed(membership);
-    membership_identify_expire(membership, membership_now_ms());
+    membership_identify_expire(membership, clock_now_ms());
     membership_search_tick(membership);
     membership_tell_joining(membership);
     if (!membership->member.in_shard || engine_is_loading(membership->engine))
         return;
-    member_tick(&membership->member, log_fails(membership), membership_now_ms());
+    member_tick(&membership->member, log_fails(membership), clock_now_ms());
     membership_settle(membership);
     if (++membership->ticks % TICKS_A_SECOND == 0)
         keep_log(membership);
@@ -331,14 +331,11 @@ int membership_open(struct membership *membership, uv_loop_t *loop, struct engin
                                                   .min_in_sync = options->min_in_sync,
                                                   .priority = options->priority,
                                                   .times = options->times};
-    uint64_t seed;
-    int rc = start_draw(&seed);
-    if (rc == 0)
-        rc = peers_open(&membership->peers, loop, "kvcored", &options->login);
+    int rc = peers_open(&membership->peers, loop, "kvcored", &options->login);
     if (rc < 0)
         return rc;
-    member_init(&membership->member, &membership->host, &member_options, seed, clock_real_ns(clock_system()) / 1000000,
-                membership_now_ms());
+    member_init(&membership->member, &membership->host, &member_options, random_nonzero(),
+                clock_real_ns(clock_system()) / 1000000, clock_now_ms());
     snprintf(membership->shortage, sizeof membership->shortage,
              "fewer members are in sync than min-in-sync says (%u): `kv replicas` shows who is missing",
              options->min_in_sync);
@@ -390,7 +387,7 @@ int membership_start(struct membership *membership, struct errmsg *errmsg)
     if (rc == 0) {
         struct member_log log = membership_log(membership);
         log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
-        member_start(&membership->member, &log, is_copy, membership_now_ms());
+        member_start(&membership->member, &log, is_copy, clock_now_ms());
         membership_settle(membership);
         return 0;
     }

@@ -1,4 +1,5 @@
 /* Sends the member's calls to other members and to sentinels, and reports their replies to it. */
+#include "kvcore/os/clock.h"
 #include "kvcore/topology/register_value.h"
 #include "replica/host/membership_parts.h"
 
@@ -18,7 +19,7 @@ static void on_query_reply(void *user, const struct kv_reply *reply)
     if (query.membership->on_closed || !query.on_status)
         return;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &status) == 0;
-    query.on_status(&query.membership->member, is_valid ? &status : NULL, membership_now_ms());
+    query.on_status(&query.membership->member, is_valid ? &status : NULL, clock_now_ms());
     membership_settle(query.membership);
 }
 
@@ -59,7 +60,7 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
             roster = (struct roster){0}; /* not this shard's */
         outcome.roster = &roster;
     }
-    member_register_reply(&membership->member, &outcome, membership_now_ms());
+    member_register_reply(&membership->member, &outcome, clock_now_ms());
     membership_settle(membership);
 }
 

@@ -6,6 +6,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -44,7 +45,7 @@ static void describe_failure(const struct feeder *feeder, const struct kv_reply 
 static void take_reply(struct feeder *feeder, const struct call_back *call, const struct kv_reply *reply)
 {
     char failure[ERROR_TEXT_BYTES];
-    int64_t now_ms = membership_now_ms();
+    int64_t now_ms = clock_now_ms();
     bool is_closed = reply->error == -ECONNRESET && !feeder->call_back_was_reset;
     bool is_stalled = reply->error == -ETIMEDOUT && now_ms - feeder->heard_ms >= TIMEOUT_MS / 2;
     feeder->call_back_was_reset = reply->error == -ECONNRESET;

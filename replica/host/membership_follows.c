@@ -1,6 +1,7 @@
 /* This node as a replica: it follows the primary, and looks for it when it is lost. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -63,7 +64,7 @@ static const char *on_welcome(struct upstream *upstream, const struct welcome *w
             return "it has data of its own";
         }
         const struct member_log log = membership_log(membership);
-        if (member_join(&membership->member, &welcome->roster, &log, membership_now_ms()) < 0)
+        if (member_join(&membership->member, &welcome->roster, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
         engine_follow(membership->engine, membership_primary(membership));
         membership->server.close_clients(membership->server.server);
@@ -72,7 +73,7 @@ static const char *on_welcome(struct upstream *upstream, const struct welcome *w
     } else if (welcome->roster.shard != membership->member.file.roster.shard) {
         return "the primary belongs to another shard now";
     }
-    const char *refusal = member_accept_primary(&membership->member, welcome, membership_now_ms());
+    const char *refusal = member_accept_primary(&membership->member, welcome, clock_now_ms());
     membership_settle(membership);
     membership->sought_primary = welcome->roster.config.primary;
     return refusal;
@@ -93,7 +94,7 @@ static void take_records(struct membership *membership, const struct fed *fed)
                    engine_log_synced(membership->engine));
     membership->seen_committed = fed->committed ? fed->committed : membership->seen_committed;
     membership->primary_end = fed->end;
-    membership->fed_ms = membership_now_ms();
+    membership->fed_ms = clock_now_ms();
     if (fed->to_sync > engine_log_synced(membership->engine))
         engine_sync(membership->engine);
     if (end.index >= fed->end)
@@ -110,7 +111,7 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
     struct membership *membership = upstream->owner;
     struct roster roster;
     struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
-    if (!member_accept_feed(&membership->member, fed, membership_now_ms(), ret_ack))
+    if (!member_accept_feed(&membership->member, fed, clock_now_ms(), ret_ack))
         return;
     engine_heed_time(membership->engine, fed->time_ns);
     if (upstream->state == UPSTREAM_FOLLOWS)
@@ -123,7 +124,7 @@ static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack 
     if (fed->roster.len)
         roster_decode(&decode, &roster);
     if (fed->roster.len && !decode.bad)
-        member_adopt(&membership->member, &roster, membership_now_ms());
+        member_adopt(&membership->member, &roster, clock_now_ms());
     if (upstream->state == UPSTREAM_FOLLOWS)
         member_followed(&membership->member, fed);
     membership_settle(membership);
@@ -137,10 +138,10 @@ static void on_reload(struct upstream *upstream, bool loaded, bool copied)
     if (loaded) {
         membership->member.file.is_foreign &= !copied;
         const struct member_log log = membership_log(membership);
-        member_log_reloaded(&membership->member, &log, membership_now_ms());
+        member_log_reloaded(&membership->member, &log, clock_now_ms());
         membership_settle(membership);
     } else if (copied) {
-        member_log_replaced(&membership->member, membership_now_ms());
+        member_log_replaced(&membership->member, clock_now_ms());
     }
 }
 
@@ -202,7 +203,7 @@ int membership_join(struct membership *membership, const char *address, bool giv
     snprintf(text, sizeof text, "kv://%s", host_port);
     membership->member.file = (struct shard_file){
         .node = membership_id(membership),
-        .incarnation = member_next_incarnation(&membership->member, before.incarnation, membership_now_ms()),
+        .incarnation = member_next_incarnation(&membership->member, before.incarnation, clock_now_ms()),
         .is_foreign = gives_up,
         .is_sub = is_sub};
     snprintf(membership->member.file.source, sizeof membership->member.file.source, "%s", host_port);

@@ -7,6 +7,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/net/resolver.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/topology/address.h"
 #include "replica/host/membership_parts.h"
 
@@ -97,7 +98,7 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
         finish(identification, 0);
     } else {
         identification->has_replied = is_valid && !standing.is_loading;
-        identification->deadline_ms = membership_now_ms() + RESOLVE_TIMEOUT_MS;
+        identification->deadline_ms = clock_now_ms() + RESOLVE_TIMEOUT_MS;
         start_lookup(identification, identification->address, 0);
         for (uint32_t i = 0; i < roster->config.count; i++)
             start_lookup(identification, roster->addresses[i], roster->config.members[i].node);

@@ -45,8 +45,7 @@ static void describe_promotion(const struct membership *membership, char ret_tex
 {
     char since[] = "some time before this node was started";
     struct tm parts;
-    time_t fed_s =
-        (time_t)(clock_real_ns(clock_system()) / 1000000000 - (membership_now_ms() - membership->fed_ms) / 1000);
+    time_t fed_s = (time_t)(clock_real_ns(clock_system()) / 1000000000 - (clock_now_ms() - membership->fed_ms) / 1000);
     if (membership->fed_ms)
         strftime(since, sizeof since, "%Y-%m-%d %H:%M:%S", localtime_r(&fed_s, &parts));
     if (membership->member.promotion.result.lost)
@@ -62,7 +61,7 @@ void membership_admin_done(struct member_host *host, int error, const char *text
     struct pending_order order = membership->order;
     char promoted[ERROR_TEXT_BYTES];
     membership->order.conn = NULL;
-    membership->follow_until_ms = error ? 0 : membership_now_ms() + FOLLOW_MS;
+    membership->follow_until_ms = error ? 0 : clock_now_ms() + FOLLOW_MS;
     if (!text) {
         describe_promotion(membership, promoted);
         text = promoted;
@@ -93,7 +92,7 @@ static void add_progress(struct membership *membership, struct kv_fields *fields
     const struct feeder *feeder = feeders_of_node(&membership->feeders, node);
     bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS && membership->fed_ms;
     uint64_t end = member_leads(&membership->member) ? shard->tail.index : membership->primary_end, index = end;
-    int64_t level_ms = membership_now_ms();
+    int64_t level_ms = clock_now_ms();
     if (node == membership->member.file.node) {
         index = shard->tail.index;
         level_ms = membership->level_ms;
@@ -108,7 +107,7 @@ static void add_progress(struct membership *membership, struct kv_fields *fields
         return;
     fields_number(fields, "behind_records", end > index ? end - index : 0);
     if (end <= index || level_ms)
-        fields_number(fields, "behind_ms", end > index ? (uint64_t)(membership_now_ms() - level_ms) : 0);
+        fields_number(fields, "behind_ms", end > index ? (uint64_t)(clock_now_ms() - level_ms) : 0);
 }
 
 static void add_member(struct membership *membership, struct kv_fields *fields, uint64_t node, const char *address,
@@ -119,7 +118,7 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
     bool is_self = node == membership->member.file.node, is_primary = node == shard->config.primary;
     bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS;
     bool is_sub = is_self ? membership->member.file.is_sub : feeder && feeder->who.is_sub;
-    int64_t now_ms = membership_now_ms();
+    int64_t now_ms = clock_now_ms();
     char slow[ERROR_TEXT_BYTES];
     fields_row(fields);
     fields_text(fields, "node", "%016llx", (unsigned long long)node);
@@ -127,12 +126,12 @@ static void add_member(struct membership *membership, struct kv_fields *fields, 
     fields_text(fields, "role", "%s", is_primary ? "primary" : is_sub ? "sub-replica" : "replica");
     if (is_self)
         fields_text(fields, "state", "%s",
-                    member_serves(&membership->member, membership_now_ms()) ? "serving"
-                    : shard->role == SHARD_LEADS                            ? "waiting"
-                    : !membership->upstream                                 ? "waiting"
-                    : membership->upstream->state == UPSTREAM_FOLLOWS       ? "following"
-                    : membership->upstream->state == UPSTREAM_SEEKS         ? "seeking"
-                                                                            : "copying");
+                    member_serves(&membership->member, clock_now_ms()) ? "serving"
+                    : shard->role == SHARD_LEADS                       ? "waiting"
+                    : !membership->upstream                            ? "waiting"
+                    : membership->upstream->state == UPSTREAM_FOLLOWS  ? "following"
+                    : membership->upstream->state == UPSTREAM_SEEKS    ? "seeking"
+                                                                       : "copying");
     else
         fields_text(fields, "state", "%s",
                     member_leads(&membership->member) || feeder ? state_of(feeder)
@@ -312,7 +311,7 @@ void membership_end_handed(struct membership *membership)
     void (*on_handed)(void *user) = membership->on_handed;
     bool follows = membership->upstream && membership->upstream->state == UPSTREAM_FOLLOWS;
     if (!on_handed || membership->member.switchover.target ||
-        (!follows && membership_now_ms() < membership->follow_until_ms))
+        (!follows && clock_now_ms() < membership->follow_until_ms))
         return;
     membership->on_handed = NULL;
     on_handed(membership->handed_user);
@@ -332,10 +331,10 @@ static bool is_named(struct bytes name, uint64_t node, const char *address)
 static bool begin_hand_over(struct membership *membership, struct bytes name)
 {
     if (!name.len)
-        return member_switch_over(&membership->member, 0, membership_now_ms());
+        return member_switch_over(&membership->member, 0, clock_now_ms());
     for (const struct feeder *feeder = membership->feeders.first; feeder; feeder = feeder->next)
         if (feeder->conn && is_named(name, feeder->who.node, feeder->who.address) &&
-            member_switch_over(&membership->member, feeder->who.node, membership_now_ms()))
+            member_switch_over(&membership->member, feeder->who.node, clock_now_ms()))
             return true;
     return false;
 }
@@ -428,10 +427,10 @@ static void promote(struct membership *membership, struct conn *conn, const stru
     enum kv_op op = message->request.op;
     char room[ERROR_TEXT_BYTES];
     const char *name = kv_op_info(op)->name,
-               *refusal = member_check_promotion(&membership->member, op == KV_OP_UNMONITOR, membership_now_ms(), room);
+               *refusal = member_check_promotion(&membership->member, op == KV_OP_UNMONITOR, clock_now_ms(), room);
     if (!membership->member.in_shard) {
         membership_refuse(conn, message->id, -ENOENT, "%s: this node is no replica", name);
-    } else if (op == KV_OP_PROMOTE && member_serves(&membership->member, membership_now_ms())) {
+    } else if (op == KV_OP_PROMOTE && member_serves(&membership->member, clock_now_ms())) {
         say(conn, message->id, "this node is the primary already");
     } else if (op == KV_OP_UNMONITOR && !member_is_watched(&membership->member)) {
         say(conn, message->id, "no sentinels watch this shard");
@@ -442,7 +441,7 @@ static void promote(struct membership *membership, struct conn *conn, const stru
     } else {
         membership->order = (struct pending_order){conn, message->id, op};
         member_promote(&membership->member, message->request.options & KV_OPT_FORCE, op == KV_OP_UNMONITOR,
-                       membership_now_ms());
+                       clock_now_ms());
         membership_settle(membership);
     }
 }

@@ -2,15 +2,14 @@
 #ifndef KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
 #define KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/clock.h"
 #include "replica/host/membership.h"
 
-static inline int64_t membership_now_ms(void) { return clock_mono_ms(clock_system()); }
-
 static inline struct membership *membership_of(const struct member_host *host)
 {
-    return (struct membership *)((uintptr_t)host - offsetof(struct membership, host));
+    return container_of(host, struct membership, host);
 }
 
 static inline struct journal *membership_journal(struct membership *membership)

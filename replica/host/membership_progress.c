@@ -1,6 +1,7 @@
 /* Slow and busy members: heartbeats during a long operation, and the report that a replica is too far away. The rules
  * are in shard.h. */
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -9,7 +10,7 @@ void membership_on_progress(void *user)
 {
     struct membership *membership = user;
     struct member_heartbeats heartbeats;
-    if (!member_progress(&membership->member, membership_now_ms(), &heartbeats))
+    if (!member_progress(&membership->member, clock_now_ms(), &heartbeats))
         return;
     feeders_send_heartbeat(&membership->feeders, heartbeats.to_replicas_ms, engine_time_ns(membership->engine));
     if (heartbeats.to_primary_ms)

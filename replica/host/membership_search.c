@@ -1,6 +1,7 @@
 /* Sends the probes of peer_search.h, and applies its decisions to the roster and to a node that is joining. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -40,7 +41,7 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     struct standing standing;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0;
     peer_search_report(&membership->search, membership->member.in_shard ? membership->member.file.roster.shard : 0,
-                       probe->address, is_valid ? &standing : NULL, membership_now_ms());
+                       probe->address, is_valid ? &standing : NULL, clock_now_ms());
     free(probe);
 }
 
@@ -70,7 +71,7 @@ static const char *address_in_slot_map(const struct membership *membership)
 
 static void scan_if_lost(struct membership *membership, int64_t now_ms)
 {
-    if (member_has_primary(&membership->member, membership_now_ms()) || !address_in_slot_map(membership)[0])
+    if (member_has_primary(&membership->member, clock_now_ms()) || !address_in_slot_map(membership)[0])
         membership->scan_ms = now_ms + LOST_MS;
     if (now_ms < membership->scan_ms)
         return;
@@ -86,12 +87,11 @@ static void on_seed_identified(void *user, uint64_t node, bool has_replied)
     struct membership *membership = user;
     if (node || membership->on_closed || !membership->member.in_shard)
         return;
-    if (!has_replied && !member_has_primary(&membership->member, membership_now_ms()) &&
-        membership->search.seed_count == 1)
-        membership->seed_check_ms = membership_now_ms() + SEED_CHECK_RETRY_MS; /* a member may have moved there */
+    if (!has_replied && !member_has_primary(&membership->member, clock_now_ms()) && membership->search.seed_count == 1)
+        membership->seed_check_ms = clock_now_ms() + SEED_CHECK_RETRY_MS; /* a member may have moved there */
     else if (++membership->seeds_checked < membership->search.seed_count)
-        membership->seed_check_ms = membership_now_ms();
-    else if (has_replied || member_has_primary(&membership->member, membership_now_ms()))
+        membership->seed_check_ms = clock_now_ms();
+    else if (has_replied || member_has_primary(&membership->member, clock_now_ms()))
         log_warning("this node belongs to a shard without %s: replica-of does not count; `kv replicas` shows the "
                     "members, `kv replicaof none` leaves them",
                     membership->options.replica_of);
@@ -147,14 +147,14 @@ void membership_search_start(struct membership *membership, bool is_member)
 {
     const char *seeds = membership->options.replica_of;
     uint64_t node = is_member ? membership->member.file.node : membership_id(membership);
-    peer_search_init(&membership->search, node, membership->member.process, seeds ? seeds : "", membership_now_ms());
-    membership->scan_ms = membership_now_ms() + LOST_MS;
-    membership->seed_check_ms = is_member && membership->search.seed_count ? membership_now_ms() : 0;
+    peer_search_init(&membership->search, node, membership->member.process, seeds ? seeds : "", clock_now_ms());
+    membership->scan_ms = clock_now_ms() + LOST_MS;
+    membership->seed_check_ms = is_member && membership->search.seed_count ? clock_now_ms() : 0;
 }
 
 void membership_search_tick(struct membership *membership)
 {
-    int64_t now_ms = membership_now_ms();
+    int64_t now_ms = clock_now_ms();
     if (engine_is_loading(membership->engine) || membership->member.identity.is_unverified)
         return;
     if (membership->joins && membership->joins_by_seeds)
@@ -173,16 +173,16 @@ void membership_search_request(struct membership *membership, const struct conn 
     if (membership->member.in_shard && question->sender_address[0]) {
         memcpy(address, question->sender_address, sizeof address);
         membership_complete_address(conn, address);
-        peer_search_hint(&membership->search, address, membership_now_ms());
+        peer_search_hint(&membership->search, address, clock_now_ms());
     }
     if (membership->member.in_shard || !recorded[0] ||
         question->offer.registers_id != membership->engine->store.state.placement.map->home.registers_id)
         return;
     membership->offered_home = question->offer;
     if (!question->target_address[0] || strcmp(question->target_address, recorded) == 0)
-        membership->scan_ms = membership_now_ms() + LOST_MS;
+        membership->scan_ms = clock_now_ms() + LOST_MS;
     else
-        peer_search_hint(&membership->search, question->target_address, membership_now_ms());
+        peer_search_hint(&membership->search, question->target_address, clock_now_ms());
 }
 
 const char *membership_moved_in_cluster(struct membership *membership)
@@ -190,6 +190,5 @@ const char *membership_moved_in_cluster(struct membership *membership)
     const char *announce = membership->options.announce, *recorded = address_in_slot_map(membership);
     if (membership->member.in_shard || membership->joins || !recorded[0] || strchr(recorded, ' '))
         return NULL;
-    return announce && announce[0] ? announce
-                                   : peer_search_find_self(&membership->search, recorded, membership_now_ms());
+    return announce && announce[0] ? announce : peer_search_find_self(&membership->search, recorded, clock_now_ms());
 }

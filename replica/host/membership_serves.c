@@ -75,7 +75,7 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
     bool was_in_shard = membership->member.in_shard;
     int rc = membership->member.in_shard
                  ? 0
-                 : member_bootstrap(&membership->member, membership_id(membership), own, &log, membership_now_ms());
+                 : member_bootstrap(&membership->member, membership_id(membership), own, &log, clock_now_ms());
     membership_settle(membership);
     if (rc == 0 && !was_in_shard)
         membership_lift_suspension(membership);
@@ -86,9 +86,9 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
     }
     membership_complete_address(conn, who.address);
     if (strcmp(own, roster_address(&membership->member.file.roster, membership->member.file.node)) != 0)
-        peer_search_hint(&membership->search, own, membership_now_ms());
+        peer_search_hint(&membership->search, own, clock_now_ms());
     conn->apart = true;
-    const char *refusal = rc == 0 ? member_check_follower(&membership->member, &who, membership_now_ms()) : NULL;
+    const char *refusal = rc == 0 ? member_check_follower(&membership->member, &who, clock_now_ms()) : NULL;
     if (refusal) {
         membership_refuse(conn, message->id, -EEXIST, "%s", refusal);
         membership_settle(membership);
@@ -98,7 +98,7 @@ static void on_follow(struct membership *membership, struct conn *conn, const st
     const struct journal *journal = membership_journal(membership);
     if (rc == 0)
         rc = feeders_add(&membership->feeders, conn, message->id, &who, journal ? aof_hints(journal->aof) : NULL,
-                         membership_now_ms());
+                         clock_now_ms());
     if (rc < 0)
         membership_refuse(conn, message->id, rc, "the replica cannot be let in: %s", error_text(rc));
 }
@@ -107,7 +107,7 @@ static void on_ack(struct membership *membership, struct conn *conn, const struc
 {
     struct feeder *feeder = feeders_find(&membership->feeders, conn);
     struct ack ack;
-    int64_t now_ms = membership_now_ms();
+    int64_t now_ms = clock_now_ms();
     if (!feeder || ack_decode(message->request.value, &ack) < 0) {
         conn_close(conn, -EPROTO);
         return;
@@ -132,7 +132,7 @@ static void on_question(struct membership *membership, struct conn *conn, const 
         return;
     }
     membership_suspend_if_called(membership, &question);
-    member_status_request(&membership->member, &question, membership_now_ms(), &standing);
+    member_status_request(&membership->member, &question, clock_now_ms(), &standing);
     membership_settle(membership);
     membership_search_request(membership, conn, &question);
     membership_seek(membership);
@@ -182,7 +182,7 @@ void membership_on_conn_closed(struct service *service, struct conn *conn)
         log_info("%s has left", feeder->who.address);
         feeders_gone(feeder);
         if (!feeders_of_node(&membership->feeders, node))
-            shard_parted(&membership->member.shard, node, membership_now_ms());
+            shard_parted(&membership->member.shard, node, clock_now_ms());
     }
     membership_admin_conn_closed(membership, conn);
     if (membership->order.conn == conn)

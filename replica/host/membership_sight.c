@@ -1,4 +1,6 @@
 /* The section `replication` of `info`. */
+#include "kvcore/base/container_of.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "replica/host/membership_parts.h"
 
@@ -15,13 +17,12 @@ uint64_t membership_behind_ms(const struct membership *membership)
 {
     return member_leads(&membership->member) || !membership->member.in_shard
                ? 0
-               : (uint64_t)(membership_now_ms() - membership->level_ms);
+               : (uint64_t)(clock_now_ms() - membership->level_ms);
 }
 
 void membership_add_info(struct store_info_source *source, struct kv_fields *fields)
 {
-    const struct membership *membership =
-        (const struct membership *)((char *)source - offsetof(struct membership, info));
+    const struct membership *membership = container_of(source, struct membership, info);
     const struct shard *shard = &membership->member.shard;
     const struct roster *roster = &membership->member.file.roster;
     fields_text(fields, "replication.role", "%s", role_of(membership));

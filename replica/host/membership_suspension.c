@@ -2,6 +2,7 @@
  * become a second store, and serves no keys until an operator decides. It does not join by itself, because it may be a
  * new store at a reused address. Writes in its first moments do not count, since they may precede the first call. */
 #include "kvcore/base/log.h"
+#include "kvcore/os/clock.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>
@@ -43,7 +44,7 @@ void membership_start_suspension(struct membership *membership, bool has_shard)
     bool was_suspended = engine->disk && disk_open(engine->disk, SUSPENDED_FILE, 0, &file) == 0;
     disk_close(file);
     if (was_suspended || (!has_shard && !engine->store.state.index))
-        membership->empty_since_ms = membership_now_ms();
+        membership->empty_since_ms = clock_now_ms();
     if (was_suspended && !engine->store.state.placement.map)
         suspend(membership);
 }
@@ -62,14 +63,14 @@ void membership_suspend_if_called(struct membership *membership, const struct qu
 {
     const struct store *store = &membership->engine->store;
     const struct roster *roster = &question->roster;
-    bool is_young = membership_now_ms() - membership->empty_since_ms < FIRST_CALL_MS;
+    bool is_young = clock_now_ms() - membership->empty_since_ms < FIRST_CALL_MS;
     if (!membership->empty_since_ms || !roster->shard || roster->shard == membership->member.file.roster.shard ||
         question->leaves || store->state.placement.map || (store->last_write && !is_young && !store->suspended))
         return;
     if (membership->member.in_shard && !(question->sender_serves && lists_a_replica(membership, roster)))
         return;
     if (question->sender_serves)
-        membership->called_ms = membership_now_ms();
+        membership->called_ms = clock_now_ms();
     snprintf(membership->calling_primary, sizeof membership->calling_primary, "%s",
              roster_address(roster, roster->config.primary));
     suspend(membership);
@@ -78,7 +79,7 @@ void membership_suspend_if_called(struct membership *membership, const struct qu
 bool membership_is_called_by_primary(const struct membership *membership)
 {
     return !membership->member.in_shard && membership->called_ms &&
-           membership_now_ms() - membership->called_ms < FIRST_CALL_MS;
+           clock_now_ms() - membership->called_ms < FIRST_CALL_MS;
 }
 
 void membership_lift_suspension(struct membership *membership)

@@ -1,8 +1,11 @@
 #include "replica/migrate/courier.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/os/random.h"
 #include "replica/host/membership_parts.h"
 #include "replica/migrate/mover.h"
 
@@ -69,7 +72,7 @@ static void locate(struct courier *courier)
 {
     struct membership *membership = courier->membership;
     const struct roster *roster = &membership->member.file.roster;
-    const char *own = membership->member.in_shard && member_serves(&membership->member, membership_now_ms())
+    const char *own = membership->member.in_shard && member_serves(&membership->member, clock_now_ms())
                           ? roster_address(roster, membership->member.file.node)
                           : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
@@ -101,7 +104,7 @@ static void step(struct courier *courier)
 {
     uv_idle_stop(&courier->idle);
     locate(courier);
-    int64_t ms = mover_step(courier->mover, membership_now_ms());
+    int64_t ms = mover_step(courier->mover, clock_now_ms());
     tell_log(courier);
     int64_t look_ms = courier->store->state.placement.map ? LOOK_MS : LOOK_OUTSIDE_MS;
     ms = ms < look_ms ? ms : look_ms;
@@ -119,7 +122,7 @@ static void on_idle(uv_idle_t *idle) { step(idle->data); }
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     (void)from;
-    struct courier *courier = (struct courier *)((char *)sink - offsetof(struct courier, sink));
+    struct courier *courier = container_of(sink, struct courier, sink);
     if (effect->kind == EFFECT_PLACE)
         wake(courier);
 }
@@ -144,7 +147,7 @@ static void on_carried(void *user, const struct kv_reply *reply)
     if (reply->error && way->shard == call->shard && strcmp(way->address, call->address) == 0)
         snprintf(way->address, sizeof way->address, "%.*s", (int)primary.len, primary.len ? primary.data : "");
     if (!courier->closing)
-        mover_carried(courier->mover, call->tag, reply, membership_now_ms());
+        mover_carried(courier->mover, call->tag, reply, clock_now_ms());
     wake(courier);
     free(call);
 }
@@ -190,7 +193,7 @@ static void on_consulted(void *user, const struct kv_reply *reply)
     else if (courier->sentinel == call->sentinel)
         courier->sentinel++;
     if (!courier->closing)
-        mover_consulted(courier->mover, rc, &value, membership_now_ms());
+        mover_consulted(courier->mover, rc, &value, clock_now_ms());
     wake(courier);
     free(call);
 }
@@ -232,7 +235,7 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
 static void on_synced(struct sync_wait *wait, int error)
 {
     if (!error)
-        wake((struct courier *)((char *)wait - offsetof(struct courier, synced)));
+        wake(container_of(wait, struct courier, synced));
 }
 
 static bool is_safe(void *user, uint64_t index)
@@ -252,16 +255,15 @@ static bool is_safe(void *user, uint64_t index)
 int courier_new(struct membership *membership, struct courier **ret_courier)
 {
     struct courier *courier = calloc(1, sizeof *courier);
-    uint64_t chance = 0;
-    int rc = courier ? start_draw(&chance) : -ENOMEM;
-    if (rc == 0) {
-        courier->io = (struct mover_io){carry, consult, is_safe, courier};
-        courier->mover = mover_new(&membership->engine->store, &courier->io, chance);
-        rc = courier->mover ? peers_open(&courier->peers, membership->loop, "kvcored", &membership->options.login)
-                            : -ENOMEM;
-    }
+    if (!courier)
+        return -ENOMEM;
+    uint64_t chance = random_nonzero();
+    courier->io = (struct mover_io){carry, consult, is_safe, courier};
+    courier->mover = mover_new(&membership->engine->store, &courier->io, chance);
+    int rc =
+        courier->mover ? peers_open(&courier->peers, membership->loop, "kvcored", &membership->options.login) : -ENOMEM;
     if (rc < 0) {
-        mover_free(courier ? courier->mover : NULL);
+        mover_free(courier->mover);
         free(courier);
         return rc;
     }

@@ -140,7 +140,7 @@ static void on_welcome(struct upstream *upstream, const struct message *message)
         return;
     upstream->state = UPSTREAM_COPIES;
     upstream->copy_bytes = welcome.copy_bytes;
-    upstream->told_ms = clock_mono_ms(clock_system());
+    upstream->told_ms = clock_now_ms();
     rc = copy_begin(upstream->engine->disk, welcome.common.index, welcome.copy_bytes, &upstream->copy);
     if (rc < 0) {
         explain(upstream, "there is no room for a copy of the store (%llu bytes): %s",
@@ -152,7 +152,7 @@ static void on_welcome(struct upstream *upstream, const struct message *message)
 /* Says in the log how much of the copy is there, at most every PROGRESS_MS. */
 static void tell_progress(struct upstream *upstream)
 {
-    int64_t now_ms = clock_mono_ms(clock_system());
+    int64_t now_ms = clock_now_ms();
     if (now_ms - upstream->told_ms < PROGRESS_MS)
         return;
     upstream->told_ms = now_ms;

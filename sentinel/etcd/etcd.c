@@ -15,6 +15,7 @@
 #include "sentinel/etcd/etcd.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/os/random.h"
 #include "sentinel/etcd/etcd_layout.h"
 #include "sentinel/etcd/etcd_watch.h"
 
@@ -233,14 +234,8 @@ static void advance_change(struct call *call, const struct etcd_entry *entry, st
 
 static void create_id(struct call *call, const struct etcd_entry *entry)
 {
-    uint64_t id;
     char text[ETCD_ID_BYTES];
-    int rc = uv_random(NULL, NULL, &id, sizeof id, 0, NULL);
-    if (rc < 0) {
-        finish_saying(call, rc, "the system gives no random number for the registers' id: %s", error_text(rc));
-        return;
-    }
-    etcd_layout_encode_id(id ? id : 1, text);
+    etcd_layout_encode_id(random_nonzero(), text);
     write_key(call, call->etcd->layout.id_key, entry, bytes_of(text));
 }
 

@@ -8,6 +8,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/peers.h"
+#include "kvcore/os/random.h"
 #include "sentinel/paxos/paxos.h"
 
 #include <fcntl.h>
@@ -15,7 +16,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/file.h>
-#include <sys/random.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -204,10 +204,7 @@ static void host_close(struct paxos_host *host, void (*on_closed)(void *user), v
 static int open_core(struct builtin *builtin, const struct settings *settings, struct errmsg *errmsg)
 {
     struct errmsg cause;
-    uint64_t seed;
-    if (getrandom(&seed, sizeof seed, 0) != sizeof seed)
-        return errmsg_set(errmsg, -EIO, "cannot get a random number from the kernel: %s", strerror(errno));
-    int rc = paxos_new(&builtin->host, builtin->disk, &settings->sentinels, seed, &builtin->paxos, &cause);
+    int rc = paxos_new(&builtin->host, builtin->disk, &settings->sentinels, random_nonzero(), &builtin->paxos, &cause);
     return rc < 0 ? errmsg_set(errmsg, rc, "in the directory '%s': %s", settings->dir, cause.text) : rc;
 }
 

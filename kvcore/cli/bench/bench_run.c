@@ -1,6 +1,7 @@
 #include "kvcore/cli/bench/bench.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
@@ -376,7 +377,7 @@ static void tracker_start(struct bench *bench)
 static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     (void)reply;
-    ((struct bench *)((char *)call - offsetof(struct bench, probe)))->is_probing = false;
+    container_of(call, struct bench, probe)->is_probing = false;
 }
 
 /* A client looks for a new primary only while it waits for a reply. */

@@ -77,7 +77,6 @@ int cluster_fail(struct cluster *cluster, int code, const char *format, ...) __a
 /* Tells the user of a step that is done. */
 void cluster_say(struct cluster *cluster, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-int64_t cluster_now_ms(void);
 /* When to give up on something that is awaited from now on, by --timeout. */
 int64_t cluster_deadline(const struct cluster *cluster);
 /* Sleeps. False, at once: the deadline has passed. */

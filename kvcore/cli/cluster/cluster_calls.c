@@ -63,11 +63,9 @@ void cluster_say(struct cluster *cluster, const char *format, ...)
 
 /* --- time --------------------------------------------------------------------------------------------------------- */
 
-int64_t cluster_now_ms(void) { return clock_mono_ms(clock_system()); }
-
 int64_t cluster_deadline(const struct cluster *cluster)
 {
-    return cluster->tool->timeout_ms ? cluster_now_ms() + cluster->tool->timeout_ms : INT64_MAX;
+    return cluster->tool->timeout_ms ? clock_now_ms() + cluster->tool->timeout_ms : INT64_MAX;
 }
 
 static void run_while_waiting(struct cluster *cluster)
@@ -86,7 +84,7 @@ static void on_timer(uv_timer_t *timer) { wake(timer->data); }
 
 bool cluster_pause(struct cluster *cluster, uint32_t pause_ms, int64_t deadline_ms)
 {
-    if (cluster_now_ms() >= deadline_ms)
+    if (clock_now_ms() >= deadline_ms)
         return false;
     uv_update_time(cluster->tool->loop);
     uv_timer_start(&cluster->timer, on_timer, pause_ms, 0);

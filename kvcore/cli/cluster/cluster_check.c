@@ -9,6 +9,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
 
 #include <stdarg.h>
@@ -240,7 +241,7 @@ static void add_advice(struct inspection *inspection)
 int cluster_check(struct cluster *cluster, const char *unread)
 {
     struct inspection inspection = {.cluster = cluster, .findings = json_array(), .first_signs = json_object()};
-    int64_t deadline_ms = cluster_now_ms() + SETTLE_MS;
+    int64_t deadline_ms = clock_now_ms() + SETTLE_MS;
     inspect(&inspection);
     while (inspection.may_pass && !unread[0] && cluster_pause(cluster, AGAIN_MS, deadline_ms + inspection.lease_ms) &&
            cluster_read(cluster, deadline_ms + inspection.lease_ms) == 0)

@@ -7,6 +7,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/os/clock.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -254,7 +255,7 @@ static int poll_source(struct drive *drive, uint32_t from, bool *is_newer)
         source->deadline_ms = cluster_deadline(cluster);
         *is_newer |= view.map > cluster->map->version;
     }
-    if (rc == 0 || cluster_now_ms() < source->deadline_ms)
+    if (rc == 0 || clock_now_ms() < source->deadline_ms)
         return 0;
     memcpy(why, cluster->why, sizeof why);
     (void)cluster_cancel(cluster, from);
@@ -264,11 +265,11 @@ static int poll_source(struct drive *drive, uint32_t from, bool *is_newer)
 static int await_change(struct drive *drive, unsigned done, unsigned total)
 {
     struct cluster *cluster = drive->cluster;
-    int64_t began_ms = cluster_now_ms();
+    int64_t began_ms = clock_now_ms();
     bool is_newer = false;
     int rc = 0;
-    while (rc == 0 && !is_newer && cluster_now_ms() - began_ms < READ_MS) {
-        int64_t pause_ms = POLL_FIRST_MS + (cluster_now_ms() - began_ms) / 4;
+    while (rc == 0 && !is_newer && clock_now_ms() - began_ms < READ_MS) {
+        int64_t pause_ms = POLL_FIRST_MS + (clock_now_ms() - began_ms) / 4;
         progress_show_part(&cluster->progress, done, total);
         cluster_pause(cluster, (uint32_t)(pause_ms < POLL_LAST_MS ? pause_ms : POLL_LAST_MS), INT64_MAX);
         for (uint32_t from = 1; rc == 0 && from < drive->source_end; from++)

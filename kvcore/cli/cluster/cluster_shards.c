@@ -13,10 +13,11 @@
 #include "kvcore/cli/cluster/cluster.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/os/random.h"
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/random.h>
 
 /* The addresses of a primary's shard, its own first. */
 static void list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES])
@@ -136,7 +137,7 @@ static int vet_replica(struct cluster *cluster, const struct node_view *view, co
 /* Waits while the node loads its data, or a copy of its primary's. */
 static int look_loaded(struct cluster *cluster, const char *address, struct node_view *ret_view)
 {
-    int64_t deadline_ms = cluster_now_ms() + CLUSTER_ASK_MS; /* it closes its connections when it becomes a replica */
+    int64_t deadline_ms = clock_now_ms() + CLUSTER_ASK_MS; /* it closes its connections when it becomes a replica */
     int rc;
     while (((rc = cluster_look(cluster, address, ret_view)) == 0 ? ret_view->loads : rc == -ECONNRESET) &&
            cluster_pause(cluster, CLUSTER_PAUSE_MS, rc == 0 ? INT64_MAX : deadline_ms))
@@ -255,7 +256,7 @@ static bool is_forsaken(struct cluster *cluster, const struct roster_home *home)
     slot_map_shard_name(number, name);
     if (!home->registers_id || strcmp(name, home->name) != 0 || (cluster->map && slot_map_shard(cluster->map, number)))
         return false;
-    int64_t deadline_ms = cluster_now_ms() + CLUSTER_ASK_MS; /* they may not have read the map yet */
+    int64_t deadline_ms = clock_now_ms() + CLUSTER_ASK_MS; /* they may not have read the map yet */
     do {
         for (uint32_t i = 0; i < home->sentinels.count; i++)
             if (cluster_call(cluster, home->sentinels.addresses[i], &request, CLUSTER_ASK_MS)->error)
@@ -325,7 +326,7 @@ static struct slot_map *first_map(const struct cluster *cluster)
 {
     uint64_t id = 0;
     while (!(id >>= 11))
-        CHECK(getrandom(&id, sizeof id, 0) == sizeof id);
+        id = random_nonzero();
     struct slot_map *map = slot_map_new(id);
     CHECK(map);
     map->version = cluster->version + 1;
@@ -537,7 +538,7 @@ int cluster_mend(struct cluster *cluster)
 static int await_empty(struct cluster *cluster, uint32_t shard)
 {
     enum { TELL_MS = 1000 };
-    int64_t tell_ms = cluster_now_ms() + TELL_MS;
+    int64_t tell_ms = clock_now_ms() + TELL_MS;
     struct node_view view;
     int rc;
     while ((rc = cluster_primary(cluster, shard, cluster_deadline(cluster), &view)) == 0 &&
@@ -546,7 +547,7 @@ static int await_empty(struct cluster *cluster, uint32_t shard)
             return rc;
         if (has_slots(cluster->map, shard))
             return 0;
-        if (!view.sweeping && cluster_now_ms() >= tell_ms) {
+        if (!view.sweeping && clock_now_ms() >= tell_ms) {
             tool_complain(cluster->tool,
                           "waiting until files without a name are closed: shard %u has %llu; `kv -s kv://%s clients` "
                           "shows who holds them, and --force gives them up",

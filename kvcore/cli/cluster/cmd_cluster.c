@@ -6,6 +6,7 @@
 #include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/os/clock.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -238,7 +239,7 @@ static int open_to_look(struct cluster *cluster, char ret_unread[CLUSTER_WHY_BYT
     int rc = cluster_locate(cluster);
     if (rc < 0)
         return rc;
-    rc = cluster_read(cluster, cluster_now_ms() + CLUSTER_ASK_MS / 2);
+    rc = cluster_read(cluster, clock_now_ms() + CLUSTER_ASK_MS / 2);
     snprintf(ret_unread, CLUSTER_WHY_BYTES, "%s", rc < 0 ? cluster->why : "");
     if (rc < 0 && cluster->map && cluster_is_dissolved(cluster))
         return -ENOENT;

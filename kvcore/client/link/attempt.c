@@ -1,11 +1,11 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/uplink_parts.h"
 #include "kvcore/os/clock.h"
+#include "kvcore/os/random.h"
 
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/random.h>
 
 enum {
     HURRY_MS = 10,       /* a node of a shard rests for so long while the uplink hurries */
@@ -23,11 +23,8 @@ enum {
 /* A random time between half of the node's current wait and all of it. */
 static int64_t backoff_take(struct client_node *node)
 {
-    uint32_t chance = 0;
-    if (getrandom(&chance, sizeof chance, GRND_NONBLOCK) < 0)
-        chance = (uint32_t)uv_hrtime();
     unsigned half = node->backoff_ms / 2;
-    int64_t wait_ms = half + chance % (half + 1);
+    int64_t wait_ms = half + (int64_t)(random_nonzero() % (half + 1));
     node->backoff_ms *= 2;
     if (node->backoff_ms > CLIENT_BACKOFF_LAST_MS)
         node->backoff_ms = CLIENT_BACKOFF_LAST_MS;
@@ -249,7 +246,7 @@ int line_greet(struct line *line, bool with_session, bool from_replica)
     const struct uplink *uplink = line->uplink;
     bool is_first = line->state == LINE_CONNECTING;
     line->state = uplink->chosen == line ? LINE_CHOSEN : LINE_GREETING;
-    line->hello_sent_ms = clock_mono_ms(clock_system());
+    line->hello_sent_ms = clock_now_ms();
     line->hello = (struct hello){
         .name = uplink->name,
         .login = &uplink->address.login,

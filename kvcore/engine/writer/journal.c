@@ -1,6 +1,7 @@
 #include "kvcore/engine/writer/journal.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/fields.h"
@@ -13,7 +14,7 @@ static void on_turn(uv_idle_t *turn);
 
 static struct journal *journal_of(struct recorder *recorder)
 {
-    return (struct journal *)((char *)recorder - offsetof(struct journal, recorder));
+    return container_of(recorder, struct journal, recorder);
 }
 
 static void count_record(struct journal *journal, struct bytes record)
@@ -248,7 +249,7 @@ void journal_sync(struct journal *journal)
 /* Called before the loop waits. */
 static void on_turn(uv_idle_t *turn)
 {
-    struct journal *journal = (struct journal *)((char *)turn - offsetof(struct journal, turn));
+    struct journal *journal = container_of(turn, struct journal, turn);
     uv_idle_stop(turn);
     journal_write(journal);
     if (wants_sync(journal))
@@ -357,9 +358,8 @@ void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store,
 
 static void on_handle_closed(uv_handle_t *handle)
 {
-    struct journal *journal = handle->type == UV_TIMER
-                                  ? (struct journal *)((char *)handle - offsetof(struct journal, timer))
-                                  : (struct journal *)((char *)handle - offsetof(struct journal, turn));
+    struct journal *journal = handle->type == UV_TIMER ? container_of(handle, struct journal, timer)
+                                                       : container_of(handle, struct journal, turn);
     if (--journal->open_handles == 0 && !journal->syncing)
         handle_closed(journal);
 }

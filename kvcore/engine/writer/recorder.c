@@ -1,15 +1,13 @@
 #include "kvcore/engine/writer/recorder.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/engine/writer/session_log.h"
 
 enum { RECORD_KEPT_BYTES_MAX = 1 << 20, LARGE_BYTES = 2 << 20 };
 
-static struct recorder *recorder_of(struct store_sink *sink)
-{
-    return (struct recorder *)((char *)sink - offsetof(struct recorder, sink));
-}
+static struct recorder *recorder_of(struct store_sink *sink) { return container_of(sink, struct recorder, sink); }
 
 static void begin(struct recorder *recorder, uint64_t index, int64_t time_ns)
 {

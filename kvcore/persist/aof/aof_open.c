@@ -2,6 +2,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/os/random.h"
 #include "kvcore/persist/aof/aof_parts.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment.h"
@@ -153,7 +154,7 @@ static int open_current(struct aof *aof, uint64_t first_index, const struct aof_
     int rc = salt_find(aof->disk, end->segment ? first_index : end->index, &inherited);
     aof->salt = inherited;
     if (rc == 0 && !inherited)
-        rc = salt_generate(&aof->salt);
+        aof->salt = random_nonzero();
     if (rc == 0 && end->segment)
         rc = reopen_segment(aof, first_index, end);
     if (rc < 0)

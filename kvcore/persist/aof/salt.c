@@ -4,8 +4,6 @@
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/persist/recovery/recovery_files.h"
 
-#include <sys/random.h>
-
 /* 1 and *ret_salt; 0: the header is incomplete, corrupt or of a newer version. */
 static int read_salt(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
 {
@@ -39,16 +37,6 @@ int salt_find(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
     recovery_files_close(&files);
     if (rc < 0)
         return rc;
-    *ret_salt = salt;
-    return 0;
-}
-
-int salt_generate(uint64_t *ret_salt)
-{
-    uint64_t salt = 0;
-    while (salt == 0)
-        if (getrandom(&salt, sizeof salt, 0) != sizeof salt)
-            return -EIO;
     *ret_salt = salt;
     return 0;
 }

@@ -11,7 +11,4 @@
  * header, or it is of version 1. -errno, -ENOMEM. */
 int salt_find(struct disk *disk, uint64_t first_index, uint64_t *ret_salt);
 
-/* A new salt, never 0. -EIO. */
-int salt_generate(uint64_t *ret_salt);
-
 #endif

@@ -1,5 +1,6 @@
 #include "kvcore/store/exec/open_inodes.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/warden.h"
@@ -26,7 +27,7 @@ static void query_if_due(struct store *store, int64_t interval_ms)
     open->has_queried = true;
     open->queried_ms = now_ms;
     LIST_FOREACH(report, &open->reports, list)
-        query_session(store, (struct session *)((char *)report - offsetof(struct session, open_report)));
+        query_session(store, container_of(report, struct session, open_report));
 }
 
 void open_inodes_query(struct store *store) { query_if_due(store, QUERY_INTERVAL_MS); }

@@ -3,6 +3,7 @@
  */
 #include "kvcore/store/migrate/companions.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/topology/packed.h"
@@ -72,7 +73,7 @@ struct listing {
 static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
 {
     struct listing *listing = user;
-    const struct session *session = (struct session *)((char *)claim->locker - offsetof(struct session, locker));
+    const struct session *session = container_of(claim->locker, struct session, locker);
     if (waits || !store_is_leaving(listing->store, listing->leaving, id))
         return true;
     if (!session->lasting)

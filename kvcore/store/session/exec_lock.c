@@ -1,4 +1,5 @@
 /* Handlers of the operations on locks. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/ops/warden.h"
@@ -85,7 +86,7 @@ static int lock_node(struct exec *exec, uint64_t *ret_id)
 
 static void on_granted(struct lock_wait *wait, int error)
 {
-    struct lock_request *request = (struct lock_request *)((char *)wait - offsetof(struct lock_request, wait));
+    struct lock_request *request = container_of(wait, struct lock_request, wait);
     request->error = error;
     if (!error)
         fencing_note_grant(request->store, request->node, &request->claim);
@@ -256,7 +257,7 @@ void companions_dismiss_waiting(struct store *store, const struct leaving *leavi
 
 static struct session *holder_of(const struct lock_claim *claim)
 {
-    return (struct session *)((char *)claim->locker - offsetof(struct session, locker));
+    return container_of(claim->locker, struct session, locker);
 }
 
 static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)

@@ -1,13 +1,13 @@
 /* Sessions: how they begin, are resumed, lose what they held, and end (sessions.h has the picture). Also the handlers
  * of hello and bye. */
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/os/host_id.h"
+#include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/fencing.h"
-
-#include <sys/random.h>
 
 /* --- how sessions end --- */
 
@@ -203,7 +203,7 @@ static struct session *next_silent(struct store *store)
 {
     struct lease_client *member;
     while (store->coherence && (member = coherence_next_lost(store->coherence))) {
-        struct session *session = (struct session *)((char *)member - offsetof(struct session, member));
+        struct session *session = container_of(member, struct session, member);
         if (!session->lasting || !session->lasting->away)
             return session;
         coherence_leave(store->coherence, member);
@@ -258,8 +258,7 @@ static bool set_client(struct session *session, struct bytes name)
 static int lasting_new(struct store *store, uint64_t key, struct lasting **ret_lasting)
 {
     while (key == 0 || radix_find(&store->state.sessions.by_key, key))
-        if (getrandom(&key, sizeof key, 0) != sizeof key)
-            return -EIO;
+        key = random_nonzero();
     if (store->state.sessions.by_key.count >= store->state.sessions.max)
         store_forget_one(store);
     int64_t now_ms = clock_mono_ms(store->options.clock);

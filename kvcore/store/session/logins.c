@@ -1,5 +1,6 @@
 #include "kvcore/store/session/logins.h"
 
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/store/ops/warden.h"
 #include "kvcore/store/session/fencing.h"
@@ -22,7 +23,7 @@ const struct user *logins_restricted(const struct store *store, struct bytes nam
 
 static struct session *session_of(const struct lease_client *member)
 {
-    return (struct session *)((uintptr_t)member - offsetof(struct session, member));
+    return container_of(member, struct session, member);
 }
 
 /* --- what mounts are not told --- */

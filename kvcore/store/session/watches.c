@@ -1,6 +1,7 @@
 #include "kvcore/store/session/watches.h"
 
 #include "kvcore/base/check.h"
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/warden.h"
@@ -417,10 +418,7 @@ static bool is_overdue(const struct watch *watch)
            watches->store->state.last_time_ns - watch->began_ns >= WATCH_IDLE_MS * 1000000ll;
 }
 
-static struct watches *watches_of(struct store_sink *sink)
-{
-    return (struct watches *)((char *)sink - offsetof(struct watches, sink));
-}
+static struct watches *watches_of(struct store_sink *sink) { return container_of(sink, struct watches, sink); }
 
 static void on_end(struct store_sink *sink, uint64_t index)
 {
@@ -631,7 +629,7 @@ int exec_WATCH(struct exec *exec)
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
-    const struct watches *watches = (struct watches *)((char *)source - offsetof(struct watches, info));
+    const struct watches *watches = container_of(source, struct watches, info);
     fields_number(fields, "watch.waiting", watches->count);
     fields_number(fields, "watch.events", watches->store->state.history.events);
     fields_number(fields, "watch.oldest_index", watches->store->state.history.floor);

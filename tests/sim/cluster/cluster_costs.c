@@ -1,6 +1,8 @@
 /* Counts messages and memory in a cluster of any size, without faults. */
 #include "tests/sim/cluster/cluster_parts.h"
 
+#include "kvcore/base/container_of.h"
+
 #include <malloc.h>
 
 enum { REQUESTS = 3000, RENAMES = 100, IDLE_S = 10 };
@@ -18,7 +20,7 @@ static uint64_t messages(void) { return universe.result.counts.messages + 2 * un
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     last_error = reply->error;
-    OWNER_OF(call, struct actor, pending)->is_busy = false;
+    container_of(call, struct actor, pending)->is_busy = false;
 }
 
 static struct kv_ref key_of(unsigned number, char name[16])

@@ -2,6 +2,8 @@
  * user has, sends again what has no answer, and gives up a line that is silent. */
 #include "tests/sim/cluster/cluster_parts.h"
 
+#include "kvcore/base/container_of.h"
+
 enum { HELLO_ID = 1 << 16, PING_ID = HELLO_ID + 1, FIRST_SLOT = 2, LOOK_MS = 100, PING_MS = 200, RETRY_MS = 30 };
 
 struct flight {
@@ -233,7 +235,7 @@ static uint32_t free_slot(const struct leg *leg)
 
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
-    struct leg *leg = OWNER_OF(backend, struct leg, backend);
+    struct leg *leg = container_of(backend, struct leg, backend);
     struct flight *flight = call->backend_state = sim_alloc(sizeof *flight);
     *flight = (struct flight){.call = call,
                               .id = ++leg->generation << 16 | free_slot(leg),
@@ -247,7 +249,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
 
 static void cancel(struct backend *backend, struct kv_call *call, int code)
 {
-    struct leg *leg = OWNER_OF(backend, struct leg, backend);
+    struct leg *leg = container_of(backend, struct leg, backend);
     struct flight *flight = call->backend_state;
     if (!flight->call)
         return;
@@ -256,7 +258,7 @@ static void cancel(struct backend *backend, struct kv_call *call, int code)
         end_flight(leg, flight);
 }
 
-static bool is_connected(struct backend *backend) { return OWNER_OF(backend, struct leg, backend)->is_up; }
+static bool is_connected(struct backend *backend) { return container_of(backend, struct leg, backend)->is_up; }
 
 static int open_leg(void *user, struct router_shard *entry, const struct map_shard *shard, struct backend **ret_backend)
 {
@@ -274,7 +276,7 @@ static int open_leg(void *user, struct router_shard *entry, const struct map_sha
 
 static void close_leg(void *user, struct backend *backend)
 {
-    struct leg *leg = OWNER_OF(backend, struct leg, backend);
+    struct leg *leg = container_of(backend, struct leg, backend);
     (void)user;
     if (leg->is_closed)
         return;
@@ -290,7 +292,7 @@ static void close_leg(void *user, struct backend *backend)
 
 static void tell(void *user, struct backend *backend, const struct kv_request *request)
 {
-    struct leg *leg = OWNER_OF(backend, struct leg, backend);
+    struct leg *leg = container_of(backend, struct leg, backend);
     (void)user;
     if (leg->is_up)
         line_request(leg->line, 0, request);

@@ -15,8 +15,6 @@
 #include <inttypes.h>
 #include <stddef.h>
 
-#define OWNER_OF(pointer, type, field) ((type *)(void *)((char *)(pointer)-offsetof(type, field)))
-
 enum {
     SIM_SHARDS_MAX = 300,
     SIM_USERS = 4,

@@ -1,5 +1,6 @@
 /* What kvcore/server and the engine's timers do around a store. An answer waits for its recalls, then for its record. A
  * deposed primary has no lease, so none of its answers about the store leaves. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/store/migrate/carry.h"
 #include "tests/sim/cluster/cluster_parts.h"
 
@@ -91,7 +92,7 @@ static void send_coherence(struct primary *primary)
     struct buf messages;
     store_part(&primary->store);
     for (struct lease_client *member; (member = coherence_next_to_tell(&primary->coherence, &messages));) {
-        struct line *line = OWNER_OF(member, struct session, member)->connection;
+        struct line *line = container_of(member, struct session, member)->connection;
         if (line)
             send_each(line, buf_bytes(&messages));
         buf_close(&messages);

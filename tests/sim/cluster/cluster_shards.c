@@ -1,5 +1,6 @@
 /* A shard is its committed records, and a primary that adds to them. A failover commits some of the records that were
  * not committed yet, and makes a new store of all of them. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "tests/sim/cluster/cluster_parts.h"
@@ -14,7 +15,7 @@ static int64_t mono_ms(struct clock *clock)
 
 static int64_t real_ns(struct clock *clock)
 {
-    return (YEAR_2026_MS + universe.now_ms + OWNER_OF(clock, struct sim_shard, clock)->skew_ms) * 1000000;
+    return (YEAR_2026_MS + universe.now_ms + container_of(clock, struct sim_shard, clock)->skew_ms) * 1000000;
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -77,7 +78,7 @@ static void commit_soon(struct primary *primary) { commit_up_to(primary, primary
 
 static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
 {
-    struct primary *primary = OWNER_OF(recorder, struct primary, recorder);
+    struct primary *primary = container_of(recorder, struct primary, recorder);
     CHECK(record.len && buf_append(&primary->log, record.data, record.len) == 0);
     commit_up_to(primary, index);
 }

@@ -2,6 +2,8 @@
  * has leased, and take locks. */
 #include "tests/sim/cluster/cluster_parts.h"
 
+#include "kvcore/base/container_of.h"
+
 #include <xxhash.h>
 
 enum { LINKED_TOP = 0, LINKED_DEEP = DEEP_PLACE + 1, KNOWN_IDS = 6, THINK_MS = 12, EXPIRY_SLACK_MS = 30 };
@@ -313,7 +315,7 @@ static void check_probe(const struct actor *user, int64_t sent_ms, const struct 
 
 static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
 {
-    struct actor *user = OWNER_OF(probe, struct actor, probe);
+    struct actor *user = container_of(probe, struct actor, probe);
     if (reply->error == -ECANCELED)
         return;
     if (user->locked == user->probed && user->locked_ms <= user->probed_ms) {
@@ -350,7 +352,7 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply);
 /* A probe precedes each unlock, and stands for the holder's last write. */
 static void on_last_probe(struct kv_call *pending, const struct kv_reply *reply)
 {
-    struct actor *user = OWNER_OF(pending, struct actor, pending);
+    struct actor *user = container_of(pending, struct actor, pending);
     if (reply->error == -ECANCELED)
         return;
     check_probe(user, user->call.begun_ms, reply);
@@ -425,7 +427,7 @@ static void end_call(struct actor *user)
 static void on_released(struct kv_call *pending, const struct kv_reply *reply)
 {
     if (reply->error != -ECANCELED)
-        end_call(OWNER_OF(pending, struct actor, pending));
+        end_call(container_of(pending, struct actor, pending));
 }
 
 static void release(struct actor *user)
@@ -448,7 +450,7 @@ static bool is_any_move_known(void)
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 {
-    struct actor *user = OWNER_OF(pending, struct actor, pending);
+    struct actor *user = container_of(pending, struct actor, pending);
     struct call *call = &user->call;
     if (reply->error == -ECANCELED)
         return;

@@ -1,5 +1,6 @@
 /* Tests recovery of damaged directories. It must recover everything, or refuse with the place of the damage; never
  * crash, and never return wrong data. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/segment_read.h"
@@ -441,7 +442,7 @@ static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint
 
 static int apply(struct recovery_target *target, struct tree *tree, const struct record *record)
 {
-    struct watcher *watcher = (struct watcher *)((char *)target - offsetof(struct watcher, target));
+    struct watcher *watcher = container_of(target, struct watcher, target);
     assert_non_null(tree);
     assert_int_equal(record->head.index, ++watcher->records);
     return 0;

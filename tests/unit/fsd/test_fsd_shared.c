@@ -119,7 +119,7 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
     send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
     known_recall(&fs.known, 7);
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
-    fs.trusted_until_ms = clock_mono_ms(clock_system());
+    fs.trusted_until_ms = clock_now_ms();
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
     assert_int_equal(store.count, 6);
 }

@@ -50,7 +50,7 @@ static int setup(void **state)
     struct errmsg errmsg;
     memset(&f, 0, sizeof f);
     f.clock = (struct clock){clock_system()->real_ns, mono_ms};
-    f.now_ms = clock_mono_ms(clock_system());
+    f.now_ms = clock_now_ms();
     f.address.sun_family = AF_UNIX;
     snprintf(f.address.sun_path, sizeof f.address.sun_path, "/tmp/kvfs-test-time-slice-%ld", (long)getpid());
     uv_loop_init(&f.loop);

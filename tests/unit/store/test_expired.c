@@ -1,4 +1,5 @@
 /* Nodes that have expired and are not removed yet: no reader sees or removes them, and they are in nobody's way. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
 
@@ -28,7 +29,7 @@ static int64_t mono_ms(struct clock *clock) { return ((struct rig *)clock)->mono
 
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
-    struct rig *rig = (struct rig *)((char *)sink - offsetof(struct rig, sink));
+    struct rig *rig = container_of(sink, struct rig, sink);
     (void)from;
     rig->effects++;
     rig->expired += (effect->flags & EFFECT_EXPIRED) != 0;

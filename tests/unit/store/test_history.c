@@ -1,5 +1,6 @@
 /* Tests the history of changes behind a real store. A mirror that knows only the events must have the same keys. A
  * reader that resumes anywhere must get the same events as one without a pause. */
+#include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/state/history.h"
@@ -37,10 +38,7 @@ struct fixture {
 static int64_t fixture_real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ns; }
 static int64_t fixture_mono_ms(struct clock *clock) { return ((struct fixture *)clock)->now_ns / 1000000; }
 
-static struct fixture *fixture_of(struct store_sink *sink)
-{
-    return (struct fixture *)((char *)sink - offsetof(struct fixture, sink));
-}
+static struct fixture *fixture_of(struct store_sink *sink) { return container_of(sink, struct fixture, sink); }
 
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
