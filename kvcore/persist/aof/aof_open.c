@@ -6,49 +6,9 @@
 #include "kvcore/persist/aof/aof_parts.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment.h"
+#include "kvcore/persist/aof/segment_list.h"
 
 #include <stdlib.h>
-
-struct names {
-    uint64_t *first;
-    size_t count, capacity;
-    int rc;
-};
-
-static void collect_name(const char *name, void *user)
-{
-    struct names *names = user;
-    uint64_t first;
-    if (names->rc < 0 || !segment_index_of(name, &first))
-        return;
-    if (names->count == names->capacity) {
-        size_t capacity = names->capacity ? 2 * names->capacity : 16;
-        uint64_t *grown = realloc(names->first, capacity * sizeof *grown);
-        if (!grown) {
-            names->rc = -ENOMEM;
-            return;
-        }
-        names->first = grown;
-        names->capacity = capacity;
-    }
-    names->first[names->count++] = first;
-}
-
-static int compare_numbers(const void *left, const void *right)
-{
-    uint64_t a = *(const uint64_t *)left, b = *(const uint64_t *)right;
-    return (a > b) - (a < b);
-}
-
-static int list_segments(struct disk *disk, struct names *names)
-{
-    int rc = disk_list(disk, collect_name, names);
-    if (rc == 0)
-        rc = names->rc;
-    if (rc == 0 && names->count)
-        qsort(names->first, names->count, sizeof *names->first, compare_numbers);
-    return rc;
-}
 
 /* Writes the part of a segment that is not known to be synced again, and syncs it. A sync alone would not be enough. If
  * a sync of the last run has failed, the kernel may take pages for clean that are not on the disk (fsync(2)), and a
@@ -106,7 +66,7 @@ int aof_remove_segment(struct disk *disk, uint64_t first_index)
  * the log continues, or one that a new segment is about to replace, so that there is always a log. The last segment is
  * removed first, and each removal is synced before the next: a power loss must not leave a later segment without the
  * earlier ones. */
-static int settle_segments(struct aof *aof, const struct names *names, const struct aof_end *end, uint64_t kept)
+static int settle_segments(struct aof *aof, const struct segment_list *names, const struct aof_end *end, uint64_t kept)
 {
     int rc = 0;
     for (size_t i = names->count; rc == 0 && i-- > 0;) {
@@ -171,13 +131,13 @@ static int open_current(struct aof *aof, uint64_t first_index, const struct aof_
 
 static int open_segments(struct aof *aof, const struct aof_end *end)
 {
-    struct names names = {0};
+    struct segment_list names = {0};
     uint64_t kept = end->index + 1;
     if (end->segment && (!segment_index_of(end->segment, &kept) || end->segment_bytes < SEGMENT_HEADER_BYTES))
         return -EINVAL;
     (void)disk_remove(aof->disk, AOF_NEXT_NAME); /* left by a run that was killed */
     (void)disk_remove(aof->disk, AOF_NOW_NAME);
-    int rc = list_segments(aof->disk, &names);
+    int rc = segment_list_read(aof->disk, &names);
     if (rc == 0)
         rc = settle_segments(aof, &names, end, kept);
     if (rc == 0)

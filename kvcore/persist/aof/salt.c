@@ -2,7 +2,9 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/recovery/recovery_files.h"
+#include "kvcore/persist/aof/segment_list.h"
+
+#include <stdlib.h>
 
 /* 1 and *ret_salt; 0: the header is incomplete, corrupt or of a newer version. */
 static int read_salt(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
@@ -26,15 +28,13 @@ static int read_salt(struct disk *disk, uint64_t first_index, uint64_t *ret_salt
 
 int salt_find(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
 {
-    struct recovery_files files;
+    struct segment_list segments = {0};
     uint64_t salt = 0;
-    int rc = recovery_files_list(disk, true, false, &files);
-    if (rc < 0)
-        return rc;
-    for (size_t i = files.segment_count; rc == 0 && i-- > 0;)
-        if (files.segments[i] <= first_index)
-            rc = read_salt(disk, files.segments[i], &salt);
-    recovery_files_close(&files);
+    int rc = segment_list_read(disk, &segments);
+    for (size_t i = segments.count; rc == 0 && i-- > 0;)
+        if (segments.first[i] <= first_index)
+            rc = read_salt(disk, segments.first[i], &salt);
+    free(segments.first);
     if (rc < 0)
         return rc;
     *ret_salt = salt;
