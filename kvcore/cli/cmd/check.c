@@ -16,7 +16,6 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/file.h>
 #include <unistd.h>
 
 /* --- segments --- */
@@ -132,18 +131,6 @@ static int check_nodeconf(struct disk *disk, struct check_file *file)
     file->node_id = conf.node_id;
     file->epoch = conf.promised_epoch;
     return 0;
-}
-
-bool check_in_use(const char *directory)
-{
-    char path[PATH_MAX];
-    snprintf(path, sizeof path, "%s/LOCK", directory);
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return false;
-    bool in_use = flock(fd, LOCK_SH | LOCK_NB) < 0 && errno == EWOULDBLOCK;
-    close(fd);
-    return in_use;
 }
 
 int check_file(struct disk *disk, const char *name, struct log_progress *progress, struct check_file *ret_file)

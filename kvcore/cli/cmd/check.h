@@ -27,9 +27,6 @@ struct check_file {
     struct log_damage damage; /* damage.text is not empty if the file is torn or damaged */
 };
 
-/* Does a running store own this data directory? */
-bool check_in_use(const char *directory);
-
 /* 0: sound or torn; -EBADMSG: damaged; KV_VERSION: a newer format; -errno, -ENOMEM. */
 int check_file(struct disk *disk, const char *name, struct log_progress *progress, struct check_file *ret_file);
 

@@ -6,6 +6,7 @@
 #include "kvcore/cli/cmd/cut_changes.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/common/datadir.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/cut.h"
@@ -345,7 +346,7 @@ static int check_path_file(struct check *check, char *path, char *out)
 
 static int check_path_directory(struct check *check, const char *out)
 {
-    if (check_in_use(check->path)) { /* files that a running store is writing would look damaged */
+    if (datadir_is_in_use(check->path)) { /* files that a running store is writing would look damaged */
         tool_complain(check->tool, "%s is in use by a running store: stop that first, or check a copy", check->path);
         return EXIT_FAILED;
     }

@@ -1,7 +1,7 @@
 #include "kvcore/cli/common/unreachable.h"
 
-#include "kvcore/cli/cmd/check.h"
 #include "kvcore/cli/common/attr_text.h"
+#include "kvcore/cli/common/datadir.h"
 #include "kvcore/os/socket_path.h"
 
 #include <limits.h>
@@ -68,7 +68,7 @@ static bool say_mounted(const char *directory)
 /* The owner of the directory could not make a socket there, as on a file system without sockets. */
 static bool say_without_socket(const char *directory)
 {
-    bool in_use = check_in_use(directory);
+    bool in_use = datadir_is_in_use(directory);
     if (in_use)
         fprintf(stderr,
                 "kv: a process has %s, but no socket there: it is starting or stopping, so try again; or it could make "
