@@ -184,7 +184,7 @@ static void on_poll(uv_poll_t *poll, int status, int events)
         end(device, error == -EAGAIN ? 0 : error);
     } else if (device->answered && !device->ready) {
         device->ready = true;
-        mountpoint_read_ahead(device->mountpoint, DEVICE_IO_BYTES / 1024);
+        mountpoint_read_ahead(device->fs->mountpoint, DEVICE_IO_BYTES / 1024);
         device->on_ready(device);
     }
 }
@@ -218,12 +218,12 @@ int device_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const ch
     static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
     device->fs = fs;
     fs->device = device;
-    snprintf(device->mountpoint, sizeof device->mountpoint, "%s", mountpoint);
+    snprintf(fs->mountpoint, sizeof fs->mountpoint, "%s", mountpoint);
     fuse_set_log_func(on_fuse_log);
     device->session = session_new(fs, name, options, debug);
     if (!device->session || fuse_session_mount(device->session, mountpoint) != 0)
         goto err;
-    (void)mounted_device(mountpoint, device->number, sizeof device->number);
+    (void)mounted_device(mountpoint, fs->device_number, sizeof fs->device_number);
     fs->session = device->session;
     device->poll.data = device->timer.data = device;
     if (fuse_session_custom_io(device->session, &io, fuse_session_fd(device->session)) != 0 ||
@@ -262,7 +262,7 @@ int device_unmount_main(const char *mountpoint, const char *number)
 static void on_unmount_timeout(uv_timer_t *timer)
 {
     struct device *device = timer->data;
-    log_warning("%s is busy: what still uses it is cut off", device->mountpoint);
+    log_warning("%s is busy: what still uses it is cut off", device->fs->mountpoint);
     end(device, 0);
 }
 
@@ -271,7 +271,7 @@ void device_unmount(struct device *device)
     if (device->ending || device->unmounter > 0)
         return;
     /* Not by fork(2), which would copy the page tables of a store, and leave the device open in the child. */
-    char *const argv[] = {DEVICE_UNMOUNT_NAME, device->mountpoint, device->number, NULL};
+    char *const argv[] = {DEVICE_UNMOUNT_NAME, device->fs->mountpoint, device->fs->device_number, NULL};
     if (posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
         end(device, 0);
     else

@@ -34,8 +34,6 @@ struct device {
     bool ready;                   /* on_ready was called */
     unsigned turns, lonely_turns; /* see tries_again in device.c */
     pid_t unmounter;              /* the child that unmounts; 0: none yet */
-    char mountpoint[4096];
-    char number[32]; /* of the file system, "0:39"; empty: not known */
     void (*on_ready)(struct device *device);
     /* A turn of requests is about to be served; may be NULL. */
     void (*on_turn)(struct device *device);

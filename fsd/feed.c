@@ -254,7 +254,7 @@ static void send_inuse(void *user, const struct kv_request *report)
 void feed_begin(struct feed *feed, uv_loop_t *loop)
 {
     struct fs *fs = feed->fs;
-    open_reporter_start(&feed->reporter, loop, fs->device->number, fs->part, send_inuse, feed);
+    open_reporter_start(&feed->reporter, loop, fs->device_number, fs->part, send_inuse, feed);
     bool notifies = notifier_start(&feed->notifier, loop, fs->session, is_known, on_told, feed) == 0;
     if (!notifies)
         fs->backend->shared = true; /* without the notifier's thread the kernel has to ask again each time */
@@ -262,8 +262,7 @@ void feed_begin(struct feed *feed, uv_loop_t *loop)
         recalls_start(&feed->recalls, notifies);
     if (!notifies)
         return;
-    int rc =
-        guard_start(&feed->guard, fuse_session_fd(fs->session), fs->device->mountpoint, &fs->inodes, !fs->submounts);
+    int rc = guard_start(&feed->guard, fuse_session_fd(fs->session), fs->mountpoint, &fs->inodes, !fs->submounts);
     if (rc < 0)
         log_warning("no guard: %s; should kvfs be stopped or killed, the mount may show what is out of date",
                     error_text(rc));

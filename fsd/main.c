@@ -150,8 +150,8 @@ static void hold_answers(void *user, bool held) { local_hold_answers(((struct kv
 static void open_a_file(uv_work_t *opener)
 {
     struct kvfs *kvfs = opener->data;
-    mountpoint_open(kvfs->device.mountpoint, OWN_NAME "/config");
-    kvfs->refuses = mountpoint_refuses(kvfs->device.mountpoint);
+    mountpoint_open(kvfs->fs.mountpoint, OWN_NAME "/config");
+    kvfs->refuses = mountpoint_refuses(kvfs->fs.mountpoint);
 }
 
 /* The server's host has other users than this one, and only root may become another user. */
@@ -227,7 +227,7 @@ static void on_end(struct device *device, int error)
 {
     struct kvfs *kvfs = device->user;
     if (error)
-        log_error("%s: the FUSE device broke: %s", device->mountpoint, error_text(error));
+        log_error("%s: the FUSE device broke: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
     feed_stop(&kvfs->feed, on_feed_stopped, kvfs);
 }
@@ -369,7 +369,13 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.asks_for_missing = uname(&kernel) != 0 || !kernel_drops_missing(kernel.release);
     kvfs->fs.syncs_changes = options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC);
     feed_attach(&kvfs->feed);
-    if (kvfs->client && closes_init(&kvfs->closes, &kvfs->loop, &kvfs->fs))
+    const struct lock_mount mount = {.backend = kvfs->fs.backend,
+                                     .inodes = &kvfs->fs.inodes,
+                                     .dentries = &kvfs->fs.dentries,
+                                     .mountpoint = kvfs->fs.mountpoint,
+                                     .on_loss = fence_invalidate,
+                                     .user = &kvfs->fs};
+    if (kvfs->client && closes_init(&kvfs->closes, &kvfs->loop, &mount))
         kvfs->fs.closes = &kvfs->closes;
     kvfs->fs.own.config = options_text(options);
     kvfs->device.on_ready = on_ready;

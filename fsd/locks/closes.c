@@ -1,6 +1,5 @@
 #include "fsd/locks/closes.h"
 
-#include "fsd/device.h"
 #include "fsd/host/descriptors.h"
 #include "fsd/host/mounted.h"
 #include "kvcore/base/check.h"
@@ -39,7 +38,7 @@ void closes_unlock(struct closes *closes, const struct kv_request *unlock)
     }
     lock_calls_note_unlock(&closes->lock_calls, unlock);
     *call = (struct kv_call){.on_reply = on_unlocked, .patient = true};
-    if (backend_submit(closes->fs->backend, unlock, call))
+    if (backend_submit(closes->mount.backend, unlock, call))
         free(call);
 }
 
@@ -194,7 +193,7 @@ static void on_work(uv_work_t *work)
     struct descriptors_call call;
     closes->worker = gettid();
     if (!closes->device)
-        closes->device = mounted_number(closes->fs->device->mountpoint);
+        closes->device = mounted_number(closes->mount.mountpoint);
     int fd = descriptors_borrow(closes->thread, &call);
     closes->error = fd < 0 ? fd : 0;
     if (fd >= 0 && !is_ours(closes, fd)) {
@@ -246,7 +245,7 @@ static void look_up_next(struct closes *closes)
         }
         closes->looking_up = true;
         closes->thread = (uint32_t)fuse_req_ctx(newcomer->req)->pid;
-        closes->watched = inodes_is_watched(&closes->fs->inodes, newcomer->holder->id);
+        closes->watched = inodes_is_watched(closes->mount.inodes, newcomer->holder->id);
         CHECK(uv_queue_work(closes->poll.loop, &closes->work, on_work, on_looked_up) == 0);
     }
 }
@@ -263,7 +262,7 @@ static void refuse(struct closes *closes, fuse_req_t req, const struct kv_reques
 static void welcome(struct closes *closes, struct newcomer *newcomer)
 {
     if (!closes->refused)
-        inodes_mark_watched(&closes->fs->inodes, newcomer->holder->id);
+        inodes_mark_watched(closes->mount.inodes, newcomer->holder->id);
     closes->told_nothing |= closes->refused;
     holders_add(&closes->holders, newcomer->holder);
     newcomer->holder = NULL;
@@ -334,9 +333,9 @@ void closes_poll(struct closes *closes, uint64_t id)
 
 /* --- life --- */
 
-bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
+bool closes_init(struct closes *closes, uv_loop_t *loop, const struct lock_mount *mount)
 {
-    *closes = (struct closes){.fs = fs, .group = -1};
+    *closes = (struct closes){.mount = *mount, .group = -1};
     if (descriptors_possible())
         closes->group = fanotify_init(FAN_CLASS_NOTIF | FAN_REPORT_FID | FAN_NONBLOCK | FAN_CLOEXEC, O_RDONLY);
     if (closes->group < 0 || holders_init(&closes->holders, on_end, closes) < 0) {
@@ -349,8 +348,8 @@ bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs)
     }
     closes->last = &closes->first;
     TAILQ_INIT(&closes->lock_calls);
-    granted_init(&closes->granted, &fs->dentries);
-    lock_check_init(&closes->check, loop, fs);
+    granted_init(&closes->granted, mount->dentries);
+    lock_check_init(&closes->check, loop, &closes->mount, &closes->granted);
     closes->work.data = closes->poll.data = closes->soon.data = closes->regular.data = closes;
     CHECK(uv_timer_init(loop, &closes->soon) == 0 && uv_timer_init(loop, &closes->regular) == 0);
     CHECK(uv_poll_init(loop, &closes->poll, closes->group) == 0);

@@ -19,13 +19,17 @@
 
 #include "fsd/locks/granted.h"
 #include "fsd/locks/holders.h"
+#include "fsd/locks/lock_calls.h"
 #include "fsd/locks/lock_check.h"
-#include "fsd/request/fs.h"
 
+#ifndef FUSE_USE_VERSION
+#define FUSE_USE_VERSION 312
+#endif
+#include <fuse_lowlevel.h>
 #include <stdatomic.h>
 
 struct closes {
-    struct fs *fs;
+    struct lock_mount mount;
     struct holders holders;
     struct granted granted;
     struct lock_calls lock_calls;
@@ -48,7 +52,7 @@ struct closes {
 
 /* Returns false, and logs the reason, where this system does not allow it. Then the kernel keeps the locks, for this
  * host alone. Call it before the mount, since the kernel is told at the mount who keeps them. */
-bool closes_init(struct closes *closes, uv_loop_t *loop, struct fs *fs);
+bool closes_init(struct closes *closes, uv_loop_t *loop, const struct lock_mount *mount);
 /* Call it when the device is closed. */
 void closes_close(struct closes *closes);
 

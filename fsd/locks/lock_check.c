@@ -1,14 +1,14 @@
 #include "fsd/locks/lock_check.h"
 
-#include "fsd/locks/closes.h"
 #include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply);
 static void on_timer(uv_timer_t *timer);
 
-void lock_check_init(struct lock_check *check, uv_loop_t *loop, struct fs *fs)
+void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount, struct granted *granted)
 {
-    *check = (struct lock_check){.fs = fs};
+    *check = (struct lock_check){.mount = mount, .granted = granted};
     CHECK(uv_timer_init(loop, &check->timer) == 0);
     check->timer.data = check;
 }
@@ -31,14 +31,25 @@ void lock_check_start(struct lock_check *check, void (*on_done)(void *user), voi
     uv_timer_start(&check->timer, on_timer, 0, 0);
 }
 
+/* ESTALE: the file is gone, or hidden from the mount's user. */
+bool lock_check_is_rejection(int error) { return error == KV_LOCKLOST || error == -ESTALE; }
+
+void lock_check_note_rejection(struct lock_check *check, uint64_t id, unsigned *rejections)
+{
+    if (++*rejections < 2 || !locks_has(&check->granted->locks, id))
+        return;
+    granted_note_loss(check->granted, id);
+    check->mount->on_loss(check->mount->user, id);
+}
+
 static void send_probe(struct lock_probe *probe)
 {
     struct lock_check *check = probe->check;
     const struct kv_request request = {.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .node = kv_ref_id(probe->id)};
     probe->call = (struct kv_call){.on_reply = on_reply, .patient = true};
-    if (!locks_has(&check->fs->closes->granted.locks, probe->id)) {
+    if (!locks_has(&check->granted->locks, probe->id)) {
         probe->id = 0;
-    } else if (backend_submit(check->fs->backend, &request, &probe->call)) {
+    } else if (backend_submit(check->mount->backend, &request, &probe->call)) {
         probe->id = 0;
         check->has_failed = true;
     }
@@ -76,8 +87,8 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     struct lock_check *check = probe->check;
     bool counts = check->is_running && probe->round == check->round;
     /* EACCES comes from a router that searches the shards for the file: without any permission there is no lock. */
-    if (counts && (fence_is_rejection(reply->error) || reply->error == -EACCES)) {
-        fence_note_rejection(check->fs, probe->id, &probe->rejections);
+    if (counts && (lock_check_is_rejection(reply->error) || reply->error == -EACCES)) {
+        lock_check_note_rejection(check, probe->id, &probe->rejections);
         send_probe(probe);
     } else {
         check->has_failed |= counts && reply->error;
@@ -99,6 +110,6 @@ static void on_timer(uv_timer_t *timer)
     check->round++;
     check->ids.len = 0;
     check->has_failed = false;
-    locker_each_node(&check->fs->closes->granted.locker, add_file, check);
+    locker_each_node(&check->granted->locker, add_file, check);
     advance(check);
 }

@@ -3,6 +3,8 @@
 #ifndef KV_FSD_LOCKS_LOCK_CHECK_H
 #define KV_FSD_LOCKS_LOCK_CHECK_H
 
+#include "fsd/cache/inodes.h"
+#include "fsd/locks/granted.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/backend.h"
 
@@ -10,7 +12,15 @@
 
 enum { LOCK_CHECK_PROBES = 64, LOCK_CHECK_RETRY_MS = 250 };
 
-struct fs;
+/* The parts of the mount that the lock code uses. All are borrowed. */
+struct lock_mount {
+    struct backend *backend;
+    struct inodes *inodes;
+    const struct dentries *dentries;
+    const char *mountpoint;                   /* read only after the mount is up */
+    void (*on_loss)(void *user, uint64_t id); /* the mount has lost its locks on this file */
+    void *user;
+};
 
 struct lock_probe {
     struct kv_call call; /* first */
@@ -21,7 +31,8 @@ struct lock_probe {
 };
 
 struct lock_check {
-    struct fs *fs;
+    const struct lock_mount *mount;
+    struct granted *granted;
     struct lock_probe probes[LOCK_CHECK_PROBES];
     struct buf ids;   /* the files that are left in this round, one uint64_t each */
     uint64_t round;   /* counts the starts */
@@ -32,12 +43,18 @@ struct lock_check {
     void *user;
 };
 
-/* Borrows the loop and `fs`. */
-void lock_check_init(struct lock_check *check, uv_loop_t *loop, struct fs *fs);
+/* Borrows the loop, `mount` and `granted`. */
+void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount,
+                     struct granted *granted);
 /* Probes in flight must stay in memory until the backend is closed. The loop must run once more. */
 void lock_check_close(struct lock_check *check);
 
 /* Starts the check, or starts it over. on_done is called when every file has been checked since the last start. */
 void lock_check_start(struct lock_check *check, void (*on_done)(void *user), void *user);
+
+/* Does this error of a request with `locked` say that the session has no lock on the file? */
+bool lock_check_is_rejection(int error);
+/* Counts such a rejection. The second one marks the mount's locks on the file as lost. */
+void lock_check_note_rejection(struct lock_check *check, uint64_t id, unsigned *rejections);
 
 #endif

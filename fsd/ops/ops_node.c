@@ -12,41 +12,13 @@
 
 enum { STATFS_BLOCK_BYTES = 4096 };
 
-static void reply_last_known_root(fuse_req_t req, bool asks_birth)
-{
-    fs_reply_stat(req, asks_birth, &fs_of(req)->root, 0);
-}
-
-/* getattr: attr, or err; for the root always attr */
-static const struct kv_request *finish_getattr(struct fs_call *call, const struct kv_reply *reply)
-{
-    if (!reply->error || call->id != FUSE_ROOT_ID)
-        return finish_attr(call, reply);
-    reply_last_known_root(call->req, call->question.asks_birth);
-    return NULL;
-}
-
 /* Answers our own thread, which passes the root on its way to a node (refresh.h), so that the kernel asks for the
  * root's attributes. If the server were asked, it would lease the root again, and others would have to wait for that.
  * So the answer has the last known attributes, and the kernel is kept from taking them in. */
 static void let_pass(fuse_req_t req)
 {
     fuse_lowlevel_notify_inval_inode(fs_of(req)->session, FUSE_ROOT_ID, -1, 0);
-    reply_last_known_root(req, false);
-}
-
-void fs_ask_attr(fuse_req_t req, uint64_t id, const struct fs_question *question, bool soon)
-{
-    struct fs_call *call = fs_call(req, finish_getattr);
-    if (!call)
-        return;
-    call->id = id;
-    call->question = *question;
-    bool only_traverses = id == ROOT_ID && call->fs->leased && !known_is_root_listed(&call->fs->known);
-    struct kv_request request = {
-        .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .node = kv_ref_id(id)};
-    if (fs_submit(call, &request) && soon)
-        fs_set_deadline(call, -ETIMEDOUT);
+    fs_reply_last_known_root(req, false);
 }
 
 void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
@@ -57,7 +29,7 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
     if (own_getattr(req, ino))
         return;
     if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
-        reply_last_known_root(req, fs->asks_birth);
+        fs_reply_last_known_root(req, fs->asks_birth);
         return;
     }
     const struct kv_attr *known = fs_knows(fs) ? known_attr(&fs->known, id_of_ino(ino)) : NULL;

@@ -1,6 +1,7 @@
 #include "fsd/request/fence.h"
 
 #include "fsd/locks/closes.h"
+#include "fsd/request/fs.h"
 #include "kvcore/base/error.h"
 
 void fence_call_close(struct fence_call *fence)
@@ -109,24 +110,19 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 {
     struct fence_call *fence = &call->fence;
     bool may_be_source = fence->request.op == KV_OP_COPY && reply->error == -ESTALE;
-    if (!fence->id || !fence_is_rejection(reply->error) || may_be_source || call->given_up) {
+    if (!fence->id || !lock_check_is_rejection(reply->error) || may_be_source || call->given_up) {
         fence->id = 0;
         return NULL;
     }
-    fence_note_rejection(call->fs, fence->id, &fence->rejections);
+    lock_check_note_rejection(&call->fs->closes->check, fence->id, &fence->rejections);
     return &fence->request;
 }
 
 /* --- losses --- */
 
-/* ESTALE: the file is gone, or hidden from the mount's user. */
-bool fence_is_rejection(int error) { return error == KV_LOCKLOST || error == -ESTALE; }
-
-void fence_note_rejection(struct fs *fs, uint64_t id, unsigned *rejections)
+void fence_invalidate(void *user, uint64_t id)
 {
-    if (++*rejections < 2 || !locks_has(&fs->closes->granted.locks, id))
-        return;
-    granted_note_loss(&fs->closes->granted, id);
+    struct fs *fs = user;
     fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
     notifier_inode(fs->notifier, id, true);                              /* unmaps the pages, and discards dirty ones */
 }

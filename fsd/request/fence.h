@@ -39,10 +39,8 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
 /* Call it for each reply. Returns the request to send again; NULL: the reply is final. */
 const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply *reply);
 
-/* Does this error of a request with `locked` say that the session has no lock on the file? */
-bool fence_is_rejection(int error);
-/* Counts such a rejection. The second one marks the mount's locks on the file as lost. */
-void fence_note_rejection(struct fs *fs, uint64_t id, unsigned *rejections);
+/* For lock_mount.on_loss: drops the file from the kernel's cache. `user` is the struct fs. */
+void fence_invalidate(void *user, uint64_t id);
 
 /* Must the kernel ask for the file's attributes at each use? */
 bool fence_forbids_caching(const struct fs *fs, uint64_t id);

@@ -119,6 +119,8 @@ struct fs {
     struct backend *backend;      /* borrowed */
     struct fuse_session *session; /* set by the device that serves this file system */
     struct device *device;
+    char mountpoint[4096];
+    char device_number[32];    /* of the file system, "0:39"; empty: unknown */
     struct notifier *notifier; /* borrowed; NULL: the kernel is told nothing, and may show old data for a while */
     bool leased;        /* the kernel may keep answers that the server marks as leased, until they are recalled */
     bool keeps_entries; /* the kernel may keep directory entries as well (recalls.h) */
@@ -206,6 +208,8 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_known(fuse_req_t req, const struct fs_question *question, const struct kv_attr *attr);
 /* Answers a getattr, with the time of birth if the kernel asked for it. */
 void fs_reply_stat(fuse_req_t req, bool asks_birth, const struct kv_attr *attr, double timeout_s);
+/* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
+void fs_reply_last_known_root(fuse_req_t req, bool asks_birth);
 /* May `known` be used? The leases may have run out while kvfs was stopped or the machine slept, and the loop may not
  * have noticed yet. */
 static inline bool fs_knows(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->trusted_until_ms; }

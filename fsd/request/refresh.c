@@ -1,8 +1,8 @@
 #include "fsd/request/refresh.h"
 
-#include "fsd/device.h"
 #include "fsd/host/mounted.h"
 #include "fsd/host/system_call.h"
+#include "fsd/request/fs.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 
@@ -46,15 +46,15 @@ static bool is_in(const char *folder, const char *device)
 
 /* Makes the mount the thread's working directory, which it shares with no other thread. The mount may have been moved,
  * or something mounted over it. */
-static int enter(const struct device *device)
+static int enter(const struct fs *fs)
 {
     static _Thread_local bool apart;
-    char path[sizeof device->mountpoint];
+    char path[sizeof fs->mountpoint];
     if (!apart && unshare(CLONE_FS) != 0)
         return -errno;
     apart = true;
-    snprintf(path, sizeof path, "%s", device->mountpoint);
-    if (!is_in(path, device->number) && !mounted_now(device->number, path, sizeof path))
+    snprintf(path, sizeof path, "%s", fs->mountpoint);
+    if (!is_in(path, fs->device_number) && !mounted_now(fs->device_number, path, sizeof path))
         return -ENOENT;
     return chdir(path) == 0 ? 0 : -errno;
 }
@@ -115,7 +115,7 @@ static void on_work(uv_work_t *work)
 {
     struct refresh_run *run = work->data;
     run->thread = gettid();
-    run->error = enter(run->refresh->fs->device);
+    run->error = enter(run->refresh->fs);
     if (run->error == 0) {
         int fd = open_node(run->id);
         run->error = fd < 0 ? fd : bring_up_to_date(run, fd);

@@ -248,3 +248,5 @@ const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply
         fs_reply_attr(call, &reply->attr);
     return NULL;
 }
+
+void fs_reply_last_known_root(fuse_req_t req, bool asks_birth) { fs_reply_stat(req, asks_birth, &fs_of(req)->root, 0); }

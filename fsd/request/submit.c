@@ -134,6 +134,29 @@ void fs_await_kernel(struct fs_call *call, bool asks)
     call->fs->awaiting = call;
 }
 
+/* getattr: attr, or err; for the root always attr */
+static const struct kv_request *finish_getattr(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (!reply->error || call->id != FUSE_ROOT_ID)
+        return finish_attr(call, reply);
+    fs_reply_last_known_root(call->req, call->question.asks_birth);
+    return NULL;
+}
+
+void fs_ask_attr(fuse_req_t req, uint64_t id, const struct fs_question *question, bool soon)
+{
+    struct fs_call *call = fs_call(req, finish_getattr);
+    if (!call)
+        return;
+    call->id = id;
+    call->question = *question;
+    bool only_traverses = id == ROOT_ID && call->fs->leased && !known_is_root_listed(&call->fs->known);
+    struct kv_request request = {
+        .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .node = kv_ref_id(id)};
+    if (fs_submit(call, &request) && soon)
+        fs_set_deadline(call, -ETIMEDOUT);
+}
+
 void fs_told(struct fs *fs)
 {
     static const struct kv_reply nothing = {0};

@@ -1,7 +1,6 @@
 /* Tests what the kernel may cache of a server that others change too, and which requests the server does not get. */
 #include "tests/support/fsd_fixture.h"
 
-#include "fsd/device.h"
 #include "tests/support/loop_until.h"
 
 static void kernel_keeps_nothing_of_a_shared_store(void **state)
@@ -128,12 +127,12 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
 static void answer_about_an_open_file_that_others_have_changed_waits_for_the_inode(void **state)
 {
     (void)state;
-    static struct device device = {.mountpoint = "/nowhere", .number = "0:0"};
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     struct kv_reply file = attr_of(8, S_IFREG | 0644);
     store.backend.shared = fs.leased = file.attr.leased = true;
     fs.trusted_until_ms = INT64_MAX;
-    fs.device = &device;
+    strcpy(fs.mountpoint, "/nowhere");
+    strcpy(fs.device_number, "0:0");
     for (size_t i = 0; i < ASKED_MAX; i++)
         store.replies[i] = file;
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
