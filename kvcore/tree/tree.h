@@ -4,7 +4,7 @@
  *                  ^          ^
  *     dir (by hash, by name)  slots[slot of birth].nodes (by sequence)
  *
- * The functions below read the tree; only tree_apply changes it (effect.h). A `struct node *` is valid until the next
+ * The functions below read the tree; only tree_apply changes it (apply.h). A `struct node *` is valid until the next
  * tree_apply: to keep a node for longer, keep its id.
  *
  * Invariants (tree_verify checks them): every node but the root is in the id map under its own id; every dentry of a
@@ -146,9 +146,6 @@ unsigned tree_slot_of(const struct tree *tree, const struct node *node);
  * from the root, or the node is the root. */
 int tree_home_at(const struct tree *tree, const struct node *dir, struct bytes name);
 int tree_home(const struct tree *tree, const struct node *node);
-
-/* Applies an effect. Returns 0, or a negative error for the rule that the effect breaks; then nothing has changed. */
-int tree_apply(struct tree *tree, struct effect *effect);
 
 /* Writes the key of the node's first name to `out` (KEY_BYTES_MAX bytes). Returns its length. -ENOENT: the node has no
  * name, or lies in a directory without one; -ENAMETOOLONG: renames have made the key too long. */

@@ -7,6 +7,7 @@
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/tree/mutate/apply.h"
 
 #include <dirent.h>
 #include <inttypes.h>

@@ -2,6 +2,7 @@
 
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/snapshot/snapshot.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
 
 #include <setjmp.h>

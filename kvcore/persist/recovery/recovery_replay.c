@@ -5,6 +5,7 @@
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/tree/mutate/apply.h"
 
 #include <inttypes.h>
 #include <stdarg.h>

@@ -1,6 +1,8 @@
 /* tree_apply: each effect finds its nodes, checks the rules of POSIX that depend on the tree, shows the nodes to the
  * watcher, and changes them. At the end it updates times and versions, which cannot fail.
  */
+#include "kvcore/tree/mutate/apply.h"
+
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
@@ -9,7 +11,6 @@
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
 #include "kvcore/tree/mutate/watcher.h"
-#include "kvcore/tree/tree.h"
 
 static bool leaves_alone(const struct effect *effect, const struct node *node)
 {

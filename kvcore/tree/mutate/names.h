@@ -1,4 +1,4 @@
-/* Gives, removes and moves names. Internal to tree/: tree_apply calls these functions.
+/* Gives, removes and moves names. Internal to this folder: tree_apply calls these functions.
  *
  * They take resolved and checked arguments, and do either the whole change or, on -ENOMEM, nothing. The caller updates
  * times and versions.

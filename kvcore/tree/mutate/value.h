@@ -1,4 +1,4 @@
-/* Changes one node's value, wherever that lies. Internal to tree/: tree_apply calls these functions.
+/* Changes one node's value, wherever that lies. Internal to this folder: tree_apply calls these functions.
  *
  * Each returns 0, or a negative error with nothing changed. If the node had to move in memory, the function updates the
  * id map and the directory, and puts the new address into *node.

@@ -5,6 +5,7 @@
 #include "kvcore/persist/aof/frame.h"
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/aof/segment.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
 
 #include <setjmp.h>

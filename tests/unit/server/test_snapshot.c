@@ -5,6 +5,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/persist/snapshot/snapshot_format.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/mutate/build.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/tree_dump.h"

@@ -3,6 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

@@ -2,6 +2,7 @@
  * does, and each eviction is checked against the rules before it is applied there. */
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/seed.h"
 #include "tests/support/tree_dump.h"
 

@@ -1,6 +1,7 @@
 /* Tests eviction: a tree used as a cache is compared with an exact cache that gets the same uses. */
 #include "kvcore/base/error.h"
 #include "kvcore/tree/evict.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

@@ -1,5 +1,6 @@
 /* Tests expiry against a plain array with one time for each node. */
 #include "kvcore/base/error.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/tree.h"
 #include "tests/support/seed.h"
 

@@ -1,5 +1,6 @@
 /* Tests the tree against a naive model (tree_model.h) with random effects of every kind. */
 #include "kvcore/base/error.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
 
 #include <setjmp.h>

@@ -1,5 +1,6 @@
 /* Tests the tree when memory runs out, and how much memory a key takes. */
 #include "kvcore/base/error.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
 
 #include <setjmp.h>

@@ -3,6 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
+#include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/tree.h"
 
 #include <setjmp.h>
