@@ -10,6 +10,7 @@
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/store/lifecycle.h"
 
 #include <signal.h>
 #include <sys/resource.h>

@@ -10,6 +10,7 @@
 #include "kvcore/engine/engine_parts.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
+#include "kvcore/store/session/role.h"
 
 #include <stdlib.h>
 

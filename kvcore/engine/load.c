@@ -14,6 +14,8 @@
 #include "kvcore/persist/recovery/copy.h"
 #include "kvcore/persist/recovery/cut.h"
 #include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/session/exec_lock.h"
 
 #include <stdio.h>
 #include <xxhash.h>

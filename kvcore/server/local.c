@@ -6,6 +6,8 @@
 #include "kvcore/base/log.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/server/server.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 
 #include <limits.h>
 #include <stdio.h>

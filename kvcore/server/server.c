@@ -7,7 +7,11 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
+#include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/logins.h"
 
 #include <stdio.h>
 #include <stdlib.h>

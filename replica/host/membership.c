@@ -5,6 +5,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
 #include "kvcore/os/random.h"
+#include "kvcore/store/session/exec_cover.h"
 #include "replica/host/membership_parts.h"
 
 #include <stdio.h>

@@ -1,5 +1,8 @@
 /* The mover's steps, its messages, and its dealings with the register. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/migrate/exec_cluster.h"
+#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/ops/exec_carry.h"
 #include "replica/migrate/mover_parts.h"
 
 #include <stdlib.h>

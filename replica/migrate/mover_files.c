@@ -1,7 +1,9 @@
 /* Sends the files of open intents to their targets (kvcore/store/migrate/transfer.h), each by itself. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/transfer.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
 #include "replica/migrate/mover_parts.h"
 
@@ -94,7 +96,7 @@ static bool is_ready(struct mover *mover, const struct intent *intent, struct se
 {
     struct store *store = mover->store;
     const struct exporter *exporter = mover->move.exporter;
-    companions_dismiss_waiting(store, &(struct leaving){.id = intent->id});
+    locks_dismiss_leaving(store, &(struct leaving){.id = intent->id});
     if (companions_hindrance(store, &(struct leaving){.id = intent->id})) /* it was waiting when the intent began */
         sending->given_up = -EXDEV;
     if (!mover->io->is_safe(mover->io->user, sending->index) || sending->recalls)

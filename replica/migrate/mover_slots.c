@@ -1,6 +1,8 @@
 /* The source's side of a move; mover.h has the picture. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/exec_cluster.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
 #include "replica/migrate/mover_parts.h"
 
@@ -199,7 +201,7 @@ static void try_freeze(struct mover *mover, const struct leaving *leaving, bool 
     const char *why = hindrance(mover, leaving, is_walked);
     const struct session *locker = why ? NULL : companions_hindrance(mover->store, leaving);
     if (!why && !locker) {
-        companions_dismiss_waiting(mover->store, leaving);
+        locks_dismiss_leaving(mover->store, leaving);
         locker = companions_hindrance(mover->store, leaving); /* one that leaves the queue may let another in */
     }
     if (!why && !locker)

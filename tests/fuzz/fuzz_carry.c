@@ -9,6 +9,11 @@
  */
 #include "kvcore/base/check.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/migrate/exec_cluster.h"
+#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 
 #include <stdlib.h>
 

@@ -1,5 +1,10 @@
 #include "tests/support/rights_fixture.h"
 
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/logins.h"
+
 static int64_t real_ns(struct clock *clock) { return ((struct site *)clock)->now_ms * 1000000; }
 static int64_t mono_ms(struct clock *clock) { return ((struct site *)clock)->now_ms; }
 

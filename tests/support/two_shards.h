@@ -4,7 +4,10 @@
 #define KV_TESTS_SUPPORT_TWO_SHARDS_H
 
 #include "kvcore/base/error.h"
+#include "kvcore/store/lifecycle.h"
 #include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "replica/migrate/mover.h"
 
 #include <setjmp.h>

@@ -1,5 +1,6 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/view.h"
+#include "kvcore/topology/address.h"
 #include "kvcore/tree/dir_policy.h"
 
 int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferred_kind *kind)
@@ -121,4 +122,11 @@ int exec_reply_bytes(struct exec *exec, struct bytes bytes)
     exec->reply->count = 1;
     exec->reply->bytes = bytes.len;
     return 0;
+}
+
+int exec_no_sentinel(struct exec *exec)
+{
+    return kv_reply_fail(exec->reply, -ENOTSUP,
+                         "%s: this is a store node, not a sentinel; those listen on port %d by default",
+                         kv_op_info(exec->request->op)->name, KV_SENTINEL_PORT_DEFAULT);
 }

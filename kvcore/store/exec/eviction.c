@@ -4,7 +4,6 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/open_inodes.h"
-#include "kvcore/store/migrate/gate.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <stdlib.h>
@@ -106,7 +105,7 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct n
     if (chooser->need && subjects->len &&
         bsearch(&node->id, subjects->data, subjects->len / sizeof node->id, sizeof node->id, compare_ids))
         return EVICT_NOT_NOW;
-    if (!gate_is_open(store, node))
+    if (!store_may_remove(store, node))
         return EVICT_NOT_NOW;
     if (!open_inodes_has(store, node->id))
         return EVICT_NORMAL;
@@ -298,7 +297,7 @@ static bool free_unreachable(struct store *store)
 {
     if (store_expire(store, REMOVED_AT_ONCE) || store_reap(store, REMOVED_AT_ONCE))
         return true;
-    return store->state.placement.map && !store->cluster.is_swept && store_sweep(store, REMOVED_AT_ONCE);
+    return store->state.placement.map && !store->cluster.is_swept && store->hooks.purge_slots(store, REMOVED_AT_ONCE);
 }
 
 static uint64_t used_with_need(const struct chooser *chooser)

@@ -1,7 +1,6 @@
 #include "kvcore/store/exec/exec.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/session/logins.h"
 #include "kvcore/store/state/export.h"
 
 /* While more directories than this have expired and are not removed yet, a link count may still include some. */
@@ -101,7 +100,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exec->store->coherence)
         coherence_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->member : NULL, effect);
     if (exec->store->users)
-        logins_after_effect(exec->store, effect);
+        exec->store->hooks.revoke_access(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)
         if (sink->on_effect)
             sink->on_effect(sink, exec->session, effect);

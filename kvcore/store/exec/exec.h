@@ -52,9 +52,7 @@ struct exec {
  * kv_reply_fail. With session->may_yield it may return -EINPROGRESS, for store_outcome.yields. */
 typedef int exec_handler(struct exec *exec);
 
-#define X(symbol, name, args, options, flags, reply) exec_handler exec_##symbol;
-KV_OP_LIST(X)
-#undef X
+exec_handler exec_KEEP, exec_RELEASE, exec_INUSE;
 
 /* Notes that the request has read something that was last changed by this version. */
 static inline void exec_saw(struct exec *exec, uint64_t version)
@@ -122,44 +120,11 @@ static inline int64_t store_term_ms(const struct store *store)
     return store->coherence ? store->coherence->term_ms : LEASE_TERM_MS_DEFAULT;
 }
 
-void sessions_info(const struct store *store, struct kv_fields *fields);
-/* Forgets the session that has been away for longest, except those with leases, whose kernels may still show cached
- * data. False: there is none to forget. */
-bool store_forget_one(struct store *store);
-/* A session of another shard has come along with its slots. Unless this store has one with that key, begins it as one
- * that is away, by a record of its own. KV_BUSY, -ENOMEM. */
-int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client);
-/* Writes a record with the session's present flags. Not inside a request that has changed something. */
-void store_log_session(struct store *store, const struct lasting *lasting);
-/* Takes over the lasting sessions of an earlier run, and expects their clients back. */
-void store_expect_sessions(struct store *store, struct sessions *sessions);
-/* Frees store->ended_holds without releasing the inodes. */
-void store_drop_ended_holds(struct store *store);
-/* In a store that follows: leaves of the session what the log describes, and records nothing. */
-void store_retire(struct store *store, struct lasting *lasting);
-/* Frees the lasting sessions without logging anything, as if the process had ended here. */
-void store_drop_sessions(struct store *store);
-
 /* May the store make a change of its own now? False: the log has no room; the change is made later. */
 bool store_may_shrink(struct store *store, uint64_t record_bytes);
 
 /* The most that a record takes, about, for a removed name or a changed node. */
 enum { RECORD_NAME_BYTES = 512 };
-
-/* --- where sessions have leases and locks (exec_cover.c) --- */
-
-/* Call it after a request that has granted leases. Puts them into the session's cover, and raises *wait so that the
- * answer leaves when that is committed. If that is not possible, takes the leases out of the reply. */
-void store_cover_leases(struct store *store, struct lasting *lasting, const struct kv_request *request,
-                        struct kv_reply *reply, struct store_wait *wait);
-/* The same before the request's session gets a lock on this node. -ENOLCK with a text. */
-int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait);
-
-/* --- a store that follows (elsewhere.c) --- */
-
-/* Refuses what another node of the shard has to answer: KV_MOVED to clients who have not said that they read from a
- * replica, KV_READONLY to changes by those who have. */
-int store_check_role(const struct store *store, bool reads_replica, enum kv_op op, struct kv_reply *reply);
 
 /* --- room for a request (room.c) --- */
 
@@ -174,9 +139,9 @@ int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes
 int exec_evict(struct exec *exec);
 /* Rejects the request for lack of memory, with a text. `cause`: an error of eviction_make_room. Returns -ENOSPC. */
 int exec_reject_full(struct exec *exec, int cause);
-/* Checks that there is room on the disk for the request's record, and in the session for its answer. Negative with a
- * text in the reply. */
-int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply);
+
+/* Checks that the disk has room for the request's record. Negative with a text in the reply. */
+int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply);
 
 /* Can the client ask for the answer again if it is lost? */
 static inline bool exec_can_repeat(const struct session *session) { return session->lasting && session->message; }
@@ -199,22 +164,11 @@ int exec_expire(struct exec *exec, struct node *node);
  * Then the caller can try again when the timer of expiry has removed some. */
 int exec_check_children_expired(const struct exec *exec, const struct node *dir);
 
-/* Applies an effect and tells the sinks. KV_READONLY: the store follows, so its changes come from the primary alone. */
-int exec_apply(struct exec *exec, struct effect *effect);
-
-/* KV_VERSION if the option if_version differs from the node's version. A missing node (NULL) has version 0. */
-int exec_check_version(struct exec *exec, const struct node *node);
-
-/* Sets the whole value of the file at a place. Makes the file and its parents if they are missing. -EISDIR, -EINVAL. */
-int exec_set_at(struct exec *exec, struct tree_place *place, struct bytes value, struct node **ret_node);
-
 /* Sets the time at which the node expires. The node may move in memory. */
 int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns);
-/* The expiry after a `set`. INT64_MAX: the request has no time to live, so the file gets its directory's default, or as
- * in Redis loses the old expiry. */
-int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns);
-/* Lets the node expire in ttl_ms. A ttl of 0 or less removes the node at once. -EINVAL: out of range. */
-int exec_set_ttl(struct exec *exec, struct node *node, int64_t ttl_ms);
+
+/* Applies an effect and tells the sinks. KV_READONLY: the store follows, so its changes come from the primary alone. */
+int exec_apply(struct exec *exec, struct effect *effect);
 
 /* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else
  * from the parent. */
@@ -307,15 +261,6 @@ int exec_chmod_acl(struct exec *exec, struct node **node, uint32_t mode);
 bool exec_is_acl(struct bytes name);
 /* Sets the ACL `name`. An access ACL sets the mode too. -EINVAL, -E2BIG, -EACCES, -EOPNOTSUPP. */
 int exec_set_acl(struct exec *exec, struct node *node, struct bytes name, struct bytes acl);
-
-enum {
-    INTEGER_BYTES = 24,      /* room for a decimal 64-bit integer, its sign and a terminator */
-    INTEGER_TEXT_BYTES = 64, /* the same, with blanks around the number */
-};
-
-/* Parses a decimal 64-bit integer. Ignores blanks, line ends and a byte order mark around it: `echo 5 > counter` writes
- * "5\n", an editor on Windows "5\r\n", `wc -l` on some systems "      5\n". -EINVAL. */
-int exec_parse_integer(struct bytes text, int64_t *ret_number);
 
 /* --- answering --- */
 

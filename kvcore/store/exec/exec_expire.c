@@ -4,7 +4,6 @@
 #include "kvcore/base/fetch.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/migrate/gate.h"
 
 enum {
     CHECKED_AT_ONCE = 64,
@@ -87,7 +86,7 @@ uint64_t store_expires_in_ms(const struct store *store)
 static bool may_go(const void *user, uint64_t id)
 {
     const struct store *store = user;
-    return !store->state.placement.map || gate_is_open(store, tree_find(store->state.tree, id));
+    return !store->state.placement.map || store_may_remove(store, tree_find(store->state.tree, id));
 }
 
 bool store_has_expired(const struct store *store)
@@ -114,4 +113,18 @@ size_t store_expire(struct store *store, size_t max)
     }
     exec_end(&exec);
     return removed;
+}
+
+int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+{
+    if (node_has_expired(*node, exec->timeline_ns)) /* reached by id: as a file without a name */
+        return expires_ns == INT64_MAX ? 0 : -ENOENT;
+    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
+    effect.id = (*node)->id;
+    effect.found = *node;
+    effect.expires_ns = expires_ns;
+    int rc = exec_apply(exec, &effect);
+    if (rc == 0)
+        *node = effect.ret_node;
+    return rc;
 }

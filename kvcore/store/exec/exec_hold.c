@@ -14,7 +14,8 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/permission.h"
 #include "kvcore/store/state/reach.h"
 
 /* For admission: the approximate memory of a node without its value, and the size of a release's record. */
@@ -134,7 +135,7 @@ void store_end_reservations(struct store *store, int64_t now_ms)
 
 bool exec_may_see(const struct exec *exec, const struct node *node)
 {
-    return !exec->user || warden_right(exec->store, exec->session, node, RIGHT_PASS) != RIGHT_NONE;
+    return !exec->user || permission_on_inode(exec->store, exec->session, node, RIGHT_PASS) != RIGHT_NONE;
 }
 
 /* If this fails, no restricted user reaches the node any more. */

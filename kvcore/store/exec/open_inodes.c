@@ -3,7 +3,8 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/permission.h"
 
 enum { QUERY_INTERVAL_MS = 100, REFRESH_INTERVAL_MS = 2000 };
 
@@ -112,7 +113,7 @@ static bool may_report(const struct exec *exec, uint64_t id)
         return true;
     const struct node *inode = tree_find(exec->tree, id);
     enum right needed = inode && node_is_dir(inode) ? RIGHT_PASS : RIGHT_WRITE;
-    return warden_right(exec->store, exec->session, inode, needed) >= needed;
+    return permission_on_inode(exec->store, exec->session, inode, needed) >= needed;
 }
 
 /* The id that a report means; 0: none. A key must name a directory, without symlinks. */

@@ -22,15 +22,6 @@
 struct session;
 struct store;
 
-/* A session's last report. Zeroed: the session has sent none. */
-struct open_report {
-    bool received;
-    bool awaited;   /* the session is from before a restart or failover, and has not reported since */
-    struct buf ids; /* one uint64_t for each inode */
-    size_t local;   /* how many of them this store had when the report arrived */
-    LIST_ENTRY(open_report) list;
-};
-
 /* The reports of all sessions. Zeroed: there are none. */
 struct open_inodes {
     struct mem mem;      /* separate from the tree's, so that a report never causes an eviction */

@@ -4,7 +4,6 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/migrate/gate.h"
 #include "kvcore/tree/dir_policy.h"
 
 static int bad_name(struct exec *exec, const char *what, struct bytes name, int rc, const char *why)
@@ -131,6 +130,35 @@ static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follo
     return !(follow && place->node && S_ISLNK(place->node->mode));
 }
 
+/* Writes the key that is left of a walk. False: there is none, since the way goes up again. */
+static bool write_detour(struct buf *key, const struct tree_place *place)
+{
+    struct bytes rest = place->rest, name;
+    key->len = 0;
+    bool fits = buf_append(key, place->name.data, place->name.len) == 0;
+    while (fits && key_next(&rest, &name))
+        if (name.len && !bytes_equal(name, bytes_of(".")))
+            fits = buf_append(key, "/", 1) == 0 && buf_append(key, name.data, name.len) == 0;
+    return fits && key_check(buf_bytes(key), NULL) == 0;
+}
+
+/* Refuses a request whose key has led to this place by a symlink (tree_walk_within). */
+static int reject_detour(struct exec *exec, const struct tree_place *place)
+{
+    const struct kv_request *request = exec->request;
+    const char *op_name = kv_op_info(request->op)->name;
+    struct buf *key = &exec->store->scratch[1];
+    if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->node_count > 1) ||
+        !write_detour(key, place))
+        return kv_reply_fail(exec->reply, -EXDEV,
+                             "%s: a symlink on the way leads to another shard; name the key that it leads to", op_name);
+    kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is another shard's", op_name,
+                  key->len < 200 ? (int)key->len : 200, key->data);
+    exec->reply->primary = buf_bytes(key);
+    exec->reply->stamp = exec->store->state.placement.map->version;
+    return exec->reply->error;
+}
+
 static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct tree_place *ret_place)
 {
     const char *why;
@@ -145,7 +173,7 @@ static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct
     if (rc < 0)
         exec_saw_all(exec);
     if (rc == KV_DETOUR)
-        return gate_detour(exec, ret_place);
+        return reject_detour(exec, ret_place);
     if (rc == -EXDEV)
         return bad_name(exec, "key", key, rc, "leads through a symlink that points out of the store");
     if (rc == 0)

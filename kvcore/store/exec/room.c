@@ -1,4 +1,4 @@
-/* Makes room for a request: in memory, on the disk, and for its answer. A request without room is refused before
+/* Makes room for a request: in memory and on the disk. A request without room is rejected before
  * anything changes. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
@@ -144,30 +144,14 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
     return bytes < request->length ? bytes : request->length;
 }
 
-/* Makes room for one more answer by forgetting the sessions that have been away for longest. */
-static int make_room_for_answer(struct store *store, struct session *session)
-{
-    int rc;
-    while ((rc = lasting_prepare(&store->state.sessions, session->lasting, session->message)) == KV_BUSY)
-        if (!store_forget_one(store))
-            break;
-    return rc;
-}
-
-int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply)
+int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
 {
     struct store_backing *backing = store->backing;
-    int rc = exec_can_repeat(session) ? make_room_for_answer(store, session) : 0;
-    if (rc < 0)
-        return kv_reply_fail(reply, rc, "%s: no room to keep the answer: %s", kv_op_info(request->op)->name,
-                             error_text(rc));
-    if (store->refusal && request->op != KV_OP_RELEASE)
-        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->refusal);
     if (!backing)
         return 0;
     uint64_t record = record_bytes(request);
     struct store_need need = {record, record + shared_bytes(store, request), shrinks(request)};
-    rc = backing->admit(backing, &need, reply);
+    int rc = backing->admit(backing, &need, reply);
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));
     return rc;

@@ -1,97 +1,5 @@
 #include "kvcore/store/exec/store.h"
 
-#include "kvcore/base/check.h"
-#include "kvcore/base/error.h"
-#include "kvcore/store/exec/exec.h"
-
-int store_init(struct store *store, const struct store_options *options)
-{
-    *store = (struct store){.options = *options};
-    evict_init(&store->evict, options->eviction);
-    deferred_queue_init(&store->deferred);
-    state_init(&store->state);
-    TAILQ_INIT(&store->all_sessions);
-    store->started_ms = clock_mono_ms(options->clock);
-    store->state.last_time_ns = clock_real_ns(options->clock);
-    store->timeline = timeline_begin(store->started_ms, store->state.last_time_ns);
-    locks_init(&store->locks);
-    locks_init(&store->expired_locks);
-    TAILQ_INIT(&store->early_locks);
-    store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,
-                                 store->state.last_time_ns);
-    return store->state.tree ? 0 : -ENOMEM;
-}
-
-void store_close(struct store *store)
-{
-    store_drop_sessions(store);
-    locks_sweep(&store->locks, SIZE_MAX);
-    locks_sweep(&store->expired_locks, SIZE_MAX);
-    locks_close(&store->locks);
-    locks_close(&store->expired_locks);
-    eviction_close(&store->eviction);
-    buf_close(&store->cluster.verdicts);
-    radix_close(&store->keepers, &store->state.tree->mem);
-    radix_close(&store->parting, &store->state.tree->mem);
-    radix_close(&store->detached, &store->state.tree->mem);
-    radix_close(&store->open_inodes.counts, &store->open_inodes.mem);
-    state_close(&store->state);
-    for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
-        buf_close(&store->scratch[i]);
-    walk_cache_close(&store->walk_cache);
-    *store = (struct store){0};
-}
-
-void store_adopt(struct store *store, struct store_state *from)
-{
-    struct store_state *state = &store->state;
-    CHECK(state->index == 0 && state->history.events == 0);
-    tree_free(state->tree);
-    history_close(&state->history);
-    passages_close(&state->passages);
-    state->tree = from->tree;
-    state->history = from->history;
-    state->placement = from->placement;
-    state->index = from->index;
-    state->names_index = from->names_index;
-    if (store->follows || from->last_time_ns > state->last_time_ns)
-        state->last_time_ns = from->last_time_ns;
-    if (store->follows)
-        sessions_move(&state->sessions, &from->sessions);
-    else
-        store_expect_sessions(store, &from->sessions);
-    *from = (struct store_state){0};
-}
-
-int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_state *ret_old)
-{
-    const struct store_options *options = &store->options;
-    struct store_state *state = &store->state, old = *state;
-    struct history history;
-    int64_t now_ns = clock_real_ns(options->clock);
-    CHECK(store->follows);
-    int rc = history_init(&history, history_bytes);
-    if (rc < 0)
-        return rc;
-    state->tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode, now_ns);
-    if (!state->tree) {
-        state->tree = old.tree;
-        history_close(&history);
-        return -ENOMEM;
-    }
-    passages_close(&state->passages);
-    state->history = history;
-    state->placement = (struct placement){0};
-    state->index = state->names_index = 0;
-    state->last_time_ns = now_ns;
-    state_init(ret_old);
-    sessions_move(&ret_old->sessions, &state->sessions);
-    ret_old->tree = old.tree;
-    ret_old->history = old.history;
-    ret_old->placement = old.placement;
-    return 0;
-}
-
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
 /* Unlinked inodes are queried on a server, and draining in an embedded store. One victim may be half of a cache. */
@@ -147,4 +55,22 @@ void store_remove_info_source(struct store *store, struct store_info_source *sou
         at = &(*at)->next;
     if (*at)
         *at = source->next;
+}
+
+bool store_may_remove(const struct store *store, const struct node *node)
+{
+    const struct placement *placement = &store->state.placement;
+    if (!placement->map)
+        return true;
+    int slot = tree_home(store->state.tree, node);
+    return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
+}
+
+bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)
+{
+    if (!leaving->slots)
+        return id == leaving->id;
+    const struct node *node = tree_find(store->state.tree, id);
+    int slot = id == ROOT_ID ? 0 : node ? tree_home(store->state.tree, node) : -1;
+    return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
 }

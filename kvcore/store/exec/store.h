@@ -30,6 +30,7 @@
 #include "kvcore/rpc/durability.h"
 #include "kvcore/rpc/request.h"
 #include "kvcore/store/exec/eviction.h"
+#include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/store/exec/touched.h"
 #include "kvcore/store/state/cluster.h"
 #include "kvcore/store/state/deferred.h"
@@ -110,8 +111,15 @@ struct store_options {
     const char *stays_alone;    /* why the store cannot join a cluster; NULL: it can; static */
 };
 
+/* The work that execution delegates to the layers above it. store_init fills it in. */
+struct store_hooks {
+    void (*revoke_access)(struct store *store, const struct effect *effect); /* logins_after_effect */
+    bool (*purge_slots)(struct store *store, size_t max);                    /* store_sweep */
+};
+
 struct store {
     struct store_options options;
+    struct store_hooks hooks;
     struct store_state state;
     struct store_sink *sinks;
     struct store_info_source *info_sources;
@@ -226,37 +234,7 @@ static inline bool store_may_log(const struct store *store)
 {
     return !store->may_log || store->may_log(store->may_log_user);
 }
-/* Must the request wait while store_may_log is false? Not if it logs nothing and reads no data, or is rejected. */
-bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request);
-/* Completes the ends of sessions that were postponed. Releases a slice of their inodes (cleanup.h). */
-void store_end_postponed(struct store *store);
 
-/* The index up to which the log has, beyond what is committed, only minor records. These tell of nothing but
- * sessions and their covers, and need only the members that are in sync (exec_cover.c). */
-uint64_t store_minor_end(const struct store *store);
-
-/* Makes a store with an empty tree. -ENOMEM. */
-int store_init(struct store *store, const struct store_options *options);
-void store_close(struct store *store);
-
-/* Replaces the empty state by the one that recovery has made. The store must be unchanged until then. Unless it
- * follows, the lasting sessions of the earlier run are expected back. */
-void store_adopt(struct store *store, struct store_state *state);
-
-/* Moves the state of a store that follows to *ret_old, and begins with an empty one, as store_init does. No lasting
- * session may have a connection. -ENOMEM: nothing has changed. */
-int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_state *ret_old);
-
-/* The store follows another node from now on, or follows `primary` now. Its tree stays. All sessions lose what the log
- * does not describe: connections, leases, locks, nodes without a name. Nothing of this is recorded. Sessions that still
- * have a connection keep it until store_session_leave. */
-void store_follow(struct store *store, const char *primary);
-/* Ends that: the clients of the lasting sessions are expected back, as after a restart. */
-void store_lead(struct store *store);
-
-/* Ends the wait for claims when each expected session has claimed what it had, or has had a term to do so. Serves those
- * who have asked for locks that nobody can claim any more. True: the wait is over. */
-bool store_end_claims_if_due(struct store *store);
 /* Once no session is expected any more: releases the nameless nodes that sessions of an earlier run held and nobody has
  * claimed. Looks at up to `max` nodes, and counts the released ones in *released. False: it has looked at all. */
 bool store_release_orphans(struct store *store, size_t max, size_t *released);
@@ -269,41 +247,8 @@ uint64_t store_used(const struct store *store);
 /* The most that store_used may be: memory_bytes_max, and a quarter more at most while a migration fills a cache. */
 uint64_t store_limit(const struct store *store);
 
-/* Begins a session. Its id is unique within a run of the store. */
-void store_session_begin(struct store *store, struct session *session);
-/* The session's client has proved to be `user`, who is borrowed until store_use_users; NULL: it has given the node's
- * password, and may do everything. Call it before the store gets that client's `hello`. */
-void store_session_login(struct store *store, struct session *session, const struct user *user);
-/* Every user's session goes by the line of that name in `users` (may be NULL) from now on, and may do nothing if there
- * is none. The table before must still be valid; this one is borrowed until the next call. */
-void store_use_users(struct store *store, const struct users *users);
-/* May the session do all that the node's password allows? Operations with the flag KV_OP_M need that. */
-bool store_may_administer(const struct session *session);
-/* Ends a session and releases everything that it held. */
-void store_session_end(struct store *store, struct session *session);
-/* The session's connection is gone. The session ends, unless it is a lasting one whose client has not said bye: that
- * one waits for the client's next connection. */
-void store_session_leave(struct store *store, struct session *session);
-/* The next lost session: silent for too long, or away for a term. It has lost its leases and everything that it held.
- * Or a session whose client must reconnect because a lock was revoked (fencing.h). The caller closes its connection if
- * it has one. NULL: none. Also forgets sessions that have been away for very long. */
-struct session *store_next_lost(struct store *store);
-
-/* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_cover.c). The owner calls it
- * several times a term. */
-void store_review_covers(struct store *store);
-
-/* Runs one request and fills the reply, which need not be cleared before. The reply is borrowed until the next call. */
-struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
-                                   struct kv_reply *reply);
-
 /* All parked requests have been executed again. */
 static inline void store_unparked(struct store *store) { store->cluster.verdicts.len = 0; }
-
-/* Announces a request that will be executed after `steps_left` others; called for each of 3, 2 and 1. Begins to load
- * the nodes that it names into the processor's cache, since a small request spends most of its time waiting for memory.
- * Changes nothing. */
-void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left);
 
 /* Removes up to `max` expired nodes. Returns how many. */
 size_t store_expire(struct store *store, size_t max);
@@ -315,6 +260,11 @@ uint64_t store_expires_in_ms(const struct store *store);
 /* Frees up to `max` nodes of expired directories. Returns how many. The owner calls this now and then. */
 size_t store_reap(struct store *store, size_t max);
 static inline bool store_reaps(const struct store *store) { return store->detached.count; }
+
+/* May the store itself remove the node now, because it has expired or to make room? */
+bool store_may_remove(const struct store *store, const struct node *node);
+/* Is the inode among those that `leaving` names? The root counts as slot 0. */
+bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id);
 
 void store_add_sink(struct store *store, struct store_sink *sink);
 void store_remove_sink(struct store *store, struct store_sink *sink);

@@ -5,17 +5,11 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
+#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/topology/packed.h"
-
-bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)
-{
-    if (!leaving->slots)
-        return id == leaving->id;
-    const struct node *node = tree_find(store->state.tree, id);
-    int slot = id == ROOT_ID ? 0 : node ? tree_home(store->state.tree, node) : -1;
-    return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
-}
 
 /* --- leases --- */
 
@@ -122,7 +116,7 @@ void companions_forget(struct store *store, uint64_t id)
     locks_end_node(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
-    companions_dismiss_waiting(store, &(struct leaving){.id = id});
+    locks_dismiss_leaving(store, &(struct leaving){.id = id});
     locks_end_node(&store->locks, id);
 }
 

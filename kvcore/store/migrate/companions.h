@@ -15,8 +15,9 @@
 /* A session that has a lock there and does not last; NULL: there is none. Such a lock cannot go along. */
 const struct session *companions_hindrance(const struct store *store, const struct leaving *leaving);
 
-/* Ends the requests that wait for a lock there with KV_MOVED: their clients ask again, and are parked. */
-void companions_dismiss_waiting(struct store *store, const struct leaving *leaving);
+/* Recalls all leases on the inodes that leave. *ret_wait, which is NULL before, is not NULL until every cache has dropped them; end it
+ * early by wait_disown_all. -ENOMEM. */
+int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait);
 
 /* Appends the list. -ENOMEM. */
 int companions_encode(struct buf *out, const struct store *store, const struct leaving *leaving);

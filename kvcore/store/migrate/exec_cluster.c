@@ -1,4 +1,6 @@
 /* How a shard learns its slot map and tells of it: the operations join, map, slots and ties. */
+#include "kvcore/store/migrate/exec_cluster.h"
+
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/session/watches.h"
@@ -13,13 +15,6 @@ int exec_note(struct exec *exec, int rc, struct buf *note)
         rc = exec_apply(exec, &effect);
     buf_close(note);
     return rc;
-}
-
-void cluster_lead(struct cluster *cluster)
-{
-    struct buf verdicts = cluster->verdicts;
-    verdicts.len = 0;
-    *cluster = (struct cluster){.terms = cluster->terms + 1, .verdicts = verdicts, .parked = cluster->parked};
 }
 
 void store_wake(struct store *store)

@@ -1,7 +1,6 @@
 #include "kvcore/store/migrate/gate.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/containers/key.h"
 #include "kvcore/store/migrate/transfer.h"
 #include "kvcore/store/state/reach.h"
 
@@ -39,15 +38,6 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
     enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.placement, (unsigned)slot);
     *ret_slot = gate == GATE_ELSEWHERE ? -1 : slot;
     return gate;
-}
-
-bool gate_is_open(const struct store *store, const struct node *node)
-{
-    const struct placement *placement = &store->state.placement;
-    if (!placement->map)
-        return true;
-    int slot = tree_home(store->state.tree, node);
-    return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
 }
 
 /* --- refusals --- */
@@ -99,31 +89,6 @@ static int refuse_part(struct exec *exec)
 static int refuse_across(struct exec *exec, const char *why)
 {
     return kv_reply_fail(exec->reply, -EXDEV, "%s: %s", op_name(exec), why);
-}
-
-/* Writes the key that is left of a walk. False: there is none, since the way goes up again. */
-static bool write_detour(struct buf *key, const struct tree_place *place)
-{
-    struct bytes rest = place->rest, name;
-    key->len = 0;
-    bool fits = buf_append(key, place->name.data, place->name.len) == 0;
-    while (fits && key_next(&rest, &name))
-        if (name.len && !bytes_equal(name, bytes_of(".")))
-            fits = buf_append(key, "/", 1) == 0 && buf_append(key, name.data, name.len) == 0;
-    return fits && key_check(buf_bytes(key), NULL) == 0;
-}
-
-int gate_detour(struct exec *exec, const struct tree_place *place)
-{
-    const struct kv_request *request = exec->request;
-    struct buf *key = &exec->store->scratch[1];
-    if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->node_count > 1) ||
-        !write_detour(key, place))
-        return refuse_across(exec, "a symlink on the way leads to another shard; name the key that it leads to");
-    kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is another shard's", op_name(exec),
-                  key->len < 200 ? (int)key->len : 200, key->data);
-    exec->reply->primary = buf_bytes(key);
-    return stamp(exec);
 }
 
 /* --- requests --- */

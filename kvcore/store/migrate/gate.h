@@ -20,25 +20,7 @@ enum gate { GATE_OPEN, GATE_WAITS, GATE_ELSEWHERE };
 /* Judges the slot of a ref. *ret_slot is -1 if it has none: the root, a node without a key, an id that is not here. */
 enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *ret_slot);
 
-/* May the store itself remove the node now, because it has expired or to make room? */
-bool gate_is_open(const struct store *store, const struct node *node);
-
 /* The stamp of an -ESTALE; 0: no other shard can have the node. */
 uint64_t gate_stale_stamp(const struct store *store);
-
-/* Refuses a request whose key has led to this place by a symlink (tree_walk_within). */
-int gate_detour(struct exec *exec, const struct tree_place *place);
-
-/* --- exec_cluster.c --- */
-
-/* Applies a note of placement.h that was written with the result `rc`, and frees it. */
-int exec_note(struct exec *exec, int rc, struct buf *note);
-void cluster_info(const struct store *store, struct kv_fields *fields);
-
-/* --- sweep.c --- */
-
-/* Removes one name of a node that another shard has now, or never gave, with the node's holds and locks. `flags`: of
- * the effect. Without a `dentry` the node has no name. */
-int exec_give_up(struct exec *exec, uint64_t id, const struct dentry *dentry, uint32_t flags);
 
 #endif

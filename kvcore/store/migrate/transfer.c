@@ -4,7 +4,10 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/state/export.h"
 #include "kvcore/store/state/parcel.h"
 

@@ -1,7 +1,10 @@
 /* Handlers of the operations on the store itself. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/session/exec_session.h"
 
 #include <unistd.h>
 

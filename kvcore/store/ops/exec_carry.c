@@ -4,10 +4,14 @@
  * change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and remembers
  * its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
  */
+#include "kvcore/store/ops/exec_carry.h"
+
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/carry.h"
 #include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/parcel.h"
 
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)

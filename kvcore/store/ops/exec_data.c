@@ -1,6 +1,6 @@
 /* Handlers of the operations on a file's contents. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/ops/handlers.h"
 
 int exec_READ(struct exec *exec)
 {

@@ -1,8 +1,11 @@
 /* Handlers of the operations on keys, with the meaning that a Redis user expects, on nodes that are files. */
+#include "kvcore/store/ops/exec_key.h"
+
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/ops/integer.h"
 
 #include <stdio.h>
 
@@ -41,20 +44,6 @@ static int write_value(struct exec *exec, enum effect_kind kind, struct node *no
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
         *ret_node = effect.ret_node;
-    return rc;
-}
-
-int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
-{
-    if (node_has_expired(*node, exec->timeline_ns)) /* reached by id: as a file without a name */
-        return expires_ns == INT64_MAX ? 0 : -ENOENT;
-    struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
-    effect.id = (*node)->id;
-    effect.found = *node;
-    effect.expires_ns = expires_ns;
-    int rc = exec_apply(exec, &effect);
-    if (rc == 0)
-        *node = effect.ret_node;
     return rc;
 }
 

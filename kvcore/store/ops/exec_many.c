@@ -2,7 +2,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/ops/exec_key.h"
+#include "kvcore/store/ops/handlers.h"
 
 #include <stdlib.h>
 

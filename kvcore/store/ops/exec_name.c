@@ -5,6 +5,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/view.h"
+#include "kvcore/store/ops/handlers.h"
 
 enum {
     COOKIE_GROUP_MIN = 64, /* the least array size that dir_scan requires */

@@ -2,7 +2,9 @@
  * contents. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
-#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/ops/exec_key.h"
+#include "kvcore/store/ops/handlers.h"
+#include "kvcore/store/ops/integer.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <stdio.h>

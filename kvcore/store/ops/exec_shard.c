@@ -2,8 +2,7 @@
  * (kvcore/net/service.h). What comes here was sent to a store that no shard can have: that of an embedded mount.
  * The operations of sentinels come here from any store. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/exec.h"
-#include "kvcore/topology/address.h"
+#include "kvcore/store/ops/handlers.h"
 
 static int refuse(struct exec *exec)
 {
@@ -22,13 +21,6 @@ int exec_FORGET(struct exec *exec) { return refuse(exec); }
 int exec_PROMOTE(struct exec *exec) { return refuse(exec); }
 int exec_DUTY(struct exec *exec) { return refuse(exec); }
 int exec_UNMONITOR(struct exec *exec) { return refuse(exec); }
-
-int exec_no_sentinel(struct exec *exec)
-{
-    return kv_reply_fail(exec->reply, -ENOTSUP,
-                         "%s: this is a store node, not a sentinel; those listen on port %d by default",
-                         kv_op_info(exec->request->op)->name, KV_SENTINEL_PORT_DEFAULT);
-}
 
 int exec_SHARDS(struct exec *exec) { return exec_no_sentinel(exec); }
 int exec_NODES(struct exec *exec) { return exec_no_sentinel(exec); }

@@ -1,10 +1,16 @@
 /* Executes a request: the steps that every operation has around its handler. */
+#include "kvcore/store/ops/execute.h"
+
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
-#include "kvcore/store/exec/exec.h"
 #include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/elsewhere.h"
+#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/logins.h"
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,

@@ -1,5 +1,6 @@
+#include "kvcore/store/ops/integer.h"
+
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/exec.h"
 #include "kvcore/text/text.h"
 
 int exec_parse_integer(struct bytes text, int64_t *ret_number)

@@ -4,6 +4,7 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/exec/permission.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/migrate/transfer.h"
 #include "kvcore/store/state/reach.h"
@@ -87,25 +88,6 @@ static const struct rule rules[KV_OP_COUNT] = {
 
     [KV_OP_LOCKS] = {.node = RIGHT_ADMIN},
 };
-
-/* --- nodes without a name --- */
-
-/* The server is not told of an open. A mount may have the node open until it has answered the question about it
- * (farewells.h), or after a restart until it has claimed what it had. */
-static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
-{
-    const struct farewell_party *party = &session->member.farewell;
-    return radix_find(&session->held, id) || (session->lasting && session->lasting->expected) ||
-           (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->answered);
-}
-
-enum right warden_right(const struct store *store, const struct session *session, const struct node *node,
-                        enum right enough)
-{
-    if (!node || (node_nlink(node) == 0 && !may_have_open(store, session, node->id)))
-        return RIGHT_NONE;
-    return reach_node(session->restricted, node, enough);
-}
 
 /* --- where a ref leads --- */
 
@@ -192,7 +174,7 @@ static int follow_id(struct trial *trial, uint64_t id, enum right enough)
     const struct node *node = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
     exec->clearance.has_looked |= id != ROOT_ID;
     if (trial->user == exec->user)
-        trial->right = warden_right(exec->store, exec->session, node, enough);
+        trial->right = permission_on_inode(exec->store, exec->session, node, enough);
     else
         trial->right = node && node_nlink(node) ? reach_node(trial->user, node, enough) : RIGHT_NONE;
     if (trial->right == RIGHT_NONE)
@@ -280,19 +262,9 @@ static bool gives_power(const struct kv_request *request, unsigned flags, const 
 
 /* --- refusals --- */
 
-int warden_refuse(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key)
-{
-    const char *name = right_name(right < RIGHT_READ ? RIGHT_READ : right);
-    if (!key.len)
-        return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there", kv_op_info(op)->name, user->name,
-                             name);
-    return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' for '%.*s%s'", kv_op_info(op)->name,
-                         user->name, name, key.len < 128 ? (int)key.len : 128, key.data, key.len > 128 ? "..." : "");
-}
-
 static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right right)
 {
-    return warden_refuse(trial->exec->reply, trial->exec->request->op, trial->user, right, ref->name);
+    return permission_deny(trial->exec->reply, trial->exec->request->op, trial->user, right, ref->name);
 }
 
 static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right right)
@@ -409,7 +381,7 @@ static bool is_own_lock(const struct exec *exec)
 {
     struct lock_search search = {.id = exec->request->node.id};
     if (exec->request->node.kind != KV_REF_ID ||
-        warden_right(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
+        permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
         return false;
     locker_each_node(&exec->session->locker, on_locked_node, &search);
     return search.found;

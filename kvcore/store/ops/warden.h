@@ -23,12 +23,4 @@ int warden_judge(struct exec *exec);
 /* May this user give a file the name that `ref` is? For a rename of which another shard has judged the source. */
 int warden_judge_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref);
 
-/* The right of a restricted user's session on a node; NULL is accepted. A node without a name has one only for a
- * session that may have it open. Stops looking at `enough`. */
-enum right warden_right(const struct store *store, const struct session *session, const struct node *node,
-                        enum right enough);
-
-/* -EACCES with the text for a key that the user lacks this right for. */
-int warden_refuse(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key);
-
 #endif

@@ -1,5 +1,6 @@
 #include "kvcore/store/session/cleanup.h"
 
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
 
 void cleanup_set_callback(struct store *store, void (*on_cleanup)(void *user), void *user)

@@ -1,7 +1,8 @@
 /* What a store that follows says to clients: the primary of its shard serves them. Only who has said by `hello` that it
  * reads from a replica is served here, and changes nothing. */
+#include "kvcore/store/session/elsewhere.h"
+
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/exec.h"
 
 static int tell_moved(const struct store *store, const char *name, struct kv_reply *reply)
 {

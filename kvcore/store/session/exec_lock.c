@@ -1,9 +1,10 @@
 /* Handlers of the operations on locks. */
+#include "kvcore/store/session/exec_lock.h"
+
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/companions.h"
-#include "kvcore/store/ops/warden.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/logins.h"
 #include "kvcore/store/state/reach.h"
@@ -237,7 +238,7 @@ int exec_LOCK(struct exec *exec)
     return rc;
 }
 
-void companions_dismiss_waiting(struct store *store, const struct leaving *leaving)
+void locks_dismiss_leaving(struct store *store, const struct leaving *leaving)
 {
     struct session *session;
     struct deferred *deferred;

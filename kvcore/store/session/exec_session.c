@@ -1,5 +1,7 @@
 /* Sessions: how they begin, are resumed, lose what they held, and end (sessions.h has the picture). Also the handlers
  * of hello and bye. */
+#include "kvcore/store/session/exec_session.h"
+
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
@@ -7,7 +9,11 @@
 #include "kvcore/os/host_id.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/elsewhere.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
+#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/role.h"
 
 /* --- how sessions end --- */
 
@@ -134,7 +140,9 @@ void store_end_postponed(struct store *store)
     }
 }
 
-bool store_forget_one(struct store *store)
+/* Forgets the session that has been away for longest, except those with leases, whose kernels may still show cached
+ * data. False: there is none to forget. */
+static bool forget_oldest(struct store *store)
 {
     struct lasting *lasting = TAILQ_FIRST(&store->state.sessions.away);
     while (lasting && lasting->session.member.joined)
@@ -142,6 +150,27 @@ bool store_forget_one(struct store *store)
     if (lasting)
         forget(store, lasting);
     return lasting;
+}
+
+/* Makes room for one more answer by forgetting the sessions that have been away for longest. */
+static int make_room_for_answer(struct store *store, struct session *session)
+{
+    int rc;
+    while ((rc = lasting_prepare(&store->state.sessions, session->lasting, session->message)) == KV_BUSY)
+        if (!forget_oldest(store))
+            break;
+    return rc;
+}
+
+int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply)
+{
+    int rc = exec_can_repeat(session) ? make_room_for_answer(store, session) : 0;
+    if (rc < 0)
+        return kv_reply_fail(reply, rc, "%s: no room to keep the answer: %s", kv_op_info(request->op)->name,
+                             error_text(rc));
+    if (store->refusal && request->op != KV_OP_RELEASE)
+        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->refusal);
+    return store_admit_record(store, request, reply);
 }
 
 void store_drop_sessions(struct store *store)
@@ -260,7 +289,7 @@ static int lasting_new(struct store *store, uint64_t key, struct lasting **ret_l
     while (key == 0 || radix_find(&store->state.sessions.by_key, key))
         key = random_nonzero();
     if (store->state.sessions.by_key.count >= store->state.sessions.max)
-        store_forget_one(store);
+        forget_oldest(store);
     int64_t now_ms = clock_mono_ms(store->options.clock);
     int rc = sessions_begin(&store->state.sessions, key, store->next_session + 1, now_ms, ret_lasting);
     if (rc < 0)

@@ -2,6 +2,8 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/logins.h"
 
 /* --- requests under a lock --- */

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/hash_set.h"
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/watches.h"
 #include "kvcore/store/state/reach.h"

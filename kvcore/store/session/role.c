@@ -6,8 +6,11 @@
  *
  * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
  */
+#include "kvcore/store/session/role.h"
+
 #include "kvcore/base/check.h"
 #include "kvcore/store/session/cleanup.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
 
 #include <stdio.h>

@@ -4,7 +4,8 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/exec/exec.h"
+#include "kvcore/store/exec/permission.h"
 
 #include <stdlib.h>
 
@@ -98,7 +99,7 @@ static int check_rights(const struct question *question, struct kv_reply *reply)
     const struct user *user = question->session->restricted;
     for (size_t i = 0; user && i < question->count; i++)
         if (!is_visible(user, question->prefixes[i], true))
-            return warden_refuse(reply, KV_OP_WATCH, user, RIGHT_READ, question->prefixes[i]);
+            return permission_deny(reply, KV_OP_WATCH, user, RIGHT_READ, question->prefixes[i]);
     return 0;
 }
 

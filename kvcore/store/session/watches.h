@@ -55,4 +55,7 @@ void watches_wake_session(struct session *session);
 /* The store has another history, which goes on behind that of before: answers all who wait, so that they ask again. */
 void watches_go_on(struct watches *watches);
 
+struct exec;
+int exec_WATCH(struct exec *exec);
+
 #endif

@@ -21,8 +21,6 @@
 #include "kvcore/store/state/placement.h"
 
 struct exporter;
-struct store;
-struct wait;
 
 struct cluster {
     uint64_t terms;            /* how often the store has begun to lead */
@@ -48,28 +46,10 @@ struct cluster {
 /* The store begins to lead: forgets all that an earlier term was doing. */
 void cluster_lead(struct cluster *cluster);
 
-/* Goes by this map from now on, if it is a later one of the same cluster. -EPROTO, -ENOMEM, -ENOSPC. */
-int store_adopt_map(struct store *store, struct bytes map);
-/* Logs that the moving slots are frozen. -ENOMEM, -ENOSPC. */
-int store_freeze(struct store *store);
-/* Lets parked requests run again, although the placement has not changed. */
-void store_wake(struct store *store);
-
-/* Removes up to about `max` nodes of slots that the shard does not own, until cluster.is_swept. False: the log has no
- * room for that now. */
-bool store_sweep(struct store *store, size_t max);
-
 /* What is about to leave this shard: some slots, or else one node. */
 struct leaving {
     const struct slot_set *slots;
     uint64_t id;
 };
-
-/* The root counts as slot 0. */
-bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id);
-
-/* Recalls all leases of that. *ret_wait, which is NULL before, is not NULL until every cache has dropped them; end it
- * early by wait_disown_all. -ENOMEM. */
-int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait);
 
 #endif

@@ -42,10 +42,18 @@
 #include "kvcore/coherence/coherence.h"
 #include "kvcore/containers/radix.h"
 #include "kvcore/locks/locks.h"
-#include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/store/state/deferred.h"
 
 #include <sys/queue.h>
+
+/* A session's last report of the inodes that it uses (open_inodes.h). Zeroed: the session has sent none. */
+struct open_report {
+    bool received;
+    bool awaited;   /* the session is from before a restart or failover, and has not reported since */
+    struct buf ids; /* one uint64_t for each inode */
+    size_t local;   /* how many of them this store had when the report arrived */
+    LIST_ENTRY(open_report) list;
+};
 
 /* The client of a request: one for each connection or mount. */
 struct session {

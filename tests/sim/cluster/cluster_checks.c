@@ -4,6 +4,7 @@
 #include "kvcore/containers/chunk.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
+#include "kvcore/store/lifecycle.h"
 #include "tests/sim/cluster/cluster_parts.h"
 #include "tests/support/tree_dump.h"
 

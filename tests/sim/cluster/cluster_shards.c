@@ -3,6 +3,11 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/persist/aof/epoch.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/role.h"
 #include "tests/sim/cluster/cluster_parts.h"
 
 static const int64_t YEAR_2026_MS = 1767225600000;

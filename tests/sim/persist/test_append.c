@@ -1,5 +1,7 @@
 /* A replica's log: what it takes, and what becomes of a replica whose disk or memory fails. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "tests/sim/node/members.h"
 #include "tests/support/loop_sim.h"
 

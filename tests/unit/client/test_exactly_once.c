@@ -6,6 +6,9 @@
 #include "kvcore/client/client.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/server/server.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "tests/support/cutter.h"
 #include "tests/support/seed.h"
 

@@ -2,6 +2,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -7,6 +7,12 @@
 #include "kvcore/os/host_id.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/store/exec/exec.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/role.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

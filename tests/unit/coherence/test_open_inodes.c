@@ -1,5 +1,7 @@
 /* Tests the store's side of the reports of inodes in use. tests/mount/shared/open_inodes.bats has real mounts. */
 #include "kvcore/rpc/message.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/role.h"
 #include "tests/support/rights_fixture.h"
 
 static struct site site;

@@ -7,6 +7,11 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/role.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -6,6 +6,9 @@
 #include "kvcore/base/id.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/exec/exec.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

@@ -2,6 +2,9 @@
  * its records. Both must be the same after each request; restarts and replicas depend on that. */
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/writer/recorder.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "tests/support/seed.h"
 #include "tests/support/tree_dump.h"
 

@@ -3,6 +3,9 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/state/history.h"
 #include "tests/support/seed.h"
 

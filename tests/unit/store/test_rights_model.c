@@ -7,6 +7,7 @@
  * the same from both, up to ids and versions: answers, texts of errors, events, recalls.
  */
 #include "kvcore/containers/key.h"
+#include "kvcore/store/ops/execute.h"
 #include "tests/support/rights_fixture.h"
 #include "tests/support/seed.h"
 

@@ -1,6 +1,10 @@
 /* Tests the store: requests in, replies out, on a clock that the test sets. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
+#include "kvcore/store/session/logins.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,4 +1,5 @@
 /* Tests what may happen beside a rename between shards, and while its target is away. */
+#include "kvcore/store/session/logins.h"
 #include "tests/support/two_shards.h"
 
 static void one_rename_moves_one_file_although_its_path_changes(void **state)

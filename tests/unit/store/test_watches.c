@@ -1,5 +1,8 @@
 /* Tests waiting watchers: each is woken by every change that concerns it, and by no other. */
 #include "kvcore/base/error.h"
+#include "kvcore/store/lifecycle.h"
+#include "kvcore/store/ops/execute.h"
+#include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/watches.h"
 #include "tests/support/seed.h"
 

@@ -1,0 +1,31 @@
+#include "kvcore/store/exec/permission.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/store/state/reach.h"
+
+/* The server is not told of an open. A mount may have the node open until it has answered the question about it
+ * (farewells.h), or after a restart until it has claimed what it had. */
+static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
+{
+    const struct farewell_party *party = &session->member.farewell;
+    return radix_find(&session->held, id) || (session->lasting && session->lasting->expected) ||
+           (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->answered);
+}
+
+enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *node,
+                               enum right enough)
+{
+    if (!node || (node_nlink(node) == 0 && !may_have_open(store, session, node->id)))
+        return RIGHT_NONE;
+    return reach_node(session->restricted, node, enough);
+}
+
+int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key)
+{
+    const char *name = right_name(right < RIGHT_READ ? RIGHT_READ : right);
+    if (!key.len)
+        return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there", kv_op_info(op)->name, user->name,
+                             name);
+    return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' for '%.*s%s'", kv_op_info(op)->name,
+                         user->name, name, key.len < 128 ? (int)key.len : 128, key.data, key.len > 128 ? "..." : "");
+}

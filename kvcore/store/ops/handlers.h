@@ -1,0 +1,11 @@
+/* The handler of each operation. Those in lower folders are also declared there. Internal to the store. */
+#ifndef KV_STORE_OPS_HANDLERS_H
+#define KV_STORE_OPS_HANDLERS_H
+
+#include "kvcore/store/exec/exec.h"
+
+#define X(symbol, name, args, options, flags, reply) exec_handler exec_##symbol;
+KV_OP_LIST(X)
+#undef X
+
+#endif
