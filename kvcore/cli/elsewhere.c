@@ -4,7 +4,9 @@
  * Only these need libarchive, which loads ten other libraries, or OpenSSL. Loading either takes as long as everything
  * else in `kv get`, which scripts call in loops.
  */
-#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/cli/copy/cmd_copy.h"
+#include "kvcore/cli/secure.h"
 
 #include <errno.h>
 #include <libgen.h>

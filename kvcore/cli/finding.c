@@ -1,6 +1,6 @@
 #include "kvcore/cli/finding.h"
 
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/secure.h"
 #include "kvcore/topology/password.h"
 
 #include <stdlib.h>

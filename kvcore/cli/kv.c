@@ -6,10 +6,14 @@
  * table below; docs/man/kv.1 has more detail.
  */
 #include "kvcore/base/version.h"
+#include "kvcore/cli/bench/bench_main.h"
+#include "kvcore/cli/cluster/cmd_cluster.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/copy/cmd_copy.h"
 #include "kvcore/cli/finding.h"
+#include "kvcore/cli/secure.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"

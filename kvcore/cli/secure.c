@@ -1,5 +1,6 @@
 /* The part of `kv` that needs OpenSSL. Like cmd_copy.c it is in kv-copy alone (elsewhere.c). */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/secure.h"
+
 #include "kvcore/tls/tls.h"
 
 int secure_begin(struct tool *tool, const struct tls_settings *settings)

@@ -1,5 +1,6 @@
 /* The command `kv bench`: parses its options, runs the tests one after the other, and prints the results. */
-#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/cli/bench/bench_main.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/cli/bench/bench.h"

@@ -1,5 +1,5 @@
 /* Commands about the node itself: info, ping. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/args.h"

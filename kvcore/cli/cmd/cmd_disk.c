@@ -1,7 +1,7 @@
 /* Commands about the server's disk: snapshot, sync. */
 #include "kvcore/base/error.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/shards.h"
 #include "kvcore/text/progress.h"

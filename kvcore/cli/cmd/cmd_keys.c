@@ -1,5 +1,5 @@
 /* Commands on keys: del, exists, incr, decr, expire, ttl, persist. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"

@@ -1,5 +1,5 @@
 /* Commands on names and links: mv, ln, readlink. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"

@@ -1,5 +1,5 @@
 /* Commands that list directories: ls, tree. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

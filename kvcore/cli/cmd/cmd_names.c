@@ -1,5 +1,5 @@
 /* Commands on nodes and directories: stat, mkdir, rmdir. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/attr_text.h"

@@ -1,5 +1,5 @@
 /* kv policy: shows or changes the settings of a directory (kvcore/tree/dir_policy.h). */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -4,7 +4,7 @@
  * removed in batches, by one `del` for each page of a listing; a directory is removed when it is empty. Like rm(1), the
  * command continues after a failure and does not follow symlinks.
  */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

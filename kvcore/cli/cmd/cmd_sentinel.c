@@ -1,8 +1,8 @@
 /* kv sentinel: chooses the verb, and carries out status, check, failover, add and remove. */
 #include "kvcore/base/check.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
 #include "kvcore/topology/member_address.h"

@@ -4,8 +4,8 @@
  * on by time. Two sentinels note one happening a moment apart: what was printed just before is not printed again.
  */
 #include "kvcore/base/error.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"
 

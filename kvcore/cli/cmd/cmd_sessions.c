@@ -1,8 +1,8 @@
 /* Commands about the store's users: clients, locks. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/shards.h"
 

@@ -1,8 +1,8 @@
 /* Commands about a node as a member of a shard: replicas, replicaof, promote, sentinel release; and failover and
  * forget, about the whole shard. */
 #include "kvcore/base/check.h"
+#include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
-#include "kvcore/cli/common/commands.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/topology/member_address.h"

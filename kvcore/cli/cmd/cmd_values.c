@@ -1,5 +1,5 @@
 /* Commands on values and parts of them: get, set, append, getrange, setrange, mget, mset. */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"

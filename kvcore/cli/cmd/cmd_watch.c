@@ -4,7 +4,7 @@
  * lost or printed twice, neither between two requests nor while the server is away; then the client library repeats the
  * request by itself.
  */
-#include "kvcore/cli/common/commands.h"
+#include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/args.h"

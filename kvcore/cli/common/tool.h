@@ -94,4 +94,7 @@ static inline struct kv_ref tool_ref(const char *key) { return kv_ref_key(bytes_
 /* Makes a ref of every `step`th word. The caller frees the array. */
 struct kv_ref *tool_refs_new(char **words, int count, int step);
 
+/* Runs one command of kv. Returns the exit code. */
+typedef int command_run(struct tool *tool, int argc, char **argv);
+
 #endif

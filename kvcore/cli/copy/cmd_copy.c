@@ -1,5 +1,6 @@
 /* The commands import, export, dump and load: four ways to run copy.h. */
-#include "kvcore/cli/common/commands.h"
+
+#include "kvcore/cli/copy/cmd_copy.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/cli/common/args.h"

@@ -1,10 +1,8 @@
-/* The commands of kv, each in the file of its kind. The table in kv.c names them. Each returns an exit code. */
-#ifndef KV_CLI_COMMON_COMMANDS_H
-#define KV_CLI_COMMON_COMMANDS_H
+/* The commands of kv, each in the file of its kind. The table in kv.c names them. */
+#ifndef KV_CLI_CMD_COMMANDS_H
+#define KV_CLI_CMD_COMMANDS_H
 
 #include "kvcore/cli/common/tool.h"
-
-typedef int command_run(struct tool *tool, int argc, char **argv);
 
 /* cmd_values.c */
 command_run run_get, run_set, run_append, run_getrange, run_setrange, run_mget, run_mset;
@@ -20,8 +18,6 @@ command_run run_ls, run_tree;
 command_run run_policy;
 /* cmd_remove.c */
 command_run run_rm;
-/* cmd_copy.c; in kv itself, elsewhere.c */
-command_run run_import, run_export, run_dump, run_load;
 /* cmd_check.c */
 command_run run_check;
 /* cmd_watch.c */
@@ -37,22 +33,9 @@ command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, 
 int shard_order(struct tool *tool, const struct kv_request *request);
 /* cmd_sentinel.c, cmd_sentinel_events.c */
 command_run run_sentinel, run_events;
-/* cmd_cluster.c */
-command_run run_cluster;
 /* cmd_disk.c */
 command_run run_snapshot, run_sync;
-/* bench_main.c */
-command_run run_bench;
 /* cmd_users.c */
 command_run run_passwd, run_whoami;
-
-/* These two are in secure.c, or in `kv` itself in elsewhere.c. */
-
-/* Loads the certificates for tool->address. EXIT_OK, or another exit code after a message. */
-struct tls_settings;
-int secure_begin(struct tool *tool, const struct tls_settings *settings);
-
-/* Does another program run this command, and find the store for it? */
-bool runs_elsewhere(const struct command *command);
 
 #endif

@@ -1,0 +1,9 @@
+/* The command `kv bench`. */
+#ifndef KV_CLI_BENCH_BENCH_MAIN_H
+#define KV_CLI_BENCH_BENCH_MAIN_H
+
+#include "kvcore/cli/common/tool.h"
+
+command_run run_bench;
+
+#endif

@@ -1,0 +1,9 @@
+/* The command `kv cluster`. */
+#ifndef KV_CLI_CLUSTER_CMD_CLUSTER_H
+#define KV_CLI_CLUSTER_CMD_CLUSTER_H
+
+#include "kvcore/cli/common/tool.h"
+
+command_run run_cluster;
+
+#endif

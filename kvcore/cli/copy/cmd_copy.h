@@ -1,0 +1,9 @@
+/* The commands that copy trees. In kv itself, elsewhere.c defines them to run kv-copy. */
+#ifndef KV_CLI_COPY_CMD_COPY_H
+#define KV_CLI_COPY_CMD_COPY_H
+
+#include "kvcore/cli/common/tool.h"
+
+command_run run_import, run_export, run_dump, run_load;
+
+#endif
