@@ -2,6 +2,7 @@
  * deposed primary has no lease, so none of its answers about the store leaves. */
 #include "kvcore/base/container_of.h"
 #include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/exec_lock.h"

@@ -1,4 +1,5 @@
 /* Tests what may happen beside a rename between shards, and while its target is away. */
+#include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/session/logins.h"
 #include "tests/support/two_shards.h"
 
