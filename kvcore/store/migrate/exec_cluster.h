@@ -15,6 +15,6 @@ void store_wake(struct store *store);
 int exec_note(struct exec *exec, int rc, struct buf *note);
 void cluster_info(const struct store *store, struct kv_fields *fields);
 
-exec_handler exec_JOIN, exec_TIES;
+exec_handler exec_JOIN, exec_SLOT_MAP, exec_SLOT_LIST, exec_TIES;
 
 #endif
