@@ -138,11 +138,13 @@ gone() { ! kv exists "$1" >/dev/null; }
     fails grep -q never "$T/said"
 }
 
-# example_of_manual LINE: the block of kv(1) that has a line which begins so.
+# example_of_manual TEXT: prints the example in kv(1) that has a line starting with TEXT.
 example_of_manual() {
-    awk -v line="$1" '/^\.Bd -literal/ { block = ""; found = 0; next }
-        /^\.Ed/ && found { printf "%s", block; exit }
-        { found = found || index($0, line) == 1; block = block $0 "\n" }' "$KV_TOP/docs/man/kv.1" | sed 's/\\e/\\/g'
+    sed 's/\\-/-/g; s/\\(aq/'\''/g; s/\\e/\\/g' "$KV_TOP/docs/man/kv.1" |
+        awk -v line="$1" '/^\.EX/ { block = ""; found = 0; next }
+            /^\.EE/ && found { printf "%s", block }
+            /^\.EE/ { found = 0 }
+            { found = found || index($0, line) == 1; block = block $0 "\n" }'
 }
 
 @test "append makes and lengthens" {
