@@ -1,25 +1,25 @@
-# bash completion for kv: its commands and options, as its own help tells them, and the keys of the store that the
-# command line or $KV_STORE names.
+# bash completion for kv: commands and options, taken from `kv help`, and the keys of the store that the command line
+# or $KV_STORE names.
 
-# The words before the cursor; unlike COMP_WORDS not cut at the ':' of a store's address. Sets words, cur and prev.
+# Splits the line up to the cursor into words, cur and prev. COMP_WORDS would split a store address at each ':'.
 _kv_words() {
     local line=${COMP_LINE:0:COMP_POINT}
-    # shellcheck disable=SC2162 # a backslash is the shell's, before a space in a key
+    # shellcheck disable=SC2162 # a backslash must escape a space in a key
     read -a words <<<"$line"
     [[ $line == *[[:space:]] && $line != *\\[[:space:]] ]] && words+=("")
     cur=${words[-1]} prev=${words[-2]:-}
 }
 
-# The part of the answers that stands before the last ':' or '=' is on the line already, as bash sees it.
-_kv_cut_answers() {
-    local done=${cur%"${cur##*[:=]}"} i
+# bash replaces only the text after the last ':' or '=', so remove everything up to there from each completion.
+_kv_trim_prefix() {
+    local prefix=${cur%"${cur##*[:=]}"} i
     [[ $COMP_WORDBREAKS == *:* ]] || return
     for i in "${!COMPREPLY[@]}"; do
-        COMPREPLY[i]=${COMPREPLY[i]#"$done"}
+        COMPREPLY[i]=${COMPREPLY[i]#"$prefix"}
     done
 }
 
-# A '$' in a key would be inserted bare: readline asks for the file of that name, and as there is none takes it for a variable.
+# Quotes completions that contain '$'. readline would not: it finds no file of that name and assumes a variable.
 _kv_quote_dollars() {
     local i
     [[ ${COMPREPLY[*]} == *\$* ]] || return
@@ -29,7 +29,7 @@ _kv_quote_dollars() {
     done
 }
 
-# Keys below what is typed of one; a directory goes on with '/'.
+# Completes a key. A directory gets a trailing '/' and no space, so that completion can continue.
 _kv_keys() {
     local dir="" type name
     [[ $cur == */* ]] && dir=${cur%/*}
@@ -42,55 +42,59 @@ _kv_keys() {
         sed -zE 's/^(.)[^ ]+ +([^ ]+ +){7}/\1/; /^l/s/ -> .*//')
 }
 
-# The addresses of the replicas.
+# Prints the addresses of the replicas.
 _kv_replicas() {
     command kv "${store[@]}" --timeout 1s replicas 2>/dev/null </dev/null | awk '$3 == "replica" { print $2 }'
 }
 
-# What may stand in the last of these words, which follow `kv sentinel`. The tables of its status have a line of names each.
+# Takes the words after `kv sentinel` and prints the candidates for the last one. Names and addresses come from the
+# tables of `kv sentinel status`, which are recognized by their header lines.
 _kv_sentinel() {
-    local word given=() table column=1
-    for word in "${@:1:$#-1}"; do [[ $word == -* ]] || given+=("$word"); done
-    case ${#given[@]}:${given[0]:-} in
+    local word args=() table column=1
+    for word in "${@:1:$#-1}"; do [[ $word == -* ]] || args+=("$word"); done
+    case ${#args[@]}:${args[0]:-} in
     0:) echo status events check failover add remove release && return ;;
     1:status | 1:events | 1:check | 1:failover) table='^SHARD +STATE' ;;
     2:failover) table='^SHARD +NODE' column=2 ;;
     1:remove) table='^SENTINEL' ;;
     *) return ;;
     esac
-    command kv "${store[@]}" --timeout 1s sentinel status "${given[@]:1}" 2>/dev/null </dev/null |
-        awk -v table="$table" -v column=$column '!NF { inside = 0 } inside && $3 != "primary" { print $column } $0 ~ table { inside = 1 }'
+    command kv "${store[@]}" --timeout 1s sentinel status "${args[@]:1}" 2>/dev/null </dev/null |
+        awk -v table="$table" -v column=$column \
+            '!NF { inside = 0 } inside && $3 != "primary" { print $column } $0 ~ table { inside = 1 }'
 }
 
-# The numbers of the shards.
+# Prints the numbers of the shards.
 _kv_shards() {
     command kv "${store[@]}" --timeout 1s cluster status 2>/dev/null </dev/null |
         awk '!NF { inside = 0 } inside { print $1 } /^SHARD +STATE/ { inside = 1 }'
 }
 
-# What may stand in the last of these words, which follow `kv cluster`.
+# Takes the words after `kv cluster` and completes the last one.
 _kv_cluster() {
-    local word verb="" offers=""
+    local word verb="" candidates=""
     for word in "${@:1:$#-1}"; do [[ $word == -* || -n $verb ]] || verb=$word; done
     case $verb:$prev in
-    :*) offers='status check locate create add remove move rebalance cancel dissolve' ;;
+    :*) candidates='status check locate create add remove move rebalance cancel dissolve' ;;
     locate:* | move:--key)
         _kv_keys
         return
         ;;
-    remove:* | cancel:* | move:--to) offers=$(_kv_shards) ;;
+    remove:* | cancel:* | move:--to) candidates=$(_kv_shards) ;;
     esac
-    mapfile -t COMPREPLY < <(compgen -W "$offers" -- "$cur")
+    mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
 }
 
 _kv() {
-    local words cur prev word command="" store=() i
+    local words cur prev word candidates command="" store=() i
     _kv_words
     for ((i = 1; i < ${#words[@]} - 1; i++)); do
         word=${words[i]}
         case $word in
         --durability) i=$((i + 1)) ;;
-        -s | --store | --password-file | --user | --tls-*-file | --tls-protocols) store+=("$word" "${words[++i]}") ;;
+        -s | --store | --password-file | --user | --tls-*-file | --tls-protocols)
+            store+=("$word" "${words[++i]}")
+            ;;
         --timeout) ((++i)) ;;
         --store=* | --password-file=* | --user=* | --tls | --tls-*=* | --replica) store+=("$word") ;;
         -*) ;;
@@ -104,12 +108,15 @@ _kv() {
         ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'written replicated synced' -- "$cur") ;;
     --password-file | --tls-*-file | --file | --repair) mapfile -t COMPREPLY < <(compgen -f -- "$cur") ;;
-    --user | --tls-protocols | --timeout | --ttl | --limit | --after | --depth | --if-version | --mode | -m | --since | --count) ;;
+    --user | --tls-protocols | --timeout | --ttl | --limit | --after | --depth | --if-version | \
+        --mode | -m | --since | --count) ;;
     *)
         if [[ $cur == -* ]]; then
-            mapfile -t COMPREPLY < <(compgen -W "$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')" -- "$cur")
+            candidates=$(command kv help $command 2>/dev/null | grep -oE -- '--[a-z][a-z-]*')
+            mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
         elif [[ -z $command || $command == help ]]; then
-            mapfile -t COMPREPLY < <(compgen -W "$(command kv help | sed -nE '/^Commands:/,/^$/s/^  ([a-z]+) .*/\1/p')" -- "$cur")
+            candidates=$(command kv help | sed -nE '/^Commands:/,/^$/s/^  ([a-z]+) .*/\1/p')
+            mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")
         else
             case $command in
             import | export) mapfile -t COMPREPLY < <(compgen -f -- "$cur") && _kv_keys ;;
@@ -124,7 +131,7 @@ _kv() {
         fi
         ;;
     esac
-    _kv_cut_answers
+    _kv_trim_prefix
     _kv_quote_dollars
 }
 

@@ -1,4 +1,4 @@
-# bash completion for kvcored: its options, as its own help tells them.
+# bash completion for kvcored: options, taken from `kvcored --help`, and their values.
 _kvcored() {
     local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]}
     case $prev in
@@ -7,10 +7,14 @@ _kvcored() {
     --tls-auth-clients) mapfile -t COMPREPLY < <(compgen -W 'no optional required' -- "$cur") ;;
     --tls-plaintext) mapfile -t COMPREPLY < <(compgen -W 'loopback nowhere anywhere' -- "$cur") ;;
     --log-level) mapfile -t COMPREPLY < <(compgen -W 'error warning info debug' -- "$cur") ;;
-    --maxmemory-policy) mapfile -t COMPREPLY < <(compgen -W 'noeviction allkeys-lru allkeys-lfu volatile-ttl' -- "$cur") ;;
+    --maxmemory-policy)
+        mapfile -t COMPREPLY < <(compgen -W 'noeviction allkeys-lru allkeys-lfu volatile-ttl' -- "$cur")
+        ;;
     --durability) mapfile -t COMPREPLY < <(compgen -W 'memory written replicated synced' -- "$cur") ;;
     --persistence) mapfile -t COMPREPLY < <(compgen -W 'log+snapshots log snapshots none' -- "$cur") ;;
-    --snapshot-at-exit | --sub-replica | --restored | --tls-replication) mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur") ;;
+    --snapshot-at-exit | --sub-replica | --restored | --tls-replication)
+        mapfile -t COMPREPLY < <(compgen -W 'yes no' -- "$cur")
+        ;;
     --save | --keep-snapshots | --listen | -l | --maxmemory | --max-connections | --lease | --watch-history | \
         --replica-of | --announce | --min-in-sync | --priority | --replica-timeout | --primary-lease | \
         --sentinel-port | --announce-sentinel-port) ;;

@@ -1,16 +1,16 @@
-# bash completion for kvfs, and for mount.kvfs, as which it is installed too: a store, a directory, and what stands
-# behind -o.
+# bash completion for kvfs and mount.kvfs: store addresses, directories, and the mount options after -o.
 _kvfs() {
-    local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]} given
-    local options='uid= gid= umask= soft hard timeo= password-file= allow_other noallow_other auto_unmount nonempty submounts replica ro nosuid nodev noexec sync
-        async dirsync remount debug durability=memory durability=written durability=synced persistence=log+snapshots
+    local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD - 1]} prefix
+    local options='uid= gid= umask= soft hard timeo= password-file= allow_other noallow_other auto_unmount
+        nonempty submounts replica ro nosuid nodev noexec sync async dirsync remount debug
+        durability=memory durability=written durability=synced persistence=log+snapshots
         persistence=log persistence=snapshots persistence=none save= keep-snapshots= snapshot-at-exit=yes
         snapshot-at-exit=no maxmemory= maxmemory-policy=noeviction maxmemory-policy=allkeys-lru
-        maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file= tls-cert-file= tls-key-file=
-        tls-protocols='
+        maxmemory-policy=allkeys-lfu maxmemory-policy=volatile-ttl user= tls tls-ca-cert-file=
+        tls-cert-file= tls-key-file= tls-protocols='
     if [[ $prev == -o ]]; then
-        given=${cur%"${cur##*,}"}
-        mapfile -t COMPREPLY < <(compgen -P "$given" -W "$options" -- "${cur##*,}")
+        prefix=${cur%"${cur##*,}"}
+        mapfile -t COMPREPLY < <(compgen -P "$prefix" -W "$options" -- "${cur##*,}")
         compopt -o nospace
     elif [[ $cur == -* ]]; then
         mapfile -t COMPREPLY < <(compgen -W '-o -f -d -h --help -V --version' -- "$cur")

@@ -1,4 +1,4 @@
-# bash completion for kvproxy: its options, as its own help tells them, and the names of files.
+# bash completion for kvproxy: options, taken from `kvproxy --help`, and file names.
 _kvproxy() {
     local cur=${COMP_WORDS[COMP_CWORD]}
     case $cur in

@@ -1,4 +1,4 @@
-# bash completion for kvsentinel: its options, as its own help tells them, and its configuration file.
+# bash completion for kvsentinel: options, taken from `kvsentinel --help`, and file names.
 _kvsentinel() {
     local cur=${COMP_WORDS[COMP_CWORD]}
     case $cur in
