@@ -1,0 +1,136 @@
+# Runs the transcripts of docs/tutorial.md and docs/recipes.md on two simulated hosts, "server" and "client". Needs root.
+#
+# A host is one long-running shell with its own network, mount and PID namespaces, and with private overlays on /etc,
+# /usr/sbin and /var/lib. Commands therefore run unchanged, with their real paths and ports and the real mount(8).
+# Only systemctl and scp are stand-ins, and the packages' files are put in place directly (tests/packages tests the
+# packages themselves).
+#
+# A transcript is a ```console block. "HOST# " starts a command, "> " continues it, and other lines are its output.
+# The command must succeed and print that output, ignoring the amount of white space. If the command has a comment
+# that ends in "varies", any number matches any other.
+
+declare -gA HOST_PID=() HOST_FD=()
+
+setup() {
+    setup_kvfs
+    is_long
+    local missing
+    missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
+    unshare --net --mount --pid --fork true 2>/dev/null || skip "cannot create namespaces here"
+    grep -qw overlay /proc/filesystems || skip "the kernel has no overlayfs"
+    start_host server
+    start_host client
+    ip link add eth0 netns "${HOST_PID[server]}" type veth peer name eth0 netns "${HOST_PID[client]}"
+    run_on server 'ip address add 192.0.2.1/24 dev eth0 && ip link set eth0 up'
+    run_on client 'ip address add 192.0.2.2/24 dev eth0 && ip link set eth0 up'
+    run_on server 'cp "$KV_TOP/scripts/kvcored.conf" /etc/kvfs && systemctl restart kvcored'
+}
+
+# The end of a PID namespace ends all its processes, and with them its mounts.
+teardown() {
+    local host
+    for host in "${!HOST_PID[@]}"; do
+        kill -KILL "${HOST_PID[$host]}"
+        wait "${HOST_PID[$host]}" 2>/dev/null || true
+    done
+    teardown_kvfs
+}
+
+start_host() {
+    local host=$1 fd
+    mkdir -p "$T/$host"/{home,layers,etc/kvfs}
+    mkfifo "$T/$host/input"
+    env -u KV_PASSWORD HOME="$T/$host/home" T="$T" KV_TOP="$KV_TOP" \
+        unshare --net --mount --pid --kill-child --mount-proc bash <"$T/$host/input" >"$T/$host/log" 2>&1 3>&- &
+    HOST_PID[$host]=$!
+    exec {fd}>"$T/$host/input"
+    HOST_FD[$host]=$fd
+    declare -f prepare_host systemctl scp wait_until process_ended >&"$fd"
+    run_on "$host" "prepare_host $T/$host"
+}
+
+# prepare_host DIRECTORY: runs in the host's shell. A failed mount ends that shell, so nothing reaches the real /etc.
+prepare_host() {
+    local dir layer
+    mount -t tmpfs tmpfs "$1/layers" || exit
+    for dir in /etc "$(readlink -f /sbin)" /var/lib; do
+        layer=$1/layers/${dir##*/}
+        mkdir -p "$layer"/{upper,work}
+        mount -t overlay overlay -o "lowerdir=$dir,upperdir=$layer/upper,workdir=$layer/work" "$dir" || exit
+    done
+    mkdir -p /etc/kvfs /var/lib/kvfs
+    mount --bind "$1/etc/kvfs" /etc/kvfs || exit
+    for dir in /mnt /run /var/lib/kvfs; do mount -t tmpfs tmpfs $dir || exit; done
+    printf '%s\n' '127.0.0.1 localhost' '192.0.2.1 server' '192.0.2.2 client' >/etc/hosts
+    : >/etc/fstab
+    ln -sf "$KV_BIN/kvfs" /sbin/mount.kvfs
+    ip link set lo up && cd
+}
+
+# Stand-in: restarts the unit's own command line, and returns when the server is ready.
+systemctl() {
+    case $* in
+    daemon-reload) return 0 ;;
+    'restart kvcored') ;;
+    *) echo "no stand-in for: systemctl $*" && return 1 ;;
+    esac
+    if [ -n "${SERVICE_PID:-}" ]; then
+        kill "$SERVICE_PID" && wait "$SERVICE_PID" || return
+    fi
+    local command
+    read -ra command < <(sed -n 's,^ExecStart=/usr/local/bin/,,p' "$KV_TOP/scripts/systemd/kvcored.service")
+    : >"$T/server.out"
+    env -u KV_PASSWORD "${command[@]}" >"$T/server.out" 2>>"$T/server.log" &
+    SERVICE_PID=$!
+    wait_until grep -q ' ready: ' "$T/server.out"
+}
+
+# Stand-in for `scp -pq HOST:/etc/kvfs/FILE TARGET`.
+scp() { cp -p "$T/${2/:/}" "$3"; }
+
+# run_on HOST COMMAND: fails if the command does. Its output is left in $T/output.
+run_on() {
+    rm -f "$T/status" "$T/output"
+    printf '{ %s\n} >%q 2>&1 </dev/null; echo $? >%q\n' "$2" "$T/output" "$T/status" >&"${HOST_FD[$1]}"
+    wait_until test -s "$T/status" && [ "$(<"$T/status")" = 0 ] && return 0
+    echo "failed on $1: $2"
+    cat "$T/output" "$T/$1/log"
+    return 1
+}
+
+# section PAGE [HEADING]: prints that section of docs/PAGE, or the whole page.
+section() {
+    awk -v heading="${2:-}" '/^## / { inside = $0 == "## " heading } inside || !heading' "$KV_TOP/docs/$1"
+}
+
+# blocks LANGUAGE: prints the contents of the fenced blocks in that language on standard input.
+blocks() { awk -v fence="\`\`\`$1" '/^```$/ { inside = 0 } inside; $0 == fence { inside = 1 }'; }
+
+# follow PAGE [HEADING]: runs the transcripts.
+follow() {
+    local lines line host='' command expected
+    mapfile -t lines < <(section "$@" | blocks console)
+    ((${#lines[@]} > 0))
+    for line in "${lines[@]}"; do
+        case $line in
+        'server# '* | 'client# '*)
+            [ -z "$host" ] || check_command "$host" "$command" "$expected"
+            host=${line%%#*} command=${line#*# } expected=
+            ;;
+        '> '*) command+=$'\n'${line#> } ;;
+        *) expected+=$line$'\n' ;;
+        esac
+    done
+    check_command "$host" "$command" "$expected"
+}
+
+# check_command HOST COMMAND EXPECTED
+check_command() {
+    local normalize='s/[[:space:]]+/ /g'
+    [[ $2 != *'# '*varies ]] || normalize+='; s/[0-9]+/N/g'
+    echo "$1# $2"
+    run_on "$1" "$2"
+    [ "$(sed -E "$normalize" "$T/output")" != "$(sed -E "$normalize" <<<"$3")" ] || return 0
+    printf 'expected:\n%sgot:\n%s\n' "$3" "$(<"$T/output")"
+    return 1
+}

@@ -1,0 +1,45 @@
+#!/usr/bin/env bats
+# Runs the commands of docs/recipes.md as they are written there, and compares their output.
+
+load ../lib/common
+load hosts
+
+# follow_recipe HEADING: every recipe starts where the tutorial ends.
+follow_recipe() {
+    follow tutorial.md
+    follow recipes.md "$1"
+}
+
+@test "every recipe has a test" {
+    local heading
+    while read -r heading; do
+        grep -qF "follow_recipe '$heading'" "$BATS_TEST_FILENAME"
+    done < <(sed -n 's/^## //p' "$KV_TOP/docs/recipes.md")
+}
+
+@test "a second host gets a hit from the build cache" {
+    command -v ccache >/dev/null || skip "ccache is not installed"
+    follow_recipe 'Share a build cache'
+}
+
+@test "sessions get a time to live and expire" {
+    follow_recipe 'Store sessions with a time to live'
+}
+
+@test "configuration is shared, watched and updated conditionally" {
+    follow_recipe 'Share configuration'
+}
+
+@test "a lock excludes the other host" {
+    follow_recipe 'Run a job on one host at a time'
+}
+
+@test "a worker processes a queued job" {
+    section recipes.md 'Run a job queue' | blocks sh | tee "$T/server/home/worker.sh" >"$T/client/home/worker.sh"
+    follow_recipe 'Run a job queue'
+}
+
+@test "a container writes to the store through a bind mount" {
+    command -v bwrap >/dev/null || skip "bubblewrap is not installed"
+    follow_recipe 'Use the store in containers'
+}
