@@ -15,8 +15,8 @@
 /* A session that has a lock there and does not last; NULL: there is none. Such a lock cannot go along. */
 const struct session *companions_hindrance(const struct store *store, const struct leaving *leaving);
 
-/* Recalls all leases on the inodes that leave. *ret_wait, which is NULL before, is not NULL until every cache has dropped them; end it
- * early by wait_disown_all. -ENOMEM. */
+/* Recalls all leases on the inodes that leave. *ret_wait, which is NULL before, is not NULL until every cache
+ * has dropped them; end it early by wait_disown_all. -ENOMEM. */
 int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait);
 
 /* Appends the list. -ENOMEM. */
