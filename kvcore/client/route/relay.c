@@ -9,6 +9,8 @@
  * `keep` and `release` are answered at once, and the router sees to it that they arrive. Otherwise a shard that is down
  * would keep the caller from releasing what others hold.
  */
+#include "kvcore/client/route/relay.h"
+
 #include "kvcore/client/route/router_parts.h"
 
 #include <stdlib.h>
@@ -76,13 +78,13 @@ uint64_t router_recall(struct router *router, struct router_shard *shard, const 
         if (recall->changes[i].kind == KV_CHANGE_ALL)
             router_heard_of(shard, 0);
     }
-    return relayed_add(&router->recalls, shard, recall->ticket);
+    return relayed_add(&router->relay.recalls, shard, recall->ticket);
 }
 
 void router_recalled(struct router *router, uint64_t ticket)
 {
     struct router_shard *shard;
-    relayed_take(&router->recalls, ticket);
+    relayed_take(&router->relay.recalls, ticket);
     TAILQ_FOREACH(shard, &router->shards, list) {
         const struct kv_request request = {.op = KV_OP_RECALLED, .ticket = shard->answered};
         shard->answered = 0;
@@ -95,9 +97,9 @@ void router_recalled(struct router *router, uint64_t ticket)
 void router_shard_lapsed(struct router_shard *shard)
 {
     root_forget(shard);
-    relayed_lapse(&shard->router->questions, shard);
+    relayed_lapse(&shard->router->relay.questions, shard);
     if (!backend_connected(shard->backend))
-        relayed_lapse(&shard->router->recalls, shard);
+        relayed_lapse(&shard->router->relay.recalls, shard);
     else if (shard->in_map)
         root_mark_silent(shard);
 }
@@ -124,7 +126,7 @@ static void on_released(struct route *route, const struct kv_reply *reply)
 static void hold_add(struct router_shard *shard, uint64_t id)
 {
     struct router *router = shard->router;
-    struct place *held = places_add(&router->holds, id);
+    struct place *held = places_add(&router->relay.holds, id);
     const struct kv_ref ref = kv_ref_id(id);
     const struct kv_request release = {.op = KV_OP_RELEASE, .nodes = &ref, .node_count = 1};
     route_learn(shard, id);
@@ -140,7 +142,7 @@ static void hold_add(struct router_shard *shard, uint64_t id)
 /* Where to release the node. NULL: nowhere. */
 static struct router_shard *hold_take(struct router *router, uint64_t id)
 {
-    struct place *held = places_find(&router->holds, id);
+    struct place *held = places_find(&router->relay.holds, id);
     if (!held)
         return router->origin;
     if (held->released) {
@@ -149,7 +151,7 @@ static struct router_shard *hold_take(struct router *router, uint64_t id)
     }
     struct router_shard *shard = router_shard(router, held->shard);
     if (--held->count == 0)
-        places_remove(&router->holds, held);
+        places_remove(&router->relay.holds, held);
     return shard ? shard : router->origin;
 }
 
@@ -158,7 +160,7 @@ size_t router_filter_claim(const struct router_shard *shard, struct kv_ref *node
 {
     size_t kept = 0;
     for (size_t i = 0; i < count; i++) {
-        const struct place *held = places_find(&shard->router->holds, nodes[i].id);
+        const struct place *held = places_find(&shard->router->relay.holds, nodes[i].id);
         const struct router_shard *holder = held ? router_shard(shard->router, held->shard) : NULL;
         if (!holder || holder == shard)
             nodes[kept++] = nodes[i];
@@ -186,11 +188,12 @@ void router_late(struct router_shard *shard, enum kv_op op, const struct kv_repl
 uint64_t router_gone(struct router_shard *shard, const struct kv_gone *gone)
 {
     struct router *router = shard->router;
-    uint64_t number = relayed_add(&router->questions, shard, gone->number);
+    uint64_t number = relayed_add(&router->relay.questions, shard, gone->number);
     for (size_t i = 0; i < gone->count; i++) {
         const uint64_t pair[] = {number, gone->ids[i]};
-        struct place *asked =
-            buf_append(&router->asked_order, pair, sizeof pair) == 0 ? places_add(&router->asked, gone->ids[i]) : NULL;
+        struct place *asked = buf_append(&router->relay.asked_order, pair, sizeof pair) == 0
+                                  ? places_add(&router->relay.asked, gone->ids[i])
+                                  : NULL;
         if (asked) {
             asked->shard = shard->number;
             asked->count++;
@@ -202,20 +205,20 @@ uint64_t router_gone(struct router_shard *shard, const struct kv_gone *gone)
 /* Forgets the ids of the questions up to this number. One that was asked about again, by a later question, stays. */
 static void asked_forget(struct router *router, uint64_t number)
 {
-    const uint64_t *pairs = (const uint64_t *)(const void *)router->asked_order.data;
-    size_t count = router->asked_order.len / (2 * sizeof *pairs), taken = 0;
+    const uint64_t *pairs = (const uint64_t *)(const void *)router->relay.asked_order.data;
+    size_t count = router->relay.asked_order.len / (2 * sizeof *pairs), taken = 0;
     for (; taken < count && pairs[2 * taken] <= number; taken++) {
-        struct place *asked = places_find(&router->asked, pairs[2 * taken + 1]);
+        struct place *asked = places_find(&router->relay.asked, pairs[2 * taken + 1]);
         if (asked && --asked->count == 0)
-            places_remove(&router->asked, asked);
+            places_remove(&router->relay.asked, asked);
     }
     if (taken)
-        buf_consume(&router->asked_order, taken * 2 * sizeof *pairs);
+        buf_consume(&router->relay.asked_order, taken * 2 * sizeof *pairs);
 }
 
 static struct router_shard *keep_at(struct router *router, uint64_t id)
 {
-    const struct place *asked = places_find(&router->asked, id);
+    const struct place *asked = places_find(&router->relay.asked, id);
     struct router_shard *shard = asked ? router_shard(router, asked->shard) : NULL;
     shard = shard ? shard : router->origin;
     if (shard)
@@ -255,7 +258,7 @@ bool relay_begin(struct route *route)
                 ids[i] = (struct bound_id){keeps ? keep_at(router, id) : hold_take(router, id), id};
         }
         if (keeps) {
-            relayed_take(&router->questions, request->ticket);
+            relayed_take(&router->relay.questions, request->ticket);
             asked_forget(router, request->ticket);
         }
         send_bound(router, request->op, ids, request->node_count, nodes);
@@ -268,11 +271,11 @@ bool relay_begin(struct route *route)
     return true;
 }
 
-void relay_close(struct router *router)
+void relay_close(struct relay *relay)
 {
-    buf_close(&router->recalls.items);
-    buf_close(&router->questions.items);
-    buf_close(&router->asked_order);
-    places_clear(&router->asked);
-    places_clear(&router->holds);
+    buf_close(&relay->recalls.items);
+    buf_close(&relay->questions.items);
+    buf_close(&relay->asked_order);
+    places_clear(&relay->asked);
+    places_clear(&relay->holds);
 }

@@ -48,13 +48,13 @@ struct route *route_new(struct router *router, struct route *parent, const struc
                             .request = *request,
                             .sequence = parent ? parent->sequence : ++router->sequence,
                             .parent = parent,
-                            .lanes = (uint16_t *)(positions + count),
+                            .lanes.indexes = (uint16_t *)(positions + count),
                             .positions = positions,
                             .bytes = parent ? 0 : bytes};
     struct kv_request *copy = &route->request;
     struct bytes *fields[] = {&copy->node.name, &copy->target.name, &copy->value, &copy->name,
                               &copy->after,     &copy->groups,      &copy->host,  &copy->durability};
-    char *at = (char *)route->lanes + lanes;
+    char *at = (char *)route->lanes.indexes + lanes;
     for (size_t i = 0; i < sizeof fields / sizeof *fields; i++)
         copy_bytes(&at, fields[i]);
     for (size_t i = 0; i < count; i++) {
@@ -65,7 +65,7 @@ struct route *route_new(struct router *router, struct route *parent, const struc
     }
     copy->nodes = count ? nodes : NULL;
     copy->values = count && request->values ? values : NULL;
-    lanes_find(route);
+    lanes_find(&route->lanes, &route->request);
     TAILQ_INIT(&route->parts);
     TAILQ_INSERT_TAIL(parent ? &parent->parts : &router->routes, route, sibling);
     if (parent)
@@ -77,7 +77,7 @@ struct route *route_new(struct router *router, struct route *parent, const struc
 static void pin(struct route *route, struct router_shard *shard)
 {
     route->pinned = shard;
-    route->lane_count = 0;
+    route->lanes.count = 0;
 }
 
 struct route *route_errand(struct router_shard *shard, const struct kv_request *request,
@@ -141,6 +141,15 @@ static void route_free(struct route *route)
     free(route);
 }
 
+/* The route leaves its lanes permanently, which may free routes that are held. */
+static void leave_lanes(struct route *route)
+{
+    struct router *router = route->router;
+    if (route->lanes.use != LANE_NONE && lanes_have_held(router->lanes, &route->lanes))
+        router_wake_soon(router);
+    lanes_use(router->lanes, &route->lanes, LANE_NONE, 0);
+}
+
 /* A part that a backend has lives on until that has let go of it. */
 void route_drop_parts(struct route *parent)
 {
@@ -154,7 +163,7 @@ void route_drop_parts(struct route *parent)
             continue;
         }
         dequeue(part);
-        lanes_leave(part);
+        leave_lanes(part);
         route_free(part);
     }
     parent->open = 0;
@@ -179,7 +188,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
     dequeue(route);
-    lanes_leave(route);
+    leave_lanes(route);
     if (route->parent) {
         part_finish(route, reply);
         return;
@@ -287,7 +296,7 @@ static void hold(struct route *route)
     else
         TAILQ_INSERT_HEAD(&router->held, route, queue);
     route->state = ROUTE_HELD;
-    lanes_use(route, LANE_HELD);
+    lanes_use(route->router->lanes, &route->lanes, LANE_HELD, 0);
     if (route->due_ms)
         router_wake_by(router, route->due_ms);
 }
@@ -303,7 +312,7 @@ static void mark_sent(struct route *route, struct router_shard *shard)
     route->ups = backend_connected(shard->backend) ? UINT32_MAX : shard->ups;
     TAILQ_INSERT_TAIL(&shard->legs, route, queue);
     shard->leg_count++;
-    lanes_use(route, LANE_FLYING);
+    lanes_use(route->router->lanes, &route->lanes, LANE_FLYING, route->at->number);
 }
 
 static void submit(struct route *route, struct router_shard *shard, const struct kv_request *request)
@@ -384,7 +393,7 @@ static void fail_as_ended(struct route *route)
 void route_admit(struct route *route)
 {
     struct router *router = route->router;
-    CHECK(route->state == ROUTE_NEW && route->lane_use == LANE_NONE);
+    CHECK(route->state == ROUTE_NEW && route->lanes.use == LANE_NONE);
     if (route->due_ms && route->due_ms <= router_now_ms(router))
         route->due_ms = 0;
     if (route->ending) {
@@ -396,10 +405,10 @@ void route_admit(struct route *route)
     } else if (route->request.op == KV_OP_WATCH && router->watcher &&
                (router->map->cluster || router->map->shard_count > 1)) {
         submit(route, NULL, &route->request);
-    } else if (route->lane_count ? !keys_begin(route)
-                                 : !root_begin(route) && !all_begin(route) && !relay_begin(route)) {
+    } else if (route->lanes.count ? !keys_begin(route)
+                                  : !root_begin(route) && !all_begin(route) && !relay_begin(route)) {
         struct router_shard *shard = route_destination(route);
-        if (lanes_are_free(route, shard))
+        if (lanes_are_free(route->router->lanes, &route->lanes, shard->number))
             send_to(route, shard);
         else
             hold(route);
@@ -474,9 +483,9 @@ static void detour(struct route *route, const struct kv_reply *reply)
     } else if (buf_append(&route->changed, reply->primary.data, reply->primary.len) < 0) {
         route_fail(route, -ENOMEM, "no memory for the request");
     } else {
-        lanes_leave(route);
+        leave_lanes(route);
         *node = kv_ref_key(buf_bytes(&route->changed));
-        lanes_find(route);
+        lanes_find(&route->lanes, &route->request);
         route_again(route);
     }
 }
@@ -486,7 +495,7 @@ static void moved(struct route *route, const struct kv_reply *reply)
     struct router *router = route->router;
     const struct kv_ref *node = route_node(&route->request);
     bool is_known = router->map && reply->stamp <= router->map->version;
-    lanes_set_careful(route, true);
+    lanes_set_careful(route->router->lanes, &route->lanes, true);
     if (node && ref_goes_by_id(node))
         places_remove(&router->places, places_find(&router->places, node->id));
     if (is_known && route->request.op == KV_OP_MSET && !(route->request.options & KV_OPT_SPLIT) &&
@@ -538,7 +547,7 @@ static void judge(struct route *route, const struct kv_reply *reply)
         route->singly = true;
         route_again(route);
     } else if (is_to_seek(route, reply)) {
-        lanes_use(route, LANE_HELD);
+        lanes_use(route->router->lanes, &route->lanes, LANE_HELD, 0);
         seek_start(route);
     } else if (stamped && reply->error == KV_DETOUR) {
         detour(route, reply);
@@ -551,11 +560,11 @@ static void judge(struct route *route, const struct kv_reply *reply)
         route_again_later(route, NULL, reply);
     } else if (!reply->error && reply->kind == KV_REPLY_ATTR && reply->attr.id == ROOT_ID) {
         route->request = (struct kv_request){.op = KV_OP_STAT, .options = route->request.options & KV_OPT_LEASE};
-        lanes_leave(route); /* by ".." or a symlink: one shard's part is not the root */
-        lanes_find(route);
+        leave_lanes(route); /* by ".." or a symlink: one shard's part is not the root */
+        lanes_find(&route->lanes, &route->request);
         route_again(route);
     } else {
-        lanes_set_careful(route, false);
+        lanes_set_careful(route->router->lanes, &route->lanes, false);
         route_finish(route, reply);
     }
 }
@@ -601,7 +610,7 @@ void route_withdraw(struct route *route)
     route->withdrawn = true;
     if (route->state == ROUTE_SENT && !route->ending && !route->taken_back)
         backend_withdraw(backend_of(route), &route->leg);
-    else if (route->state == ROUTE_HELD || (route->state == ROUTE_PARENT && route->lane_use == LANE_HELD))
+    else if (route->state == ROUTE_HELD || (route->state == ROUTE_PARENT && route->lanes.use == LANE_HELD))
         route_end(route, -EINTR); /* no shard has the request: it waits, or its node is being sought */
 }
 
@@ -692,7 +701,7 @@ static void admit_held(struct router *router)
     struct route *route;
     TAILQ_CONCAT(&held, &router->held, queue);
     TAILQ_FOREACH(route, &held, queue)
-        lanes_use(route, LANE_NONE);
+        lanes_use(route->router->lanes, &route->lanes, LANE_NONE, 0);
     while ((route = TAILQ_FIRST(&held))) {
         TAILQ_REMOVE(&held, route, queue);
         route->state = ROUTE_NEW;

@@ -539,7 +539,7 @@ void router_free(struct router *router)
         reply_copy_close(&shard->figures);
         free(shard);
     }
-    relay_close(router);
+    relay_close(&router->relay);
     places_clear(&router->places);
     slot_map_free(router->map);
     free(router->by_number);

@@ -2,12 +2,11 @@
  *
  *   router.c       life, the shards, the map
  *   route.c        one request from submit to reply, and what follows from a shard's answer
- *   route_way.c    where it goes, and when
+ *   route_way.c    where it goes
  *   route_keys.c   requests with several keys
  *   route_seek.c   ids that are not where they were expected
  *   route_root.c   the root's attributes and its listing
  *   route_all.c    other requests for all shards
- *   relay.c        recalls, questions about open files, and held nodes
  *
  * A route is a copy of a request. It is sent to one shard at a time, or it is the parent of other routes, its parts.
  *
@@ -25,7 +24,10 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
+#include "kvcore/client/route/lanes.h"
 #include "kvcore/client/route/places.h"
+#include "kvcore/client/route/relay.h"
+#include "kvcore/client/route/route_request.h"
 #include "kvcore/client/route/router.h"
 #include "kvcore/rpc/reply_copy.h"
 
@@ -39,21 +41,6 @@ enum route_state {
     ROUTE_PARENT, /* waits for its parts */
     ROUTE_DONE,   /* a part with its final answer */
 };
-
-/* How a route counts in its lanes. */
-enum lane_use { LANE_NONE, LANE_HELD, LANE_FLYING };
-
-/* The routes for one slot, or for the ids of one hash. A route is sent only if no earlier one of its lanes is held, and
- * those in flight are at the shard that it goes to. So a redirect changes no order. */
-struct lane {
-    uint32_t held, flying;
-    uint16_t shard; /* of those in flight */
-    /* One route at a time, until a shard has served one. A new owner that does not know it yet could else refuse the
-     * first of two changes and take the second. */
-    bool careful;
-};
-
-enum { LANES = 2 * SLOTS };
 
 TAILQ_HEAD(route_list, route);
 
@@ -88,9 +75,7 @@ struct route {
     uint32_t waited_for; /* not 0: the route is ended since this shard is overdue (root_wait_ms) */
     bool singly;         /* each key needs a request of its own */
     bool continued;      /* of a listing: a later part has the same shard's next page */
-    enum lane_use lane_use;
-    uint32_t lane_count;
-    uint16_t *lanes;
+    struct lane_set lanes;
     /* Of a parent. */
     route_on_part *on_part;
     struct route_list parts;
@@ -130,12 +115,6 @@ struct router_shard {
     struct reply_copy figures; /* its last answer to statfs */
     uint64_t answered;         /* inside relay.c: the number that the shard is about to be answered */
     TAILQ_ENTRY(router_shard) list;
-};
-
-/* Numbered messages of the shards that await an answer, under numbers of the router's. */
-struct relayed {
-    struct buf items; /* struct relayed_item, in relay.c; oldest first */
-    uint64_t last;
 };
 
 struct router {
@@ -179,10 +158,7 @@ struct router {
         int64_t newest_ns, added_ns;
         uint64_t sum;
     } mtime; /* of the root, as last merged */
-    struct relayed recalls, questions;
-    struct places asked;    /* ids in questions without an answer; `count`: in how many */
-    struct buf asked_order; /* of each such id two uint64_t: the question's number, the id */
-    struct places holds;    /* `count`: how often it is held; `released`: releases that the router has done ahead */
+    struct relay relay;
 };
 
 /* --- router.c --- */
@@ -255,36 +231,12 @@ const struct kv_reply *route_parts_error(const struct route *parent);
 
 /* --- route_way.c --- */
 
-/* Fills in the route's lanes. It must not count in any. */
-void lanes_find(struct route *route);
-/* LANE_FLYING: at route->at. */
-void lanes_use(struct route *route, enum lane_use use);
-/* The route leaves its lanes for good, which may free routes that are held. */
-void lanes_leave(struct route *route);
-void lanes_set_careful(const struct route *route, bool careful);
-/* May the route be sent to this shard now? */
-bool lanes_are_free(const struct route *route, const struct router_shard *shard);
-
-/* May a shard take any time to answer? */
-bool route_takes_long(const struct kv_request *request);
 /* Where a route that is not spread over shards goes now. Needs a map. */
 struct router_shard *route_destination(const struct route *route);
 /* The shard at which the node is expected. Needs a map. */
 struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref);
-/* The node by which a request is routed: its first. NULL: it has none. */
-const struct kv_ref *route_node(const struct kv_request *request);
-/* Its second node. NULL: it has none. */
-const struct kv_ref *route_target(const struct kv_request *request);
 /* A shard has the node with this id. */
 void route_learn(const struct router_shard *shard, uint64_t id);
-
-static inline bool ref_is_root(const struct kv_ref *ref)
-{
-    return ref->kind == KV_REF_ID ? ref->id == ROOT_ID : ref->kind == KV_REF_KEY && !ref->name.len;
-}
-
-/* Does an id decide where the node is, and not a slot? */
-static inline bool ref_goes_by_id(const struct kv_ref *ref) { return ref->kind != KV_REF_KEY && ref->id != ROOT_ID; }
 
 /* Each of the *_begin is called by route_admit. True: it has taken care of the route. */
 
@@ -327,12 +279,5 @@ bool lenient_is_over(struct route *parent, const struct route *part, bool has_so
 bool all_begin(struct route *route);
 /* Asks for the shard's `figures`, in a later tick. */
 void all_ask_figures(struct router_shard *shard);
-
-/* --- relay.c --- */
-
-bool relay_begin(struct route *route);
-/* Notes the node that this answer holds for the session. */
-void relay_learn(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
-void relay_close(struct router *router);
 
 #endif
