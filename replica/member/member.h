@@ -1,5 +1,5 @@
 /* Every decision that a node makes as a member of a shard. Pure: each step takes an event and the time, and there is no
- * socket, file or clock here. membership.h runs it in kvcored, and tests/sim runs the same code under virtual time.
+ * socket, file or clock here. replication.h runs it in kvcored, and tests/sim runs the same code under virtual time.
  *
  *   member.c              the roster, and the actions of shard.h
  *   member_poll.c         polls of the other members: at a start, before a removal, for a promotion
@@ -9,8 +9,8 @@
  *   member_progress.c     heartbeats during a long operation
  *   register_client.h     the sentinels' register
  *
- * Effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next decision
- * often depends on whether shard.conf or the first record of an epoch could be written.
+ * Effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next
+ * decision often depends on whether shard.conf or the first record of an epoch could be written.
  *
  * WITHOUT SENTINELS the primary owns the configuration. It saves each change in its shard.conf and sends it to the
  * others. Before it removes a member from the in-sync set it polls all members, because it may have been replaced while

@@ -6,7 +6,7 @@
 #include "kvcore/engine/start.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 #include "replica/migrate/mover.h"
 
 #include <stdio.h>

@@ -9,7 +9,7 @@
 #include "kvcore/net/resolver.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/address.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

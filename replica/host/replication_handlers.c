@@ -3,7 +3,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/host_id.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,7 +3,7 @@
  * new store at a reused address. Writes in its first moments do not count, since they may precede the first call. */
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 

@@ -1,7 +1,7 @@
 /* Sends the member's calls to other members and to sentinels, and reports their replies to it. */
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/register_value.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <errno.h>
 #include <stdlib.h>

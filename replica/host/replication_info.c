@@ -2,7 +2,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 

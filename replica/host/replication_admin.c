@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/member_address.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -1,11 +1,11 @@
 /* What the files replica/membership*.c share. */
-#ifndef KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
-#define KV_REPLICA_HOST_MEMBERSHIP_PARTS_H
+#ifndef KV_REPLICA_HOST_REPLICATION_INTERNAL_H
+#define KV_REPLICA_HOST_REPLICATION_INTERNAL_H
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/clock.h"
-#include "replica/host/membership.h"
+#include "replica/host/replication.h"
 
 static inline struct membership *membership_of(const struct member_host *host)
 {
@@ -23,7 +23,7 @@ static inline uint64_t membership_id(const struct membership *membership)
     return membership->engine->loading.conf.node_id;
 }
 
-/* --- membership.c --- */
+/* --- replication.c --- */
 
 /* The address of the primary; "": none is known, or this node is it. */
 const char *membership_primary(const struct membership *membership);
@@ -48,7 +48,7 @@ int membership_join(struct membership *membership, const char *address, bool giv
 /* This node leaves its shard, and goes on by itself. After an error it is a member still. */
 int membership_leave(struct membership *membership);
 
-/* --- membership_follows.c --- */
+/* --- replication_replica.c --- */
 
 /* How this node names itself: HOST:PORT, or ":PORT" where the other end is to fill in the host that it sees.
  * `conn`: the outgoing connection on which that is sent; NULL: not known. */
@@ -61,14 +61,14 @@ void membership_stop_following(struct membership *membership);
 /* A node that serves nobody until it is let in tells its clients why it was not. */
 void membership_tell_joining(struct membership *membership);
 
-/* --- membership_calls.c: functions of struct member_host --- */
+/* --- replication_calls.c: functions of struct member_host --- */
 
 bool membership_query(struct member_host *host, const char *address, const struct question *question,
                       uint32_t timeout_ms, member_on_status *on_status);
 bool membership_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
                               const struct roster *value);
 
-/* --- membership_suspension.c --- */
+/* --- replication_suspension.c --- */
 
 /* Call once, when the engine has loaded. */
 void membership_start_suspension(struct membership *membership, bool has_shard);
@@ -80,7 +80,7 @@ void membership_lift_suspension(struct membership *membership);
 /* The node has joined a shard, or the operator has decided. */
 void membership_end_suspension(struct membership *membership);
 
-/* --- membership_serves.c --- */
+/* --- replication_handlers.c --- */
 
 /* What the server passes on to its service. */
 void membership_on_message(struct service *service, struct conn *conn, const struct message *message);
@@ -88,7 +88,7 @@ void membership_on_conn_closed(struct service *service, struct conn *conn);
 /* If `address` is ":PORT", adds the host from which this connection comes. */
 void membership_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES]);
 
-/* --- membership_search.c --- */
+/* --- replication_search.c --- */
 
 /* Sends a `member` request without a roster, as peers_call does. `sends_address`: with this node's address. */
 int membership_probe(struct membership *membership, const char *address, bool sends_address, uint32_t timeout_ms,
@@ -103,7 +103,7 @@ int membership_join_seeds(struct membership *membership, struct errmsg *errmsg);
 /* For a cluster node without replicas: the address that the slot map should list, borrowed; NULL: no other is known. */
 const char *membership_moved_in_cluster(struct membership *membership);
 
-/* --- membership_identify.c --- */
+/* --- replication_identify.c --- */
 
 /* `node`: the id of the member, or of this node; 0: neither is there. `has_replied`: some other node runs there. */
 typedef void membership_on_identified(void *user, uint64_t node, bool has_replied);
@@ -116,14 +116,14 @@ void membership_identify_expire(struct membership *membership, int64_t now_ms);
 void membership_admin_request(struct membership *membership, struct conn *conn, const struct message *message);
 void membership_admin_conn_closed(struct membership *membership, const struct conn *conn);
 
-/* --- membership_calls_back.c --- */
+/* --- replication_reachability.c --- */
 
 /* If a check is due, checks that this replica is reachable at its address. The result is feeder->refusal. */
 void membership_call_back(struct membership *membership, struct feeder *feeder, int64_t now_ms);
 /* Is this replica the target of a switchover, and not yet reached since that began? */
 bool membership_awaits_call_back(const struct membership *membership, const struct feeder *feeder);
 
-/* --- membership_progress.c --- */
+/* --- replication_progress.c --- */
 
 /* The liveness observer of the event loop's thread (kvcore/base/liveness.h). `user` is the membership. */
 void membership_on_progress(void *user);
@@ -133,14 +133,14 @@ bool membership_explain_slow(const struct membership *membership, const struct f
 /* Logs that text once each time the replica becomes too slow. */
 void membership_log_slow(const struct membership *membership, struct feeder *feeder);
 
-/* --- membership_sight.c --- */
+/* --- replication_info.c --- */
 
 /* How long ago a replica last had everything; 0 at a primary. */
 uint64_t membership_behind_ms(const struct membership *membership);
 /* Adds the section `replication`. */
 void membership_add_info(struct store_info_source *source, struct kv_fields *fields);
 
-/* --- membership_orders.c --- */
+/* --- replication_admin.c --- */
 
 /* Is a member of this node's shard at this address? */
 bool membership_is_at(const struct membership *membership, const char *address);

@@ -1,4 +1,4 @@
-#include "replica/host/membership.h"
+#include "replica/host/replication.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
@@ -6,7 +6,7 @@
 #include "kvcore/engine/start.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/exec_cover.h"
-#include "replica/host/membership_parts.h"
+#include "replica/host/replication_internal.h"
 
 #include <stdio.h>
 #include <sys/stat.h>

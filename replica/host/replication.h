@@ -11,8 +11,8 @@
  *
  * A standalone node becomes a shard when its first replica connects. Until then nothing here costs it anything.
  */
-#ifndef KV_REPLICA_HOST_MEMBERSHIP_H
-#define KV_REPLICA_HOST_MEMBERSHIP_H
+#ifndef KV_REPLICA_HOST_REPLICATION_H
+#define KV_REPLICA_HOST_REPLICATION_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/peers.h"
@@ -100,7 +100,7 @@ struct membership {
     void (*on_handed)(void *user);
     void *handed_user;
     struct pending_order order;
-    /* Addresses (membership_search.c, membership_identify.c): */
+    /* Addresses (replication_search.c, replication_identify.c): */
     struct peer_search search;
     bool joins_by_seeds;             /* it joins because of `replica-of`, not because of a command */
     int64_t seed_check_ms;           /* when to check whether the next seed is a member; 0: never */
