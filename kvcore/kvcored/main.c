@@ -26,7 +26,7 @@ struct daemon {
     uv_loop_t loop;
     struct engine engine;
     struct server *server;
-    struct membership membership;
+    struct replication membership;
     struct courier *courier; /* NULL: there is none yet */
     int port;                /* the first on which the server listens */
     struct end_signals signals;
@@ -50,7 +50,7 @@ static void on_membership_closed(void *user)
 static void on_courier_closed(void *user)
 {
     struct daemon *daemon = user;
-    membership_close(&daemon->membership, on_membership_closed, daemon);
+    replication_close(&daemon->membership, on_membership_closed, daemon);
 }
 
 static void on_server_closed(void *user)
@@ -77,7 +77,7 @@ static void on_signal(void *user)
     if (daemon->stopping)
         return;
     daemon->stopping = true;
-    membership_hand_over(&daemon->membership, on_handed, daemon);
+    replication_switch_over(&daemon->membership, on_handed, daemon);
 }
 
 /* Listens on all addresses, and writes them to `ready` as a client would name them. */
@@ -113,7 +113,7 @@ static void on_loaded(void *user, int rc, const char *why)
     if (rc == 0)
         say_ready(daemon);
     if (rc == 0)
-        rc = membership_start(&daemon->membership, &errmsg);
+        rc = replication_start(&daemon->membership, &errmsg);
     if (rc == 0 && (rc = courier_new(&daemon->membership, &daemon->courier)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
@@ -189,10 +189,10 @@ static void on_membership_error(void *user, const char *text)
 /* Lets the node be, or become, a member of a shard. */
 static int open_membership(struct daemon *daemon, const struct config *config)
 {
-    const struct membership_server server = {daemon->server,      rest,  close_clients, use_lease, lease_back,
-                                             on_membership_error, daemon};
+    const struct replication_server server = {daemon->server,      rest,  close_clients, use_lease, lease_back,
+                                              on_membership_error, daemon};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
-    const struct membership_options options = {
+    const struct replication_options options = {
         .replica_of = config->replica_of,
         .is_sub = config->sub_replica,
         .is_restored = config->restored,
@@ -201,7 +201,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
         .min_in_sync = config->min_in_sync,
         .priority = config->priority,
         .times = {.lease_ms = lease_ms, .silent_ms = config->replica_timeout_ms}};
-    int rc = membership_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
+    int rc = replication_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
     if (rc == 0)
         server_use_service(daemon->server, &daemon->membership.service);
     return rc;
@@ -215,8 +215,8 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
                                     .keeping = config->keeping,
                                     .lease_ms = config->lease_ms,
                                     .guards_slots = !config->restored,
-                                    .member =
-                                        config->dir[0] && (config->replica_of[0] || membership_is_in(config->dir)),
+                                    .member = config->dir[0] &&
+                                              (config->replica_of[0] || replication_has_shard_file(config->dir)),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
     int rc = door_settings_login(&config->door, &daemon->login, errmsg);

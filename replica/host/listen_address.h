@@ -1,7 +1,7 @@
-/* Chooses the address under which a node without `announce` introduces itself.
+/* Chooses the address that a node reports to its peers when `announce` is not set.
  *
- * The host from which its connections come is best, because the receiver sees it after any address translation. But on
- * a host with several addresses, the node may not listen on that one.
+ * The source address of the node's outgoing connections is preferred, because the receiver sees it after any address
+ * translation. However, on a host with several addresses the node may not be listening on that address.
  */
 #ifndef KV_REPLICA_HOST_LISTEN_ADDRESS_H
 #define KV_REPLICA_HOST_LISTEN_ADDRESS_H
@@ -14,8 +14,8 @@ struct listen_addresses {
     unsigned count;
 };
 
-/* Writes ":PORT" if the node listens on `source`, the local end of an outgoing connection, and otherwise HOST:PORT of a
- * listener. `source` NULL: not known. */
+/* Writes ":PORT" if the node listens on `source`, the local end of an outgoing connection, and otherwise the HOST:PORT
+ * of a listener. `source` is NULL if unknown. */
 void listen_address_choose(const struct listen_addresses *listens, const union socket_address *source,
                            char ret_address[MEMBER_ADDRESS_BYTES]);
 

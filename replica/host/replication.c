@@ -11,143 +11,144 @@
 #include <stdio.h>
 #include <sys/stat.h>
 
-enum { TICKS_A_SECOND = 1000 / SHARD_TICK_MS };
+enum { TICKS_PER_SECOND = 1000 / SHARD_TICK_MS };
 
-/* --- what this node is -------------------------------------------------------------------------------------------- */
+/* --- state of this node --- */
 
-const char *membership_primary(const struct membership *membership)
+const char *replication_primary_address(const struct replication *replication)
 {
-    const struct roster *roster = &membership->member.file.roster;
-    return roster->config.primary == membership->member.file.node ? "" : roster_address(roster, roster->config.primary);
+    const struct roster *roster = &replication->member.file.roster;
+    return roster->config.primary == replication->member.file.node ? ""
+                                                                   : roster_address(roster, roster->config.primary);
 }
 
-/* Writes the addresses of the members and of the primary where answers to clients find them. */
-void membership_name_all(struct membership *membership)
+void replication_publish_addresses(struct replication *replication)
 {
-    const struct roster *roster = &membership->member.file.roster;
+    const struct roster *roster = &replication->member.file.roster;
     size_t len = 0;
-    membership->members[0] = '\0';
+    replication->members[0] = '\0';
     for (uint32_t i = 0; i < roster->config.count; i++)
         len += roster->addresses[i][0] == '\0'
                    ? 0
-                   : (size_t)snprintf(membership->members + len, sizeof membership->members - len, "%s%s",
+                   : (size_t)snprintf(replication->members + len, sizeof replication->members - len, "%s%s",
                                       len ? " " : "", roster->addresses[i]);
-    membership->engine->store.members = membership->members;
-    membership->engine->store.shard_id = roster->shard;
-    membership->engine->store.shard_epoch = roster->config.epoch;
-    if (membership->engine->store.follows)
-        engine_follow(membership->engine, membership_primary(membership));
+    replication->engine->store.members = replication->members;
+    replication->engine->store.shard_id = roster->shard;
+    replication->engine->store.shard_epoch = roster->config.epoch;
+    if (replication->engine->store.follows)
+        engine_follow(replication->engine, replication_primary_address(replication));
 }
 
-struct shard_place membership_tail(const struct membership *membership)
+struct shard_place replication_tail(const struct replication *replication)
 {
-    struct log_end end = engine_log_end(membership->engine);
-    return membership->member.file.is_foreign ? (struct shard_place){0} : (struct shard_place){end.epoch, end.index};
+    struct log_end end = engine_log_end(replication->engine);
+    return replication->member.file.is_foreign ? (struct shard_place){0} : (struct shard_place){end.epoch, end.index};
 }
 
-struct member_log membership_log(const struct membership *membership)
+struct member_log replication_log(const struct replication *replication)
 {
-    return (struct member_log){.tail = membership_tail(membership),
-                               .synced = engine_log_synced(membership->engine),
-                               .is_whole = engine_is_whole(membership->engine)};
+    return (struct member_log){.tail = replication_tail(replication),
+                               .synced = engine_log_synced(replication->engine),
+                               .is_whole = engine_is_whole(replication->engine)};
 }
 
 /* --- the member's effects ----------------------------------------------------------------------------------------- */
 
-void membership_part_closed(void *user)
+void replication_on_part_closed(void *user)
 {
-    struct membership *membership = user;
-    if (--membership->closing > 0 || !membership->on_closed)
+    struct replication *replication = user;
+    if (--replication->closing > 0 || !replication->on_closed)
         return;
-    buf_close(&membership->rows);
-    buf_close(&membership->text);
-    membership->on_closed(membership->user);
+    buf_close(&replication->rows);
+    buf_close(&replication->text);
+    replication->on_closed(replication->user);
 }
 
-static bool holds_lease(void *user)
+static bool has_lease(void *user)
 {
-    struct membership *membership = user;
-    bool holds = member_may_read(&membership->member, clock_now_ms());
-    membership->lease_lapsed |= !holds;
-    return holds;
+    struct replication *replication = user;
+    bool is_valid = member_may_read(&replication->member, clock_now_ms());
+    replication->lease_expired |= !is_valid;
+    return is_valid;
 }
 
 static void step_down(struct member_host *host)
 {
-    struct membership *membership = membership_of(host);
-    const char *primary = membership_primary(membership);
-    log_info("this node is not the primary any more%s%s", primary[0] ? "; that is " : "", primary);
-    engine_follow(membership->engine, primary); /* what the ends of sessions would change is the new primary's */
-    membership->server.close_clients(membership->server.server);
-    journal_share(membership_journal(membership), false);
-    membership->server.use_lease(membership->server.server, NULL, NULL);
+    struct replication *replication = replication_of(host);
+    const char *primary = replication_primary_address(replication);
+    log_info("this node is no longer the primary%s%s", primary[0] ? "; the new primary is " : "", primary);
+    /* first: only the new primary may log the end of the sessions closed below */
+    engine_follow(replication->engine, primary);
+    replication->server.close_clients(replication->server.server);
+    journal_share(replication_journal(replication), false);
+    replication->server.set_lease_check(replication->server.server, NULL, NULL);
 }
 
-static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
+static int become_primary(struct member_host *host, bool lost, uint64_t *ret_index)
 {
-    struct membership *membership = membership_of(host);
-    const struct shard_config *config = &membership->member.file.roster.config;
-    struct log_end before = engine_log_end(membership->engine);
-    membership_stop_following(membership);
-    int rc = engine_lead(membership->engine, membership->member.shard.epoch, lost, ret_index);
+    struct replication *replication = replication_of(host);
+    const struct shard_config *config = &replication->member.file.roster.config;
+    struct log_end before = engine_log_end(replication->engine);
+    replication_close_link(replication);
+    int rc = engine_lead(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;
-    journal_share(membership_journal(membership), true);
-    membership->server.use_lease(membership->server.server, holds_lease, membership);
+    journal_share(replication_journal(replication), true);
+    replication->server.set_lease_check(replication->server.server, has_lease, replication);
     for (uint32_t i = 0; i < config->count; i++)
-        feeders_expect(&membership->feeders, config->members[i].node, before.index, clock_now_ms());
+        feeders_expect(&replication->feeders, config->members[i].node, before.index, clock_now_ms());
     return 0;
 }
 
 static int save(struct member_host *host)
 {
-    struct membership *membership = membership_of(host);
-    return shard_file_save(membership->engine->disk, &membership->member.file);
+    struct replication *replication = replication_of(host);
+    return shard_file_save(replication->engine->disk, &replication->member.file);
 }
 
-/* After an error the file keeps an earlier position, which protects fewer records. */
+/* An error is ignored: the file then keeps an earlier commit position, which only protects fewer records. */
 static void save_committed(struct member_host *host)
 {
-    struct membership *membership = membership_of(host);
-    (void)shard_file_save_committed(membership->engine->disk, &membership->member.file);
+    struct replication *replication = replication_of(host);
+    (void)shard_file_save_committed(replication->engine->disk, &replication->member.file);
 }
 
 static int restore_id(struct member_host *host)
 {
-    struct membership *membership = membership_of(host);
-    int rc = engine_restore_id(membership->engine, membership->member.file.node);
+    struct replication *replication = replication_of(host);
+    int rc = engine_restore_id(replication->engine, replication->member.file.node);
     if (rc == 0)
-        log_info("this data directory is a copy of the member that was at this address, and takes its place");
+        log_info("this data directory is a copy of the member that was at this address, and replaces that member");
     return rc;
 }
 
 static void stop(struct member_host *host, const char *text)
 {
-    const struct membership_server *server = &membership_of(host)->server;
+    const struct replication_server *server = &replication_of(host)->server;
     server->on_error(server->user, text);
 }
 
-static uint64_t last_write(const struct member_host *host) { return membership_of(host)->engine->store.last_write; }
+static uint64_t last_write(const struct member_host *host) { return replication_of(host)->engine->store.last_write; }
 
-static void sync_log(struct member_host *host) { engine_sync(membership_of(host)->engine); }
+static void sync_log(struct member_host *host) { engine_sync(replication_of(host)->engine); }
 
 static void roster_changed(struct member_host *host)
 {
-    membership_name_all(membership_of(host));
-    feeders_tell(&membership_of(host)->feeders);
+    replication_publish_addresses(replication_of(host));
+    feeders_tell(&replication_of(host)->feeders);
 }
 
 static void heartbeat(struct member_host *host)
 {
-    struct membership *membership = membership_of(host);
-    if (member_leads(&membership->member) || membership->feeders.first)
-        membership_push(membership, true);
+    struct replication *replication = replication_of(host);
+    if (member_leads(&replication->member) || replication->feeders.first)
+        replication_push(replication, true);
 }
 
 static void pause_clients(struct member_host *host, bool paused)
 {
-    const struct membership_server *server = &membership_of(host)->server;
-    server->rest(server->server, paused);
+    const struct replication_server *server = &replication_of(host)->server;
+    server->pause(server->server, paused);
 }
 
 static void write_log(struct member_host *host, enum log_level level, const char *text)
@@ -156,22 +157,22 @@ static void write_log(struct member_host *host, enum log_level level, const char
     log_line(level, "%s", text);
 }
 
-static bool is_loading(const struct member_host *host) { return engine_is_loading(membership_of(host)->engine); }
+static bool is_loading(const struct member_host *host) { return engine_is_loading(replication_of(host)->engine); }
 
 static bool has_primary(const struct member_host *host)
 {
-    const struct upstream *upstream = membership_of(host)->upstream;
+    const struct upstream *upstream = replication_of(host)->upstream;
     return upstream && upstream->state != UPSTREAM_SEEKS;
 }
 
 static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
 {
-    const struct feeder *feeder = feeders_of_node(&membership_of(host)->feeders, node);
+    const struct feeder *feeder = feeders_of_node(&replication_of(host)->feeders, node);
     if (feeder)
         *ret_replica =
             (struct member_replica){.address = feeder->who.address,
                                     .obstacle = feeder->refusal,
-                                    .is_unconfirmed = membership_awaits_call_back(membership_of(host), feeder),
+                                    .is_unconfirmed = replication_is_check_pending(replication_of(host), feeder),
                                     .priority = feeder->who.priority,
                                     .ack = feeder->ack,
                                     .ack_ms = feeder->heard_ms};
@@ -183,233 +184,237 @@ static const struct member_host host_functions = {.save = save,
                                                   .restore_id = restore_id,
                                                   .stop = stop,
                                                   .sync = sync_log,
-                                                  .lead = lead,
+                                                  .lead = become_primary,
                                                   .step_down = step_down,
                                                   .roster_changed = roster_changed,
                                                   .heartbeat = heartbeat,
                                                   .pause_clients = pause_clients,
-                                                  .query = membership_query,
-                                                  .call_register = membership_call_register,
-                                                  .admin_done = membership_admin_done,
+                                                  .query = replication_query,
+                                                  .call_register = replication_call_register,
+                                                  .admin_done = replication_admin_done,
                                                   .log = write_log,
                                                   .is_loading = is_loading,
                                                   .has_primary = has_primary,
                                                   .last_write = last_write,
                                                   .find_replica = find_replica};
 
-static void release_replies(struct membership *membership)
+static void release_replies(struct replication *replication)
 {
-    const struct member *member = &membership->member;
-    struct store *store = &membership->engine->store;
-    store->refusal = member->rejects_writes ? membership->shortage : NULL;
+    const struct member *member = &replication->member;
+    struct store *store = &replication->engine->store;
+    store->refusal = member->rejects_writes ? replication->min_in_sync_error : NULL;
     uint64_t committed = member_releasable(member, store_minor_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
-    uint64_t synced = member_synced_by_all(member, engine_log_synced(membership->engine));
-    journal_committed(membership_journal(membership), committed, synced < committed ? synced : committed);
+    uint64_t synced = member_synced_by_all(member, engine_log_synced(replication->engine));
+    journal_committed(replication_journal(replication), committed, synced < committed ? synced : committed);
 }
 
-void membership_settle(struct membership *membership)
+void replication_finish_step(struct replication *replication)
 {
-    if (!membership->member.in_shard)
+    if (!replication->member.in_shard)
         return;
-    release_replies(membership);
-    if (membership->lease_lapsed && member_may_read(&membership->member, clock_now_ms())) {
-        membership->lease_lapsed = false;
-        membership->server.lease_back(membership->server.server);
+    release_replies(replication);
+    if (replication->lease_expired && member_may_read(&replication->member, clock_now_ms())) {
+        replication->lease_expired = false;
+        replication->server.on_lease_renewed(replication->server.server);
     }
-    membership->engine->store.hindrance = membership->member.blocked[0] ? membership->member.blocked : NULL;
-    if (member_leads(&membership->member))
+    replication->engine->store.hindrance = replication->member.blocked[0] ? replication->member.blocked : NULL;
+    if (member_leads(&replication->member))
         return;
-    feeders_part(&membership->feeders, false);
-    const struct upstream *upstream = membership->upstream;
-    if (upstream && upstream->state != UPSTREAM_LOADS && membership->introduced &&
-        !member_may_follow(&membership->member, membership->introduced))
-        membership_stop_following(membership);
-    if (!membership->upstream)
-        membership_seek(membership);
+    feeders_part(&replication->feeders, false);
+    const struct upstream *upstream = replication->upstream;
+    if (upstream && upstream->state != UPSTREAM_LOADS && replication->link_incarnation &&
+        !member_may_follow(&replication->member, replication->link_incarnation))
+        replication_close_link(replication);
+    if (!replication->upstream)
+        replication_find_primary(replication);
 }
 
-void membership_push(struct membership *membership, bool beats)
+void replication_push(struct replication *replication, bool with_heartbeat)
 {
-    const struct shard *shard = &membership->member.shard;
+    const struct shard *shard = &replication->member.shard;
     struct fed head = {.epoch = shard->epoch,
                        .beat_ms =
-                           member_leads(&membership->member) ? shard_beat_ms(shard, clock_now_ms()) : clock_now_ms(),
-                       .time_ns = engine_time_ns(membership->engine),
+                           member_leads(&replication->member) ? shard_beat_ms(shard, clock_now_ms()) : clock_now_ms(),
+                       .time_ns = engine_time_ns(replication->engine),
                        .committed = shard->committed,
                        .end = shard->tail.index,
-                       .to_sync = journal_sync_wanted(membership_journal(membership))};
-    if (!member_leads(&membership->member)) { /* sub-replicas get only what is committed */
-        uint64_t committed = membership->seen_committed;
+                       .to_sync = journal_sync_wanted(replication_journal(replication))};
+    if (!member_leads(&replication->member)) { /* sub-replicas receive only committed records */
+        uint64_t committed = replication->primary_committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
         head.to_sync = 0;
     }
-    membership->feeders.forced_epoch = membership->member.file.forced_epoch;
-    membership->feeders.log_epoch = engine_log_end(membership->engine).epoch;
-    feeders_push(&membership->feeders, &head, beats);
+    replication->feeders.forced_epoch = replication->member.file.forced_epoch;
+    replication->feeders.log_epoch = engine_log_end(replication->engine).epoch;
+    feeders_push(&replication->feeders, &head, with_heartbeat);
 }
 
-/* --- time --------------------------------------------------------------------------------------------------------- */
+/* --- log progress and ticks --- */
 
-/* More of the log is written or synced. */
+/* Called when more of the log has been written or synced. */
 static void on_log(void *user)
 {
-    struct membership *membership = user;
-    struct log_end end = engine_log_end(membership->engine);
-    if (membership->upstream)
-        upstream_synced(membership->upstream, engine_log_synced(membership->engine));
-    if (!member_leads(&membership->member) || !membership->member.shard.begun)
+    struct replication *replication = user;
+    struct log_end end = engine_log_end(replication->engine);
+    if (replication->upstream)
+        upstream_synced(replication->upstream, engine_log_synced(replication->engine));
+    if (!member_leads(&replication->member) || !replication->member.shard.begun)
         return;
-    member_log_grew(&membership->member, end.index, engine_log_synced(membership->engine), clock_now_ms());
-    membership_push(membership, false);
-    membership_settle(membership);
+    member_log_grew(&replication->member, end.index, engine_log_synced(replication->engine), clock_now_ms());
+    replication_push(replication, false);
+    replication_finish_step(replication);
 }
 
-static void keep_log(struct membership *membership)
+static void retain_log(struct replication *replication)
 {
-    if (membership_journal(membership))
-        aof_keep_from(membership_journal(membership)->aof, feeders_needed_from(&membership->feeders, clock_now_ms()));
+    if (replication_journal(replication))
+        aof_keep_from(replication_journal(replication)->aof,
+                      feeders_needed_from(&replication->feeders, clock_now_ms()));
 }
 
-/* Has the log rejected a write since the last call? */
-static bool log_fails(struct membership *membership)
+/* Returns whether the log has rejected a write since the last call, or is in an error state. */
+static bool is_log_failing(struct replication *replication)
 {
-    const struct journal *journal = membership_journal(membership);
-    bool has_refused = membership->engine->refusals > membership->refusals;
-    membership->refusals = membership->engine->refusals;
-    return has_refused || (journal && journal_error(journal) < 0);
+    const struct journal *journal = replication_journal(replication);
+    bool has_rejected = replication->engine->refusals > replication->rejected_writes;
+    replication->rejected_writes = replication->engine->refusals;
+    return has_rejected || (journal && journal_error(journal) < 0);
 }
 
 static void on_tick(uv_timer_t *timer)
 {
-    struct membership *membership = timer->data;
-    membership_end_handed(membership);
-    membership_identify_expire(membership, clock_now_ms());
-    membership_search_tick(membership);
-    membership_tell_joining(membership);
-    if (!membership->member.in_shard || engine_is_loading(membership->engine))
+    struct replication *replication = timer->data;
+    replication_poll_switchover(replication);
+    replication_identify_expire(replication, clock_now_ms());
+    replication_search_tick(replication);
+    replication_update_join_status(replication);
+    if (!replication->member.in_shard || engine_is_loading(replication->engine))
         return;
-    member_tick(&membership->member, log_fails(membership), clock_now_ms());
-    membership_settle(membership);
-    if (++membership->ticks % TICKS_A_SECOND == 0)
-        keep_log(membership);
-    if (membership->upstream)
-        upstream_tick(membership->upstream, &membership->options.times);
-    membership_seek(membership);
+    member_tick(&replication->member, is_log_failing(replication), clock_now_ms());
+    replication_finish_step(replication);
+    if (++replication->ticks % TICKS_PER_SECOND == 0)
+        retain_log(replication);
+    if (replication->upstream)
+        upstream_tick(replication->upstream, &replication->options.times);
+    replication_find_primary(replication);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
-bool membership_is_in(const char *dir)
+bool replication_has_shard_file(const char *dir)
 {
     char path[4096 + sizeof SHARD_FILE_NAME];
-    struct stat stat_of;
+    struct stat info;
     snprintf(path, sizeof path, "%s/" SHARD_FILE_NAME, dir);
-    return stat(path, &stat_of) == 0;
+    return stat(path, &info) == 0;
 }
 
-static void on_want_snapshot(void *user)
+static void on_snapshot_needed(void *user)
 {
-    struct membership *membership = user;
-    struct store_backing *backing = membership->engine->store.backing;
+    struct replication *replication = user;
+    struct store_backing *backing = replication->engine->store.backing;
     struct kv_reply reply;
     uint64_t index;
     if (backing && backing->snapshot)
         (void)backing->snapshot(backing, &reply, &index);
 }
 
-int membership_open(struct membership *membership, uv_loop_t *loop, struct engine *engine,
-                    const struct membership_server *server, const struct membership_options *options)
+int replication_open(struct replication *replication, uv_loop_t *loop, struct engine *engine,
+                     const struct replication_server *server, const struct replication_options *options)
 {
-    *membership = (struct membership){.service = {membership_on_message, membership_on_conn_closed},
-                                      .loop = loop,
-                                      .engine = engine,
-                                      .server = *server,
-                                      .options = *options,
-                                      .host = host_functions};
+    *replication = (struct replication){.service = {replication_on_message, replication_on_conn_closed},
+                                        .loop = loop,
+                                        .engine = engine,
+                                        .server = *server,
+                                        .options = *options,
+                                        .host = host_functions};
     const struct member_options member_options = {.announce = options->announce,
                                                   .min_in_sync = options->min_in_sync,
                                                   .priority = options->priority,
                                                   .times = options->times};
-    int rc = peers_open(&membership->peers, loop, "kvcored", &options->login);
+    int rc = peers_open(&replication->peers, loop, "kvcored", &options->login);
     if (rc < 0)
         return rc;
-    member_init(&membership->member, &membership->host, &member_options, random_nonzero(),
+    member_init(&replication->member, &replication->host, &member_options, random_nonzero(),
                 clock_real_ns(clock_system()) / 1000000, clock_now_ms());
-    snprintf(membership->shortage, sizeof membership->shortage,
-             "fewer members are in sync than min-in-sync says (%u): `kv replicas` shows who is missing",
+    snprintf(replication->min_in_sync_error, sizeof replication->min_in_sync_error,
+             "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing",
              options->min_in_sync);
-    membership->info.add = membership_add_info;
-    store_add_info_source(&engine->store, &membership->info);
-    feeders_open(&membership->feeders, loop, engine->disk, &membership->member.file.roster, on_want_snapshot,
-                 membership);
-    membership->feeders.lineage = &membership->member.file.lineage;
-    uv_timer_init(loop, &membership->tick);
-    uv_unref((uv_handle_t *)&membership->tick);
-    membership->tick.data = membership;
+    replication->info.add = replication_add_info;
+    store_add_info_source(&engine->store, &replication->info);
+    feeders_open(&replication->feeders, loop, engine->disk, &replication->member.file.roster, on_snapshot_needed,
+                 replication);
+    replication->feeders.lineage = &replication->member.file.lineage;
+    uv_timer_init(loop, &replication->tick);
+    uv_unref((uv_handle_t *)&replication->tick);
+    replication->tick.data = replication;
     return 0;
 }
 
-/* No member: the node serves by itself. */
-static int start_alone(struct membership *membership, struct errmsg *errmsg)
+/* Starts a node that is not a member of any shard. */
+static int start_standalone(struct replication *replication, struct errmsg *errmsg)
 {
-    int rc = membership_leave(membership);
+    int rc = replication_leave(replication);
     return rc < 0
-               ? errmsg_set(errmsg, rc, "the node belongs to no shard, and cannot serve by itself: %s", error_text(rc))
+               ? errmsg_set(errmsg, rc, "the node belongs to no shard, and cannot start standalone: %s", error_text(rc))
                : rc;
 }
 
-int membership_start(struct membership *membership, struct errmsg *errmsg)
+int replication_start(struct replication *replication, struct errmsg *errmsg)
 {
-    const char *replica_of = membership->options.replica_of;
-    struct shard_file *file = &membership->member.file;
-    int rc = membership->engine->disk ? shard_file_load(membership->engine->disk, file) : -ENOENT;
+    const char *replica_of = replication->options.replica_of;
+    struct shard_file *file = &replication->member.file;
+    int rc = replication->engine->disk ? shard_file_load(replication->engine->disk, file) : -ENOENT;
     if (rc < 0 && rc != -ENOENT)
-        return errmsg_set(errmsg, rc, "%s cannot be read: %s", SHARD_FILE_NAME, error_text(rc));
-    membership->member.options.port = membership->options.port;
-    membership->engine->store.node_id = membership_id(membership);
-    membership_search_start(membership, rc == 0);
-    engine_watch_log(membership->engine, on_log, membership);
-    liveness_observe((struct liveness_observer){membership_on_progress, membership});
-    uv_timer_start(&membership->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
-    bool is_copy = rc == 0 && file->node != membership_id(membership);
-    membership_start_suspension(membership, rc == 0);
-    if (is_copy && !membership->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
-        file->node = membership_id(membership); /* no member knows the original's id, as with a sub-replica */
+        return errmsg_set(errmsg, rc, "cannot read %s: %s", SHARD_FILE_NAME, error_text(rc));
+    replication->member.options.port = replication->options.port;
+    replication->engine->store.node_id = replication_id(replication);
+    replication_search_start(replication, rc == 0);
+    engine_watch_log(replication->engine, on_log, replication);
+    liveness_observe((struct liveness_observer){replication_on_progress, replication});
+    uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
+    bool is_copy = rc == 0 && file->node != replication_id(replication);
+    replication_start_suspension(replication, rc == 0);
+    if (is_copy && !replication->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
+        /* the original's id is not in the membership, as with a sub-replica */
+        file->node = replication_id(replication);
         is_copy = false;
     }
-    if (is_copy && membership->options.is_restored) {
-        log_warning("this data directory is a copy of a member's: it belongs to no shard, and serves by itself");
-        return start_alone(membership, errmsg);
+    if (is_copy && replication->options.is_restored) {
+        log_warning("this data directory is a copy of a member's: starting standalone, outside any shard");
+        return start_standalone(replication, errmsg);
     }
-    if (rc == -ENOENT && membership->engine->store.follows && !(replica_of && replica_of[0]))
-        return start_alone(membership, errmsg); /* its first save was not finished, so no replica was let in */
+    if (rc == -ENOENT && replication->engine->store.follows && !(replica_of && replica_of[0]))
+        /* the first save of shard.conf never completed, so no replica was accepted */
+        return start_standalone(replication, errmsg);
     if (rc == 0) {
-        struct member_log log = membership_log(membership);
-        log.is_whole &= !membership->engine->loading.conf.lacks; /* an earlier run may have ended before noting that */
-        member_start(&membership->member, &log, is_copy, clock_now_ms());
-        membership_settle(membership);
+        struct member_log log = replication_log(replication);
+        /* an earlier run may have exited before recording the loss */
+        log.is_whole &= !replication->engine->loading.conf.lacks;
+        member_start(&replication->member, &log, is_copy, clock_now_ms());
+        replication_finish_step(replication);
         return 0;
     }
-    return replica_of && replica_of[0] ? membership_join_seeds(membership, errmsg) : 0;
+    return replica_of && replica_of[0] ? replication_join_seeds(replication, errmsg) : 0;
 }
 
-static void on_tick_closed(uv_handle_t *handle) { membership_part_closed(handle->data); }
+static void on_tick_closed(uv_handle_t *handle) { replication_on_part_closed(handle->data); }
 
-void membership_close(struct membership *membership, void (*on_closed)(void *user), void *user)
+void replication_close(struct replication *replication, void (*on_closed)(void *user), void *user)
 {
-    membership->on_closed = on_closed;
-    membership->user = user;
-    membership->closing += 3;
-    membership_identify_expire(membership, INT64_MAX);
-    if (membership->member.identity.committed_is_unsaved)
-        save_committed(&membership->host);
-    engine_watch_log(membership->engine, NULL, NULL);
+    replication->on_closed = on_closed;
+    replication->user = user;
+    replication->closing += 3;
+    replication_identify_expire(replication, INT64_MAX);
+    if (replication->member.identity.committed_is_unsaved)
+        save_committed(&replication->host);
+    engine_watch_log(replication->engine, NULL, NULL);
     liveness_observe((struct liveness_observer){0});
-    store_remove_info_source(&membership->engine->store, &membership->info);
-    membership_stop_following(membership);
-    uv_close((uv_handle_t *)&membership->tick, on_tick_closed);
-    feeders_close(&membership->feeders, membership_part_closed);
-    peers_close(&membership->peers, membership_part_closed, membership);
+    store_remove_info_source(&replication->engine->store, &replication->info);
+    replication_close_link(replication);
+    uv_close((uv_handle_t *)&replication->tick, on_tick_closed);
+    feeders_close(&replication->feeders, replication_on_part_closed);
+    peers_close(&replication->peers, replication_on_part_closed, replication);
 }

@@ -1,15 +1,16 @@
-/* Runs a node's member.h in kvcored: passes it events and the time, and performs its effects on the engine, the server
- * and the network. The decisions are made there.
+/* Replication in kvcored: runs the state machine of replica/member/member.h with real I/O. This module passes events
+ * and the time to the member, and performs its effects on the engine, the server and the network. The member makes the
+ * decisions.
  *
- *              on_fed: records of the primary            on_ack: how far the replicas are
- *   upstream ───────────────────┐                          ┌─────────────────── feeders
- *                               v                          v
- *                        struct member: who leads, what is committed, when to read
- *                               │ struct member_host
- *                               v
- *            shard.conf, engine (append, apply, lead, follow), server (replies, clients), peers
+ *               on_append: the primary's records          on_ack: the replicas' progress
+ *    primary_link ───────────────┐                          ┌─────────────────── senders
+ *                                v                          v
+ *                         struct member: role, commit index, read lease
+ *                                │ struct member_host
+ *                                v
+ *             shard.conf, engine (append, apply, change role), server (replies, clients), peers
  *
- * A standalone node becomes a shard when its first replica connects. Until then nothing here costs it anything.
+ * A standalone node becomes a shard when its first replica connects. Until then, replication adds no overhead.
  */
 #ifndef KV_REPLICA_HOST_REPLICATION_H
 #define KV_REPLICA_HOST_REPLICATION_H
@@ -25,110 +26,116 @@
 #include "replica/sync/feeders.h"
 #include "replica/sync/upstream.h"
 
-/* What the node's server does for its membership. */
-struct membership_server {
+/* The server functions that replication calls. */
+struct replication_server {
     void *server;
-    void (*rest)(void *server, bool rests); /* reads no requests of clients while it rests; answers go on leaving */
+    void (*pause)(void *server, bool paused); /* a paused server reads no client requests, but still sends replies */
     void (*close_clients)(void *server);
-    void (*use_lease)(void *server, bool (*holds)(void *user), void *user);
-    void (*lease_back)(void *server);
-    void (*on_error)(void *user, const char *text); /* the node must stop */
+    void (*set_lease_check)(void *server, bool (*is_valid)(void *user), void *user);
+    void (*on_lease_renewed)(void *server);
+    void (*on_error)(void *user, const char *text); /* fatal error: the node must stop */
     void *user;
 };
 
-struct membership_options {
-    const char *replica_of; /* HOST:PORT of members, separated by commas; NULL or "": none */
-    bool is_sub;            /* as a sub-replica (wire.h) */
-    bool is_restored;       /* a copy of a member's directory becomes a store of its own */
-    const char *announce;   /* HOST:PORT by which others reach this node; NULL or "": as they see it */
-    struct login login;     /* at other members, and at sentinels */
-    int port;               /* on which the server listens; 0: on none */
+struct replication_options {
+    const char *replica_of; /* comma-separated HOST:PORT of members; NULL or "" if not set */
+    bool is_sub;            /* join as a sub-replica (sync_codec.h) */
+    bool is_restored;       /* turn a copy of a member's data directory into a standalone store */
+    const char *announce;   /* HOST:PORT at which peers reach this node; NULL or "" to use the address they see */
+    struct login login;     /* credentials for other members and for sentinels */
+    int port;               /* the server's TCP port; 0 if it has none */
     struct listen_addresses listens;
     uint32_t min_in_sync;
-    uint32_t priority; /* as in struct standing */
+    uint32_t priority; /* see struct member_status */
     struct shard_times times;
 };
 
-/* An operator's request that has no answer yet. */
-struct pending_order {
-    struct conn *conn; /* NULL: there is none, or its connection is gone */
+/* An admin command that is waiting for its reply. */
+struct pending_command {
+    struct conn *conn; /* NULL if no command is pending or its connection has closed */
     uint32_t id;
     enum kv_op op;
 };
 
-/* The context of a call to a sentinel. At most one read and one compare-and-swap are in flight for each. */
+/* The context of a call to a sentinel. At most one read and one compare-and-swap are in flight per sentinel. */
 struct register_call {
-    struct membership *membership;
+    struct replication *replication;
     uint32_t sentinel;
     bool is_swap;
 };
 
-struct membership {
-    struct service service; /* for the server */
+struct replication {
+    struct service service; /* registered with the server */
     struct store_info_source info;
     uv_loop_t *loop;
     struct engine *engine;
-    struct membership_server server;
-    struct membership_options options;
+    struct replication_server server;
+    struct replication_options options;
     struct member_host host;
     struct member member;
-    bool joins; /* it belongs to no shard yet, and asks to */
+    bool is_joining; /* the node is not in a shard yet, and is trying to join one */
     struct feeders feeders;
-    struct upstream *upstream; /* NULL: there is none */
+    struct upstream *upstream; /* NULL unless this node replicates from another */
     struct peers peers;
-    uint64_t seen_committed; /* what the primary has called committed; as a replica */
-    uint64_t primary_end;    /* the end of its log */
-    int64_t fed_ms;          /* when it was heard of last */
-    int64_t level_ms;        /* when this replica last had everything */
-    /* The fields below are private to replica/membership*.c. */
+    uint64_t primary_committed; /* on a replica: the commit index that the primary last reported */
+    uint64_t primary_end;       /* on a replica: the last index of the primary's log */
+    int64_t last_recv_ms;       /* when the last message from the primary arrived */
+    int64_t caught_up_ms;       /* when this replica was last caught up */
+    /* The fields below are private to replica/host. */
     uv_timer_t tick;
     unsigned ticks;
-    bool lease_lapsed;
-    char shortage[ERROR_TEXT_BYTES]; /* the error for writes while fewer than min_in_sync members are in sync */
-    char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];                 /* for the answer to `hello` */
-    char sought[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES]; /* where `upstream` looks */
-    uint64_t sought_primary;           /* whom `upstream` is to find, or has found */
-    char not_let_in[ERROR_TEXT_BYTES]; /* what clients are told while it joins */
-    uint64_t introduced;               /* the incarnation with which `upstream` has asked to follow */
-    int64_t empty_since_ms; /* when the node started without data or shard; 0: it did not, or has joined one */
-    int64_t called_ms;      /* when a serving primary last called this empty node; 0: never */
-    char calling_primary[ROSTER_ADDRESS_BYTES]; /* of the shard that takes this empty node for a member */
-    char suspended[ERROR_TEXT_BYTES];           /* for store->suspended */
+    bool lease_expired;
+    /* the error for writes while fewer than min_in_sync members are in sync */
+    char min_in_sync_error[ERROR_TEXT_BYTES];
+    /* the members' addresses, for the reply to `hello` */
+    char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
+    /* the addresses that primary_link tries */
+    char link_addresses[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
+    uint64_t link_primary;              /* id of the primary that primary_link is connected to or looking for */
+    char join_status[ERROR_TEXT_BYTES]; /* the error that clients get while this node is joining */
+    uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
+    int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
+    int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
+    char polling_primary[ROSTER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
+    char suspended[ERROR_TEXT_BYTES];           /* the message that store->suspended points to */
     struct register_call register_calls[SENTINELS_MAX][2];
-    uint64_t refusals;       /* of the engine, as last seen */
-    int64_t follow_until_ms; /* after a switchover, on_handed waits this long for a connection to the new primary */
-    void (*on_handed)(void *user);
-    void *handed_user;
-    struct pending_order order;
-    /* Addresses (replication_search.c, replication_identify.c): */
+    uint64_t rejected_writes;   /* the engine's count of rejected writes at the last tick */
+    int64_t reconnect_until_ms; /* after a switchover, on_switched waits until then for a link to the new primary */
+    void (*on_switched)(void *user);
+    void *switched_user;
+    struct pending_command pending;
+    /* Address discovery (replication_search.c, replication_identify.c): */
     struct peer_search search;
-    bool joins_by_seeds;             /* it joins because of `replica-of`, not because of a command */
-    int64_t seed_check_ms;           /* when to check whether the next seed is a member; 0: never */
-    unsigned seeds_checked;          /* seeds that were found not to be members */
-    int64_t scan_ms;                 /* when to probe more addresses of the slot map */
-    unsigned scan_cursor;            /* for peer_search_scan */
-    struct roster_home offered_home; /* of a cluster node without replicas: as its sentinels last listed themselves */
+    bool joins_by_seeds;    /* the join was started by `replica-of`, not by an admin command */
+    int64_t seed_check_ms;  /* when to check whether the next seed is a member; 0 for never */
+    unsigned seeds_checked; /* number of seeds that turned out not to be members */
+    int64_t scan_ms;        /* when to probe more addresses of the slot map */
+    unsigned scan_cursor;   /* for peer_search_scan */
+    /* on a cluster node without replicas: the group that the sentinels last reported */
+    struct roster_home sentinel_group;
     LIST_HEAD(, identification) identifications;
     LIST_HEAD(, named_command) named_commands;
-    struct buf rows, text; /* for answers */
-    int closing;           /* parts that are still to be closed */
+    struct buf rows, text; /* buffers for building replies */
+    int closing;           /* number of components that are still closing */
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* Does this data directory belong to a member of a shard? Asked before the engine is opened. */
-bool membership_is_in(const char *dir);
+/* Returns whether this data directory belongs to a member of a shard. Call this before opening the engine. */
+bool replication_has_shard_file(const char *dir);
 
-/* The engine is open, and may still be loading. The service is ready for the server. -ENOMEM. */
-int membership_open(struct membership *membership, uv_loop_t *loop, struct engine *engine,
-                    const struct membership_server *server, const struct membership_options *options);
-/* The engine has loaded. Negative with a sentence in `errmsg`. */
-int membership_start(struct membership *membership, struct errmsg *errmsg);
+/* Initializes replication, after which replication->service can be given to the server. The engine must be open, but
+ * may still be loading. Returns -ENOMEM on failure. */
+int replication_open(struct replication *replication, uv_loop_t *loop, struct engine *engine,
+                     const struct replication_server *server, const struct replication_options *options);
+/* Starts replication once the engine has loaded. Returns a negative error and sets `errmsg` on failure. */
+int replication_start(struct replication *replication, struct errmsg *errmsg);
 
-/* Hands over if this is a primary with a replica in sync. on_handed fires when that is done, or not possible. */
-void membership_hand_over(struct membership *membership, void (*on_handed)(void *user), void *user);
+/* Starts a switchover if this node is a primary with an in-sync replica. on_switched fires when the switchover has
+ * ended, or immediately if none is possible. */
+void replication_switch_over(struct replication *replication, void (*on_switched)(void *user), void *user);
 
-/* The server is closed. on_closed fires when the loop no longer uses the membership. */
-void membership_close(struct membership *membership, void (*on_closed)(void *user), void *user);
+/* Call this after closing the server. on_closed fires when the loop no longer uses `replication`. */
+void replication_close(struct replication *replication, void (*on_closed)(void *user), void *user);
 
 #endif

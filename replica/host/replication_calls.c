@@ -1,4 +1,4 @@
-/* Sends the member's calls to other members and to sentinels, and reports their replies to it. */
+/* Sends the member's requests to other members and to sentinels, and passes the replies back to the member. */
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/register_value.h"
 #include "replica/host/replication_internal.h"
@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 struct query {
-    struct membership *membership;
+    struct replication *replication;
     member_on_status *on_status;
 };
 
@@ -16,26 +16,26 @@ static void on_query_reply(void *user, const struct kv_reply *reply)
     const struct query query = *(struct query *)user;
     struct standing status;
     free(user);
-    if (query.membership->on_closed || !query.on_status)
+    if (query.replication->on_closed || !query.on_status)
         return;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &status) == 0;
-    query.on_status(&query.membership->member, is_valid ? &status : NULL, clock_now_ms());
-    membership_settle(query.membership);
+    query.on_status(&query.replication->member, is_valid ? &status : NULL, clock_now_ms());
+    replication_finish_step(query.replication);
 }
 
-bool membership_query(struct member_host *host, const char *address, const struct question *question,
-                      uint32_t timeout_ms, member_on_status *on_status)
+bool replication_query(struct member_host *host, const char *address, const struct question *question,
+                       uint32_t timeout_ms, member_on_status *on_status)
 {
-    struct membership *membership = membership_of(host);
+    struct replication *replication = replication_of(host);
     struct query *query = malloc(sizeof *query);
     struct buf bytes = {0};
     if (!query)
         return false;
-    *query = (struct query){membership, on_status};
+    *query = (struct query){replication, on_status};
     int rc = question_encode(&bytes, question);
     const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
     if (rc == 0)
-        rc = peers_call(&membership->peers, address, &request, timeout_ms, on_query_reply, query);
+        rc = peers_call(&replication->peers, address, &request, timeout_ms, on_query_reply, query);
     if (rc < 0)
         free(query);
     buf_close(&bytes);
@@ -47,40 +47,40 @@ static bool is_unresponsive(int error) { return error == -ETIMEDOUT || error == 
 static void on_register_reply(void *user, const struct kv_reply *reply)
 {
     const struct register_call *call = user;
-    struct membership *membership = call->membership;
+    struct replication *replication = call->replication;
     struct register_reply outcome = {.sentinel = call->sentinel, .is_swap = call->is_swap};
     struct register_value value;
     struct roster roster;
-    if (membership->on_closed)
+    if (replication->on_closed)
         return;
     if (reply->error) {
         outcome.error = is_unresponsive(reply->error) ? NULL : reply->text;
     } else if (register_value_decode(kv_reply_bytes(reply), &value) == 0) {
         if (roster_from_value(&value, &roster) < 0)
-            roster = (struct roster){0}; /* not this shard's */
+            roster = (struct roster){0}; /* treated as another shard's value */
         outcome.roster = &roster;
     }
-    member_register_reply(&membership->member, &outcome, clock_now_ms());
-    membership_settle(membership);
+    member_register_reply(&replication->member, &outcome, clock_now_ms());
+    replication_finish_step(replication);
 }
 
-bool membership_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
-                              const struct roster *value)
+bool replication_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
+                               const struct roster *value)
 {
-    struct membership *membership = membership_of(host);
-    const struct shard_file *file = &membership->member.file;
+    struct replication *replication = replication_of(host);
+    const struct shard_file *file = &replication->member.file;
     const struct roster_home *home = &file->roster.home;
-    struct register_call *call = &membership->register_calls[sentinel][value != NULL];
+    struct register_call *call = &replication->register_calls[sentinel][value != NULL];
     struct register_request request = {.registers_id = home->registers_id, .node = file->node, .expected = expected};
     struct buf value_bytes = {0}, bytes = {0};
-    *call = (struct register_call){membership, sentinel, value != NULL};
-    membership_announce(membership, NULL, request.address);
+    *call = (struct register_call){replication, sentinel, value != NULL};
+    replication_announced_address(replication, NULL, request.address);
     memcpy(request.name, home->name, sizeof request.name);
     int rc = value ? roster_to_value(value, file->node, &value_bytes, &request.value) : 0;
     if (rc == 0)
         rc = register_request_encode(&bytes, &request);
     if (rc == 0)
-        rc = peers_call(&membership->peers, home->sentinels.addresses[sentinel],
+        rc = peers_call(&replication->peers, home->sentinels.addresses[sentinel],
                         &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)}, REGISTER_TIMEOUT_MS,
                         on_register_reply, call);
     buf_close(&value_bytes);

@@ -1,4 +1,4 @@
-/* What the other members say to this node, over the server's connections. */
+/* Handles the requests that other members and sentinels send to this node's server: `follow`, `feed` and `member`. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/net/socket_address.h"
@@ -8,183 +8,187 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Writes HOST:PORT, with the host of this end of the connection or of the other. */
-static void address_by(const struct conn *conn, bool theirs, int port, char address[ROSTER_ADDRESS_BYTES])
+/* Writes HOST:PORT, where HOST is the local or the remote end of the connection. */
+static void format_endpoint(const struct conn *conn, bool is_remote, int port, char address[ROSTER_ADDRESS_BYTES])
 {
     union socket_address end;
-    char host[INET6_ADDRSTRLEN] = "127.0.0.1"; /* a Unix socket leads to the same machine */
-    if ((theirs ? socket_address_of_peer(&conn->handle, &end) : socket_address_of_local(&conn->handle, &end)) == 0)
+    char host[INET6_ADDRSTRLEN] = "127.0.0.1"; /* the peer of a Unix socket is on the same host */
+    if ((is_remote ? socket_address_of_peer(&conn->handle, &end) : socket_address_of_local(&conn->handle, &end)) == 0)
         socket_address_host(&end, host);
     snprintf(address, ROSTER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
 }
 
-void member_address(const struct membership *membership, const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
+void replication_local_address(const struct replication *replication, const struct conn *conn,
+                               char address[ROSTER_ADDRESS_BYTES])
 {
-    if (membership->options.announce && membership->options.announce[0])
-        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", membership->options.announce);
+    if (replication->options.announce && replication->options.announce[0])
+        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", replication->options.announce);
     else
-        address_by(conn, false, membership->options.port, address);
+        format_endpoint(conn, false, replication->options.port, address);
 }
 
-void membership_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
+void replication_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
 {
     if (address[0] == ':')
-        address_by(conn, true, atoi(address + 1), address);
+        format_endpoint(conn, true, atoi(address + 1), address);
 }
 
-static void on_follow(struct membership *membership, struct conn *conn, const struct message *message)
+static void on_follow(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct joining who;
     char own[ROSTER_ADDRESS_BYTES];
     if (message->type != MESSAGE_REQUEST || joining_decode(message->request.value, &who) < 0) {
-        membership_refuse(
+        replication_reject(
             conn, message->id, -EPROTO,
-            "this primary does not understand the replica: upgrade the replicas first, then their primary");
+            "this primary cannot decode the replica's request: upgrade the replicas first, then their primary");
         return;
     }
-    if (feeders_find(&membership->feeders, conn)) {
+    if (feeders_find(&replication->feeders, conn)) {
         conn_close(conn, -EPROTO);
         return;
     }
-    if (!membership_journal(membership)) {
-        membership_refuse(conn, message->id, -ENOTSUP,
-                          "this node keeps no log (dir, persistence), so it cannot have replicas");
+    if (!replication_journal(replication)) {
+        replication_reject(conn, message->id, -ENOTSUP,
+                           "this node keeps no log (dir, persistence), so it cannot have replicas");
         return;
     }
-    if (who.node == membership_id(membership)) {
-        membership_refuse(conn, message->id, -EINVAL,
-                          "this is the same node: its own address, or that of a copy of its data directory");
+    if (who.node == replication_id(replication)) {
+        replication_reject(
+            conn, message->id, -EINVAL,
+            "a node cannot replicate from itself: the address is its own, or that of a copy of its data directory");
         return;
     }
-    if (who.shard && (!membership->member.in_shard || who.shard != membership->member.file.roster.shard)) {
-        membership_refuse(conn, message->id, -EEXIST,
-                          "the replica belongs to another shard; there, `kv replicaof none` lets it go");
+    if (who.shard && (!replication->member.in_shard || who.shard != replication->member.file.roster.shard)) {
+        replication_reject(conn, message->id, -EEXIST,
+                           "the replica belongs to another shard; run `kv replicaof none` there to leave that shard");
         return;
     }
     if (!who.shard && who.tail.index) {
-        membership_refuse(conn, message->id, -EEXIST,
-                          "the replica has data of its own; `kv replicaof --force ADDRESS` gives them up");
+        replication_reject(
+            conn, message->id, -EEXIST,
+            "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (membership_is_called_by_primary(membership)) {
-        membership_refuse(conn, message->id, -EBUSY, "its primary reports: %s", membership->suspended);
+    if (replication_is_polled_by_primary(replication)) {
+        replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspended);
         return;
     }
-    member_address(membership, conn, own);
-    const struct member_log log = membership_log(membership);
-    bool was_in_shard = membership->member.in_shard;
-    int rc = membership->member.in_shard
+    replication_local_address(replication, conn, own);
+    const struct member_log log = replication_log(replication);
+    bool was_in_shard = replication->member.in_shard;
+    int rc = replication->member.in_shard
                  ? 0
-                 : member_bootstrap(&membership->member, membership_id(membership), own, &log, clock_now_ms());
-    membership_settle(membership);
+                 : member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
+    replication_finish_step(replication);
     if (rc == 0 && !was_in_shard)
-        membership_lift_suspension(membership);
-    bool may_feed = member_leads(&membership->member) || (who.is_sub && membership->seen_committed);
-    if (rc == 0 && !may_feed) {
-        membership_refuse(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
+        replication_lift_suspension(replication);
+    bool can_send = member_leads(&replication->member) || (who.is_sub && replication->primary_committed);
+    if (rc == 0 && !can_send) {
+        replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
-    membership_complete_address(conn, who.address);
-    if (strcmp(own, roster_address(&membership->member.file.roster, membership->member.file.node)) != 0)
-        peer_search_hint(&membership->search, own, clock_now_ms());
+    replication_complete_address(conn, who.address);
+    if (strcmp(own, roster_address(&replication->member.file.roster, replication->member.file.node)) != 0)
+        peer_search_hint(&replication->search, own, clock_now_ms());
     conn->apart = true;
-    const char *refusal = rc == 0 ? member_check_follower(&membership->member, &who, clock_now_ms()) : NULL;
-    if (refusal) {
-        membership_refuse(conn, message->id, -EEXIST, "%s", refusal);
-        membership_settle(membership);
+    const char *reason = rc == 0 ? member_check_follower(&replication->member, &who, clock_now_ms()) : NULL;
+    if (reason) {
+        replication_reject(conn, message->id, -EEXIST, "%s", reason);
+        replication_finish_step(replication);
         return;
     }
-    membership_push(membership, false);
-    const struct journal *journal = membership_journal(membership);
+    replication_push(replication, false);
+    const struct journal *journal = replication_journal(replication);
     if (rc == 0)
-        rc = feeders_add(&membership->feeders, conn, message->id, &who, journal ? aof_hints(journal->aof) : NULL,
+        rc = feeders_add(&replication->feeders, conn, message->id, &who, journal ? aof_hints(journal->aof) : NULL,
                          clock_now_ms());
     if (rc < 0)
-        membership_refuse(conn, message->id, rc, "the replica cannot be let in: %s", error_text(rc));
+        replication_reject(conn, message->id, rc, "cannot accept the replica: %s", error_text(rc));
 }
 
-static void on_ack(struct membership *membership, struct conn *conn, const struct message *message)
+static void on_ack(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    struct feeder *feeder = feeders_find(&membership->feeders, conn);
+    struct feeder *feeder = feeders_find(&replication->feeders, conn);
     struct ack ack;
     int64_t now_ms = clock_now_ms();
     if (!feeder || ack_decode(message->request.value, &ack) < 0) {
         conn_close(conn, -EPROTO);
         return;
     }
-    feeders_acked(feeder, &ack, &membership->member.options.times, now_ms);
+    feeders_acked(feeder, &ack, &replication->member.options.times, now_ms);
     if (feeder->who.is_sub)
-        return; /* nobody waits for it */
-    membership_call_back(membership, feeder, now_ms);
-    member_acknowledged(&membership->member, &feeder->who, &ack, now_ms);
-    membership_log_slow(membership, feeder);
-    membership_settle(membership);
+        return; /* commits do not wait for sub-replicas */
+    replication_check_reachable(replication, feeder, now_ms);
+    member_acknowledged(&replication->member, &feeder->who, &ack, now_ms);
+    replication_log_slow(replication, feeder);
+    replication_finish_step(replication);
 }
 
-static void on_question(struct membership *membership, struct conn *conn, const struct message *message)
+static void on_status_request(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct question question;
     struct buf bytes = {0};
     struct standing standing;
-    conn->apart = true; /* the answer leaves although this node steps down */
+    conn->apart = true; /* the reply must be sent even if this node steps down */
     if (question_decode(message->request.value, &question) < 0) {
-        membership_refuse(conn, message->id, -EPROTO, "the question is of another version of kvfs");
+        replication_reject(conn, message->id, -EPROTO,
+                           "cannot decode the status request: the sender runs another version of kvfs");
         return;
     }
-    membership_suspend_if_called(membership, &question);
-    member_status_request(&membership->member, &question, clock_now_ms(), &standing);
-    membership_settle(membership);
-    membership_search_request(membership, conn, &question);
-    membership_seek(membership);
+    replication_suspend_if_polled(replication, &question);
+    member_status_request(&replication->member, &question, clock_now_ms(), &standing);
+    replication_finish_step(replication);
+    replication_search_request(replication, conn, &question);
+    replication_find_primary(replication);
     standing.host = host_id();
     standing.time_ms = clock_real_ns(clock_system()) / 1000000;
-    standing.is_loading = engine_is_loading(membership->engine);
-    member_address(membership, conn, standing.address);
+    standing.is_loading = engine_is_loading(replication->engine);
+    replication_local_address(replication, conn, standing.address);
     int rc = standing_encode(&bytes, &standing);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
     if (rc == 0)
-        membership_reply(conn, message->id, &reply);
+        replication_reply(conn, message->id, &reply);
     else
         conn_close(conn, rc);
     buf_close(&bytes);
 }
 
-void membership_on_message(struct service *service, struct conn *conn, const struct message *message)
+void replication_on_message(struct service *service, struct conn *conn, const struct message *message)
 {
-    struct membership *membership = (struct membership *)service;
+    struct replication *replication = (struct replication *)service;
     int op = message->request.op;
-    if (engine_is_loading(membership->engine) && op != KV_OP_FEED && op != KV_OP_MEMBER && op != KV_OP_REPLICAS) {
-        membership_refuse(conn, message->id, KV_LOADING, "this node is loading its data; try again then");
+    if (engine_is_loading(replication->engine) && op != KV_OP_FEED && op != KV_OP_MEMBER && op != KV_OP_REPLICAS) {
+        replication_reject(conn, message->id, KV_LOADING, "this node is loading its data; try again later");
         return;
     }
     switch (message->request.op) {
     case KV_OP_FOLLOW:
-        on_follow(membership, conn, message);
+        on_follow(replication, conn, message);
         break;
     case KV_OP_FEED:
-        on_ack(membership, conn, message);
+        on_ack(replication, conn, message);
         break;
     case KV_OP_MEMBER:
-        on_question(membership, conn, message);
+        on_status_request(replication, conn, message);
         break;
     default:
-        membership_admin_request(membership, conn, message);
+        replication_admin_request(replication, conn, message);
     }
 }
 
-void membership_on_conn_closed(struct service *service, struct conn *conn)
+void replication_on_conn_closed(struct service *service, struct conn *conn)
 {
-    struct membership *membership = (struct membership *)service;
-    struct feeder *feeder = feeders_find(&membership->feeders, conn);
+    struct replication *replication = (struct replication *)service;
+    struct feeder *feeder = feeders_find(&replication->feeders, conn);
     if (feeder) {
         uint64_t node = feeder->who.node;
-        log_info("%s has left", feeder->who.address);
+        log_info("replica %s has disconnected", feeder->who.address);
         feeders_gone(feeder);
-        if (!feeders_of_node(&membership->feeders, node))
-            shard_parted(&membership->member.shard, node, clock_now_ms());
+        if (!feeders_of_node(&replication->feeders, node))
+            shard_parted(&replication->member.shard, node, clock_now_ms());
     }
-    membership_admin_conn_closed(membership, conn);
-    if (membership->order.conn == conn)
-        membership->order.conn = NULL;
+    replication_admin_conn_closed(replication, conn);
+    if (replication->pending.conn == conn)
+        replication->pending.conn = NULL;
 }

@@ -1,9 +1,9 @@
-/* Finds the member that an address leads to, however the roster spells that member's address.
+/* Finds the member that an address refers to, even if the membership lists that member under another name.
  *
  *   PROBING ── no member replies ──> RESOLVING the address, then each member's address ──> done
  *
- * A running member is identified by the id in its reply. A stopped member, as in `kv forget`, can only be matched by
- * IP address and port.
+ * A running member is identified by the id in its reply. A stopped member, as in `kv forget`, can only be matched by IP
+ * address and port.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/net/resolver.h"
@@ -16,23 +16,23 @@
 
 enum { PROBE_TIMEOUT_MS = 1000, RESOLVE_TIMEOUT_MS = 2000 };
 
-/* One name that is being resolved. */
-struct lookup {
+/* The DNS lookup of one address. */
+struct member_lookup {
     struct identification *identification;
-    struct resolver_request *request; /* NULL: finished */
+    struct resolver_request *request; /* NULL once finished */
     uint64_t node;
     struct resolver_result result;
 };
 
 struct identification {
     LIST_ENTRY(identification) list;
-    struct membership *membership;
+    struct replication *replication;
     char address[ROSTER_ADDRESS_BYTES];
     bool has_replied;
-    int64_t deadline_ms;                          /* of the lookups; 0: still probing */
-    struct lookup lookups[1 + SHARD_MEMBERS_MAX]; /* [0]: of `address` */
+    int64_t deadline_ms;                                 /* deadline of the lookups; 0 while still probing */
+    struct member_lookup lookups[1 + SHARD_MEMBERS_MAX]; /* lookups[0] resolves `address` */
     unsigned lookup_count;
-    membership_on_identified *on_identified;
+    replication_on_identified *on_identified;
     void *user;
 };
 
@@ -66,7 +66,7 @@ static void finish_if_resolved(struct identification *identification)
 
 static void on_resolved(void *user, const struct resolver_result *result)
 {
-    struct lookup *lookup = user;
+    struct member_lookup *lookup = user;
     lookup->request = NULL;
     lookup->result = *result;
     finish_if_resolved(lookup->identification);
@@ -75,26 +75,26 @@ static void on_resolved(void *user, const struct resolver_result *result)
 /* An address that cannot be resolved matches nothing. */
 static void start_lookup(struct identification *identification, const char *text, uint64_t node)
 {
-    struct lookup *lookup = &identification->lookups[identification->lookup_count++];
+    struct member_lookup *lookup = &identification->lookups[identification->lookup_count++];
     struct address address;
     struct errmsg errmsg;
-    *lookup = (struct lookup){.identification = identification, .node = node};
+    *lookup = (struct member_lookup){.identification = identification, .node = node};
     if (text[0] && address_parse_host_port(text, &address, &errmsg) == 0)
-        (void)resolver_start(identification->membership->loop, address.host, address.port, on_resolved, lookup,
+        (void)resolver_start(identification->replication->loop, address.host, address.port, on_resolved, lookup,
                              &lookup->request);
 }
 
 static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct identification *identification = user;
-    const struct roster *roster = &identification->membership->member.file.roster;
+    const struct roster *roster = &identification->replication->member.file.roster;
     struct standing standing;
     bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0;
-    if (is_valid && standing.process == identification->membership->search.process) {
-        finish(identification, membership_id(identification->membership));
+    if (is_valid && standing.process == identification->replication->search.process) {
+        finish(identification, replication_id(identification->replication));
     } else if (is_valid && roster->shard && standing.roster.shard == roster->shard) {
         finish(identification, standing.node);
-    } else if (identification->membership->on_closed || !roster->config.count) {
+    } else if (identification->replication->on_closed || !roster->config.count) {
         finish(identification, 0);
     } else {
         identification->has_replied = is_valid && !standing.is_loading;
@@ -106,27 +106,27 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
     }
 }
 
-int member_identify(struct membership *membership, const char *address, membership_on_identified *on_identified,
-                    void *user)
+int replication_identify(struct replication *replication, const char *address, replication_on_identified *on_identified,
+                         void *user)
 {
     struct identification *identification = calloc(1, sizeof *identification);
     if (!identification)
         return -ENOMEM;
-    identification->membership = membership;
+    identification->replication = replication;
     identification->on_identified = on_identified;
     identification->user = user;
     snprintf(identification->address, sizeof identification->address, "%s", address);
-    int rc = membership_probe(membership, address, false, PROBE_TIMEOUT_MS, on_probe_reply, identification);
+    int rc = replication_probe(replication, address, false, PROBE_TIMEOUT_MS, on_probe_reply, identification);
     if (rc < 0)
         free(identification);
     else
-        LIST_INSERT_HEAD(&membership->identifications, identification, list);
+        LIST_INSERT_HEAD(&replication->identifications, identification, list);
     return rc;
 }
 
-void membership_identify_expire(struct membership *membership, int64_t now_ms)
+void replication_identify_expire(struct replication *replication, int64_t now_ms)
 {
-    for (struct identification *one = LIST_FIRST(&membership->identifications), *next; one; one = next) {
+    for (struct identification *one = LIST_FIRST(&replication->identifications), *next; one; one = next) {
         next = LIST_NEXT(one, list);
         if (one->deadline_ms && now_ms >= one->deadline_ms)
             finish(one, 0);
@@ -135,22 +135,23 @@ void membership_identify_expire(struct membership *membership, int64_t now_ms)
 
 /* --- admin commands that name a member ---------------------------------------------------------------------------- */
 
-/* A command that waits until its argument is identified. */
+/* An admin command that is waiting for its address argument to be identified. */
 struct named_command {
     LIST_ENTRY(named_command) list;
-    struct membership *membership;
-    struct conn *conn; /* NULL: closed */
+    struct replication *replication;
+    struct conn *conn; /* NULL if the connection has closed */
     uint32_t id;
     enum kv_op op;
     uint64_t options;
     char address[ROSTER_ADDRESS_BYTES];
 };
 
-/* `replicaof` takes an address, and the others also take a node id, which is unambiguous. */
+/* Runs the command with the member's canonical name: its recorded address for `replicaof`, and otherwise its node id,
+ * which is unambiguous. */
 static void run_command(const struct named_command *command, uint64_t node)
 {
-    struct membership *membership = command->membership;
-    const char *name = command->address, *recorded = roster_address(&membership->member.file.roster, node);
+    struct replication *replication = command->replication;
+    const char *name = command->address, *recorded = roster_address(&replication->member.file.roster, node);
     char id[sizeof "0123456789abcdef"];
     snprintf(id, sizeof id, "%016llx", (unsigned long long)node);
     if (recorded[0])
@@ -159,12 +160,12 @@ static void run_command(const struct named_command *command, uint64_t node)
         .type = MESSAGE_REQUEST,
         .id = command->id,
         .request = {.op = command->op, .options = command->options, .name = bytes_of(name)}};
-    if (engine_is_loading(membership->engine))
-        membership_refuse(command->conn, command->id, KV_LOADING, "this node is loading its data; try again then");
-    else if (command->op == KV_OP_REPLICAOF && !membership->member.in_shard && node == membership_id(membership))
-        membership_refuse(command->conn, command->id, -EINVAL, "replicaof: %s is this node itself", command->address);
+    if (engine_is_loading(replication->engine))
+        replication_reject(command->conn, command->id, KV_LOADING, "this node is loading its data; try again later");
+    else if (command->op == KV_OP_REPLICAOF && !replication->member.in_shard && node == replication_id(replication))
+        replication_reject(command->conn, command->id, -EINVAL, "replicaof: %s is this node itself", command->address);
     else
-        membership_ordered(membership, command->conn, &message);
+        replication_run_command(replication, command->conn, &message);
 }
 
 static void on_command_identified(void *user, uint64_t node, bool has_replied)
@@ -172,42 +173,45 @@ static void on_command_identified(void *user, uint64_t node, bool has_replied)
     struct named_command *command = user;
     (void)has_replied;
     LIST_REMOVE(command, list);
-    if (command->conn && !command->membership->on_closed)
+    if (command->conn && !command->replication->on_closed)
         run_command(command, node);
     free(command);
 }
 
-/* A node id and `none` have no colon. */
-static bool needs_identifying(const struct membership *membership, const struct kv_request *request)
+/* Only addresses need identifying. A node id and `none` contain no colon. */
+static bool needs_identifying(const struct replication *replication, const struct kv_request *request)
 {
     bool names_member = request->op == KV_OP_FAILOVER || request->op == KV_OP_FORGET;
-    return (names_member ? member_leads(&membership->member) : request->op == KV_OP_REPLICAOF) && request->name.len &&
+    return (names_member ? member_leads(&replication->member) : request->op == KV_OP_REPLICAOF) && request->name.len &&
            request->name.len < ROSTER_ADDRESS_BYTES && memchr(request->name.data, ':', request->name.len);
 }
 
-void membership_admin_request(struct membership *membership, struct conn *conn, const struct message *message)
+void replication_admin_request(struct replication *replication, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;
-    struct named_command *command = needs_identifying(membership, request) ? malloc(sizeof *command) : NULL;
+    struct named_command *command = needs_identifying(replication, request) ? malloc(sizeof *command) : NULL;
     if (command) {
-        *command = (struct named_command){
-            .membership = membership, .conn = conn, .id = message->id, .op = request->op, .options = request->options};
+        *command = (struct named_command){.replication = replication,
+                                          .conn = conn,
+                                          .id = message->id,
+                                          .op = request->op,
+                                          .options = request->options};
         memcpy(command->address, request->name.data, request->name.len);
     }
-    if (command && !membership_is_at(membership, command->address) &&
-        member_identify(membership, command->address, on_command_identified, command) == 0) {
+    if (command && !replication_has_member_at(replication, command->address) &&
+        replication_identify(replication, command->address, on_command_identified, command) == 0) {
         conn->apart = true;
-        LIST_INSERT_HEAD(&membership->named_commands, command, list);
+        LIST_INSERT_HEAD(&replication->named_commands, command, list);
         return;
     }
     free(command);
-    membership_ordered(membership, conn, message);
+    replication_run_command(replication, conn, message);
 }
 
-void membership_admin_conn_closed(struct membership *membership, const struct conn *conn)
+void replication_admin_conn_closed(struct replication *replication, const struct conn *conn)
 {
     struct named_command *command;
-    LIST_FOREACH(command, &membership->named_commands, list)
+    LIST_FOREACH(command, &replication->named_commands, list)
         if (command->conn == conn)
             command->conn = NULL;
 }

@@ -6,22 +6,23 @@
 
 #include <stdio.h>
 
-void membership_on_progress(void *user)
+void replication_on_progress(void *user)
 {
-    struct membership *membership = user;
+    struct replication *replication = user;
     struct member_heartbeats heartbeats;
-    if (!member_progress(&membership->member, clock_now_ms(), &heartbeats))
+    if (!member_progress(&replication->member, clock_now_ms(), &heartbeats))
         return;
-    feeders_send_heartbeat(&membership->feeders, heartbeats.to_replicas_ms, engine_time_ns(membership->engine));
+    feeders_send_heartbeat(&replication->feeders, heartbeats.to_replicas_ms, engine_time_ns(replication->engine));
     if (heartbeats.to_primary_ms)
-        upstream_report_progress(membership->upstream, heartbeats.to_primary_ms);
+        upstream_report_progress(replication->upstream, heartbeats.to_primary_ms);
 }
 
-bool membership_explain_slow(const struct membership *membership, const struct feeder *feeder,
-                             char text[ERROR_TEXT_BYTES])
+bool replication_explain_slow(const struct replication *replication, const struct feeder *feeder,
+                              char text[ERROR_TEXT_BYTES])
 {
-    const struct shard_times *times = &membership->member.shard.times;
-    int64_t round_trip_ms, required_ms = shard_required_ms(&membership->member.shard, feeder->who.node, &round_trip_ms);
+    const struct shard_times *times = &replication->member.shard.times;
+    int64_t round_trip_ms,
+        required_ms = shard_required_ms(&replication->member.shard, feeder->who.node, &round_trip_ms);
     if (!required_ms)
         return false;
     int64_t advised_ms = (required_ms * 5 / 4 + 99) / 100 * 100; /* with a margin for jitter */
@@ -34,10 +35,10 @@ bool membership_explain_slow(const struct membership *membership, const struct f
     return true;
 }
 
-void membership_log_slow(const struct membership *membership, struct feeder *feeder)
+void replication_log_slow(const struct replication *replication, struct feeder *feeder)
 {
     char text[ERROR_TEXT_BYTES];
-    bool is_slow = membership_explain_slow(membership, feeder, text);
+    bool is_slow = replication_explain_slow(replication, feeder, text);
     if (is_slow && !feeder->is_logged_slow)
         log_warning("%s is %s", feeder->who.address, text);
     feeder->is_logged_slow = is_slow;

@@ -1,4 +1,6 @@
-/* This node as a replica: it follows the primary, and looks for it when it is lost. */
+/* The replica side of replication: joins and leaves a shard, applies the primary's records, and reconnects when the
+ * primary is lost.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
@@ -7,245 +9,246 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define NOT_ACCEPTED_TEXT "this node was not let in by"
+#define NOT_ACCEPTED_TEXT "this node has not been accepted by"
 
-static void on_upstream_closed(struct upstream *upstream)
+static void on_link_closed(struct upstream *upstream)
 {
-    struct membership *membership = upstream->owner;
+    struct replication *replication = upstream->owner;
     free(upstream);
-    membership_part_closed(membership);
+    replication_on_part_closed(replication);
 }
 
-void membership_stop_following(struct membership *membership)
+void replication_close_link(struct replication *replication)
 {
-    struct upstream *upstream = membership->upstream;
-    membership->upstream = NULL;
-    membership->introduced = 0;
+    struct upstream *upstream = replication->upstream;
+    replication->upstream = NULL;
+    replication->link_incarnation = 0;
     if (!upstream)
         return;
-    membership->closing++;
-    upstream_close(upstream, on_upstream_closed);
+    replication->closing++;
+    upstream_close(upstream, on_link_closed);
 }
 
-void membership_announce(const struct membership *membership, const struct conn *conn,
-                         char address[ROSTER_ADDRESS_BYTES])
+void replication_announced_address(const struct replication *replication, const struct conn *conn,
+                                   char address[ROSTER_ADDRESS_BYTES])
 {
     union socket_address source;
     bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
-    if (membership->options.announce && membership->options.announce[0])
-        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", membership->options.announce);
+    if (replication->options.announce && replication->options.announce[0])
+        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", replication->options.announce);
     else
-        listen_address_choose(&membership->options.listens, has_source ? &source : NULL, address);
+        listen_address_choose(&replication->options.listens, has_source ? &source : NULL, address);
 }
 
-static void introduce(struct upstream *upstream, struct joining *ret_joining)
+static void fill_sync_request(struct upstream *upstream, struct joining *ret_joining)
 {
-    struct membership *membership = upstream->owner;
-    *ret_joining = (struct joining){.shard = membership->member.in_shard ? membership->member.file.roster.shard : 0,
-                                    .node = membership_id(membership),
-                                    .incarnation = membership->member.file.incarnation,
-                                    .promised = membership->member.shard.promised,
-                                    .tail = membership_tail(membership),
-                                    .is_sub = membership->member.file.is_sub,
-                                    .priority = membership->options.priority,
-                                    .committed = membership->member.file.committed};
-    membership->introduced = ret_joining->incarnation;
-    membership_announce(membership, uplink_conn(&upstream->uplink), ret_joining->address);
+    struct replication *replication = upstream->owner;
+    *ret_joining = (struct joining){.shard = replication->member.in_shard ? replication->member.file.roster.shard : 0,
+                                    .node = replication_id(replication),
+                                    .incarnation = replication->member.file.incarnation,
+                                    .promised = replication->member.shard.promised,
+                                    .tail = replication_tail(replication),
+                                    .is_sub = replication->member.file.is_sub,
+                                    .priority = replication->options.priority,
+                                    .committed = replication->member.file.committed};
+    replication->link_incarnation = ret_joining->incarnation;
+    replication_announced_address(replication, uplink_conn(&upstream->uplink), ret_joining->address);
 }
 
-static const char *on_welcome(struct upstream *upstream, const struct welcome *welcome)
+static const char *on_sync_reply(struct upstream *upstream, const struct welcome *welcome)
 {
-    struct membership *membership = upstream->owner;
-    if (!membership->member.in_shard) {
-        if (engine_log_end(membership->engine).index && !membership->member.file.is_foreign) {
-            log_error("this node has got data of its own before it was let in, and goes on by itself");
-            membership->joins = false;
-            membership_stop_following(membership);
+    struct replication *replication = upstream->owner;
+    if (!replication->member.in_shard) {
+        if (engine_log_end(replication->engine).index && !replication->member.file.is_foreign) {
+            log_error("cannot join the shard: this node wrote data of its own while it was waiting to join. It stays "
+                      "standalone; `kv replicaof --force` discards its data and joins");
+            replication->is_joining = false;
+            replication_close_link(replication);
             return "it has data of its own";
         }
-        const struct member_log log = membership_log(membership);
-        if (member_join(&membership->member, &welcome->roster, &log, clock_now_ms()) < 0)
+        const struct member_log log = replication_log(replication);
+        if (member_join(&replication->member, &welcome->roster, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
-        engine_follow(membership->engine, membership_primary(membership));
-        membership->server.close_clients(membership->server.server);
-        membership->joins = false;
-        membership_end_suspension(membership);
-    } else if (welcome->roster.shard != membership->member.file.roster.shard) {
+        engine_follow(replication->engine, replication_primary_address(replication));
+        replication->server.close_clients(replication->server.server);
+        replication->is_joining = false;
+        replication_end_suspension(replication);
+    } else if (welcome->roster.shard != replication->member.file.roster.shard) {
         return "the primary belongs to another shard now";
     }
-    const char *refusal = member_accept_primary(&membership->member, welcome, clock_now_ms());
-    membership_settle(membership);
-    membership->sought_primary = welcome->roster.config.primary;
-    return refusal;
+    const char *reason = member_accept_primary(&replication->member, welcome, clock_now_ms());
+    replication_finish_step(replication);
+    replication->link_primary = welcome->roster.config.primary;
+    return reason;
 }
 
-static void take_records(struct membership *membership, const struct fed *fed)
+static void append_records(struct replication *replication, const struct fed *fed)
 {
-    struct log_end end = engine_log_end(membership->engine);
-    int rc = fed->records.len ? engine_append(membership->engine, fed->records) : 0;
+    struct log_end end = engine_log_end(replication->engine);
+    int rc = fed->records.len ? engine_append(replication->engine, fed->records) : 0;
     if (fed->part.len)
-        rc = engine_append_part(membership->engine, fed->part_offset, fed->part);
+        rc = engine_append_part(replication->engine, fed->part_offset, fed->part);
     if (rc < 0) {
-        upstream_give_up(membership->upstream, rc, "the primary's changes cannot be written to the log");
+        upstream_give_up(replication->upstream, rc, "cannot write the primary's records to the log");
         return;
     }
-    end = engine_log_end(membership->engine);
-    shard_followed(&membership->member.shard, (struct shard_place){end.epoch, end.index},
-                   engine_log_synced(membership->engine));
-    membership->seen_committed = fed->committed ? fed->committed : membership->seen_committed;
-    membership->primary_end = fed->end;
-    membership->fed_ms = clock_now_ms();
-    if (fed->to_sync > engine_log_synced(membership->engine))
-        engine_sync(membership->engine);
+    end = engine_log_end(replication->engine);
+    shard_followed(&replication->member.shard, (struct shard_place){end.epoch, end.index},
+                   engine_log_synced(replication->engine));
+    replication->primary_committed = fed->committed ? fed->committed : replication->primary_committed;
+    replication->primary_end = fed->end;
+    replication->last_recv_ms = clock_now_ms();
+    if (fed->to_sync > engine_log_synced(replication->engine))
+        engine_sync(replication->engine);
     if (end.index >= fed->end)
-        membership->level_ms = membership->fed_ms;
-    rc = engine_apply(membership->engine, fed->committed < end.index ? fed->committed : end.index);
-    if (membership->feeders.first)
-        membership_push(membership, false);
-    if (rc < 0) /* it comes again for a copy */
-        upstream_give_up(membership->upstream, rc, "a change does not fit this replica's store");
+        replication->caught_up_ms = replication->last_recv_ms;
+    rc = engine_apply(replication->engine, fed->committed < end.index ? fed->committed : end.index);
+    if (replication->feeders.first)
+        replication_push(replication, false);
+    if (rc < 0) /* the replica reconnects and requests a full sync */
+        upstream_give_up(replication->upstream, rc, "cannot apply a record to this replica's store");
 }
 
-static void on_fed(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack)
+static void on_append(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack)
 {
-    struct membership *membership = upstream->owner;
+    struct replication *replication = upstream->owner;
     struct roster roster;
     struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
-    if (!member_accept_feed(&membership->member, fed, clock_now_ms(), ret_ack))
+    if (!member_accept_feed(&replication->member, fed, clock_now_ms(), ret_ack))
         return;
-    engine_heed_time(membership->engine, fed->time_ns);
+    engine_heed_time(replication->engine, fed->time_ns);
     if (upstream->state == UPSTREAM_FOLLOWS)
-        take_records(membership, fed);
-    if (membership->upstream != upstream || !uplink_is_up(&upstream->uplink))
+        append_records(replication, fed);
+    if (replication->upstream != upstream || !uplink_is_up(&upstream->uplink))
         return;
-    ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? membership->member.shard.tail.index : 0;
-    ret_ack->synced = membership->member.shard.synced;
+    ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? replication->member.shard.tail.index : 0;
+    ret_ack->synced = replication->member.shard.synced;
     ret_ack->beat_ms = fed->beat_ms;
     if (fed->roster.len)
         roster_decode(&decode, &roster);
     if (fed->roster.len && !decode.bad)
-        member_adopt(&membership->member, &roster, clock_now_ms());
+        member_adopt(&replication->member, &roster, clock_now_ms());
     if (upstream->state == UPSTREAM_FOLLOWS)
-        member_followed(&membership->member, fed);
-    membership_settle(membership);
+        member_followed(&replication->member, fed);
+    replication_finish_step(replication);
 }
 
-static void on_reload(struct upstream *upstream, bool loaded, bool copied)
+static void on_reload(struct upstream *upstream, bool loaded, bool is_full_sync)
 {
-    struct membership *membership = upstream->owner;
-    membership->introduced = 0;
-    feeders_part(&membership->feeders, true); /* they may have read what is given up */
+    struct replication *replication = upstream->owner;
+    replication->link_incarnation = 0;
+    feeders_part(&replication->feeders, true); /* sub-replicas may have received records that are now discarded */
     if (loaded) {
-        membership->member.file.is_foreign &= !copied;
-        const struct member_log log = membership_log(membership);
-        member_log_reloaded(&membership->member, &log, clock_now_ms());
-        membership_settle(membership);
-    } else if (copied) {
-        member_log_replaced(&membership->member, clock_now_ms());
+        replication->member.file.is_foreign &= !is_full_sync;
+        const struct member_log log = replication_log(replication);
+        member_log_reloaded(&replication->member, &log, clock_now_ms());
+        replication_finish_step(replication);
+    } else if (is_full_sync) {
+        member_log_replaced(&replication->member, clock_now_ms());
     }
 }
 
-static const struct upstream_events upstream_events = {
-    .introduce = introduce, .on_welcome = on_welcome, .on_fed = on_fed, .on_reload = on_reload};
+static const struct upstream_events link_events = {
+    .introduce = fill_sync_request, .on_welcome = on_sync_reply, .on_fed = on_append, .on_reload = on_reload};
 
-static int follow(struct membership *membership, const char *addresses, struct errmsg *errmsg)
+static int connect_to_primary(struct replication *replication, const char *addresses, struct errmsg *errmsg)
 {
     struct upstream *upstream = calloc(1, sizeof *upstream);
-    int rc = upstream ? upstream_open(upstream, membership->loop, membership->engine, addresses,
-                                      membership->member.file.is_sub, &membership->options.login, &upstream_events,
-                                      membership, errmsg)
+    int rc = upstream ? upstream_open(upstream, replication->loop, replication->engine, addresses,
+                                      replication->member.file.is_sub, &replication->options.login, &link_events,
+                                      replication, errmsg)
                       : -ENOMEM;
     if (rc < 0) {
         free(upstream);
         return rc;
     }
     upstream->uplink.served =
-        (struct identity){.in_shard = membership->member.in_shard, .shard = membership->member.file.roster.shard};
-    membership_stop_following(membership);
-    membership->upstream = upstream;
-    snprintf(membership->sought, sizeof membership->sought, "%s", addresses);
+        (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.roster.shard};
+    replication_close_link(replication);
+    replication->upstream = upstream;
+    snprintf(replication->link_addresses, sizeof replication->link_addresses, "%s", addresses);
     return 0;
 }
 
-/* Looks for the primary among the other members, unless that is being done. The members may have changed since. When
- * another one is named, the former is left at once, also if it is merely silent. */
-void membership_seek(struct membership *membership)
+/* Reconnects if the list of addresses has changed. When a new primary is elected, the link to the old primary is closed
+ * immediately, even if that node is only unresponsive. */
+void replication_find_primary(struct replication *replication)
 {
-    const struct roster *roster = &membership->member.file.roster;
-    char addresses[sizeof "kv://" + sizeof membership->members] = "kv://";
+    const struct roster *roster = &replication->member.file.roster;
+    char addresses[sizeof "kv://" + sizeof replication->members] = "kv://";
     struct errmsg errmsg = {0};
     size_t len = strlen(addresses);
-    bool is_another = !membership->member.file.is_sub && roster->config.primary != membership->sought_primary;
-    enum upstream_state state = membership->upstream ? membership->upstream->state : UPSTREAM_SEEKS;
-    if (membership->on_closed || membership->member.shard.role != SHARD_FOLLOWS ||
-        roster->config.primary == membership->member.file.node || state == UPSTREAM_LOADS ||
-        (state != UPSTREAM_SEEKS && !is_another))
+    bool has_new_primary = !replication->member.file.is_sub && roster->config.primary != replication->link_primary;
+    enum upstream_state state = replication->upstream ? replication->upstream->state : UPSTREAM_SEEKS;
+    if (replication->on_closed || replication->member.shard.role != SHARD_FOLLOWS ||
+        roster->config.primary == replication->member.file.node || state == UPSTREAM_LOADS ||
+        (state != UPSTREAM_SEEKS && !has_new_primary))
         return;
-    if (membership->member.file.is_sub)
-        len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", membership->member.file.source);
-    for (uint32_t i = 0; !membership->member.file.is_sub && i < roster->config.count; i++)
-        if (roster->config.members[i].node != membership->member.file.node && roster->addresses[i][0])
+    if (replication->member.file.is_sub)
+        len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", replication->member.file.source);
+    for (uint32_t i = 0; !replication->member.file.is_sub && i < roster->config.count; i++)
+        if (roster->config.members[i].node != replication->member.file.node && roster->addresses[i][0])
             len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
                                     addresses[len - 1] == '/' ? "" : ",", roster->addresses[i]);
-    if (membership->upstream && !is_another && strcmp(addresses, membership->sought) == 0)
+    if (replication->upstream && !has_new_primary && strcmp(addresses, replication->link_addresses) == 0)
         return;
-    membership->sought_primary = roster->config.primary;
-    if (follow(membership, addresses, &errmsg) < 0)
-        log_error("the primary cannot be looked for at %s: %s", addresses, errmsg.text);
+    replication->link_primary = roster->config.primary;
+    if (connect_to_primary(replication, addresses, &errmsg) < 0)
+        log_error("cannot look for the primary at %s: %s", addresses, errmsg.text);
 }
 
-int membership_join(struct membership *membership, const char *address, bool gives_up, bool is_sub,
-                    struct errmsg *errmsg)
+int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
+                     struct errmsg *errmsg)
 {
     char text[ROSTER_ADDRESS_BYTES + sizeof "kv://"];
-    const struct shard_file before = membership->member.file;
+    const struct shard_file before = replication->member.file;
     const char *host_port = strstr(address, "://") ? strstr(address, "://") + 3 : address;
     snprintf(text, sizeof text, "kv://%s", host_port);
-    membership->member.file = (struct shard_file){
-        .node = membership_id(membership),
-        .incarnation = member_next_incarnation(&membership->member, before.incarnation, clock_now_ms()),
-        .is_foreign = gives_up,
+    replication->member.file = (struct shard_file){
+        .node = replication_id(replication),
+        .incarnation = member_next_incarnation(&replication->member, before.incarnation, clock_now_ms()),
+        .is_foreign = discards_data,
         .is_sub = is_sub};
-    snprintf(membership->member.file.source, sizeof membership->member.file.source, "%s", host_port);
-    int rc = follow(membership, text, errmsg);
+    snprintf(replication->member.file.source, sizeof replication->member.file.source, "%s", host_port);
+    int rc = connect_to_primary(replication, text, errmsg);
     if (rc < 0)
-        membership->member.file = before;
-    membership->joins = rc == 0;
-    membership->joins_by_seeds = false;
+        replication->member.file = before;
+    replication->is_joining = rc == 0;
+    replication->joins_by_seeds = false;
     return rc;
 }
 
-void membership_tell_joining(struct membership *membership)
+void replication_update_join_status(struct replication *replication)
 {
-    struct store *store = &membership->engine->store;
-    if (!membership->joins || !store->follows || !membership->upstream)
+    struct store *store = &replication->engine->store;
+    if (!replication->is_joining || !store->follows || !replication->upstream)
         return;
-    const char *why = membership->upstream->why;
-    if (strstr(why, NOT_ACCEPTED_TEXT)) /* it was redirected to itself, or to another empty node */
-        why = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
-    snprintf(membership->not_let_in, sizeof membership->not_let_in, NOT_ACCEPTED_TEXT " %.80s yet: %.200s",
-             membership->member.file.source, why[0] ? why : "no answer so far");
-    store->hindrance = membership->not_let_in;
+    const char *reason = replication->upstream->why;
+    if (strstr(reason, NOT_ACCEPTED_TEXT)) /* this node was redirected to itself, or to another empty node */
+        reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
+    snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.200s",
+             replication->member.file.source, reason[0] ? reason : "no reply so far");
+    store->hindrance = replication->join_status;
 }
 
-int membership_leave(struct membership *membership)
+int replication_leave(struct replication *replication)
 {
-    struct engine *engine = membership->engine;
+    struct engine *engine = replication->engine;
     uint64_t index;
     int rc = shard_file_remove(engine->disk);
-    if (rc == 0 && (membership->member.in_shard || engine->store.follows))
+    if (rc == 0 && (replication->member.in_shard || engine->store.follows))
         rc = engine_lead(engine, engine_log_end(engine).epoch + 1, true, &index);
     if (rc < 0) {
-        if (membership->member.in_shard)
-            (void)member_save(&membership->member); /* it is a member still */
+        if (replication->member.in_shard)
+            (void)member_save(&replication->member); /* the node is still a member */
         return rc;
     }
     engine_stand_alone(engine);
-    membership_stop_following(membership);
-    member_leave(&membership->member);
-    membership->joins = false;
+    replication_close_link(replication);
+    member_leave(&replication->member);
+    replication->is_joining = false;
     engine->store.members = engine->store.refusal = engine->store.hindrance = NULL;
-    journal_share(membership_journal(membership), false);
-    membership->server.use_lease(membership->server.server, NULL, NULL);
+    journal_share(replication_journal(replication), false);
+    replication->server.set_lease_check(replication->server.server, NULL, NULL);
     return 0;
 }

@@ -1,6 +1,9 @@
-/* A shard that calls an empty node takes it for a member, so the member's disk was probably lost. The node must not
- * become a second store, and serves no keys until an operator decides. It does not join by itself, because it may be a
- * new store at a reused address. Writes in its first moments do not count, since they may precede the first call. */
+/* Suspends an empty node that a shard polls as one of its members, because that member's disk was probably lost.
+ *
+ * The node must not become a second store, so it serves no keys until an operator decides. It does not join
+ * automatically, because it may be a new store at a reused address. Writes just after the start do not prevent the
+ * suspension, since they may arrive before the first poll.
+ */
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
 #include "replica/host/replication_internal.h"
@@ -9,88 +12,89 @@
 
 #define SUSPENDED_FILE "suspended"
 
-enum { FIRST_CALL_MS = 3000 }; /* members and sentinels call a missing member at least once a second */
+enum { FIRST_POLL_MS = 3000 }; /* members and sentinels poll a missing member at least once a second */
 
-static void suspend(struct membership *membership)
+static void suspend(struct replication *replication)
 {
-    struct store *store = &membership->engine->store;
+    struct store *store = &replication->engine->store;
     struct disk_file *file = NULL;
-    if (membership->member.in_shard)
+    if (replication->member.in_shard)
         snprintf(
-            membership->suspended, sizeof membership->suspended,
+            replication->suspended, sizeof replication->suspended,
             "this node and its replica started without data at the addresses of another shard's members. To rejoin "
             "it, start both empty with replica-of = \"%.64s\". To keep them apart, run `kv replicaof none` here",
-            membership->calling_primary);
+            replication->polling_primary);
     else
-        snprintf(membership->suspended, sizeof membership->suspended,
+        snprintf(replication->suspended, sizeof replication->suspended,
                  "this node started without data at the address of a shard's member, whose disk was probably lost. Run "
                  "`kv replicaof MEMBER` here to rejoin (last known primary: %.64s), or `kv replicaof none` for a "
                  "separate store",
-                 membership->calling_primary[0] ? membership->calling_primary : "none");
+                 replication->polling_primary[0] ? replication->polling_primary : "none");
     if (store->suspended)
         return;
-    store->suspended = membership->suspended;
-    if (!membership->joins)
-        log_warning("%s", membership->suspended);
-    if (membership->engine->disk)
-        (void)disk_open(membership->engine->disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE, &file);
+    store->suspended = replication->suspended;
+    if (!replication->is_joining)
+        log_warning("%s", replication->suspended);
+    if (replication->engine->disk)
+        (void)disk_open(replication->engine->disk, SUSPENDED_FILE, DISK_WRITE | DISK_CREATE, &file);
     disk_close(file);
 }
 
-void membership_start_suspension(struct membership *membership, bool has_shard)
+void replication_start_suspension(struct replication *replication, bool has_shard)
 {
-    struct engine *engine = membership->engine;
+    struct engine *engine = replication->engine;
     struct disk_file *file = NULL;
     bool was_suspended = engine->disk && disk_open(engine->disk, SUSPENDED_FILE, 0, &file) == 0;
     disk_close(file);
     if (was_suspended || (!has_shard && !engine->store.state.index))
-        membership->empty_since_ms = clock_now_ms();
+        replication->empty_since_ms = clock_now_ms();
     if (was_suspended && !engine->store.state.placement.map)
-        suspend(membership);
+        suspend(replication);
 }
 
-/* Two emptied members may form a new shard before the first call. The caller then lists the replica's address too. */
-static bool lists_a_replica(const struct membership *membership, const struct roster *roster)
+/* Two members that lost their disks may form a new shard before the first poll. The polling shard then lists the
+ * address of this node's replica too. */
+static bool lists_a_replica(const struct replication *replication, const struct roster *roster)
 {
-    for (const struct feeder *feeder = membership->feeders.first; feeder; feeder = feeder->next)
+    for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
         for (uint32_t i = 0; i < roster->config.count; i++)
             if (strcmp(feeder->who.address, roster->addresses[i]) == 0)
                 return true;
     return false;
 }
 
-void membership_suspend_if_called(struct membership *membership, const struct question *question)
+void replication_suspend_if_polled(struct replication *replication, const struct question *question)
 {
-    const struct store *store = &membership->engine->store;
+    const struct store *store = &replication->engine->store;
     const struct roster *roster = &question->roster;
-    bool is_young = clock_now_ms() - membership->empty_since_ms < FIRST_CALL_MS;
-    if (!membership->empty_since_ms || !roster->shard || roster->shard == membership->member.file.roster.shard ||
+    bool is_young = clock_now_ms() - replication->empty_since_ms < FIRST_POLL_MS;
+    if (!replication->empty_since_ms || !roster->shard || roster->shard == replication->member.file.roster.shard ||
         question->leaves || store->state.placement.map || (store->last_write && !is_young && !store->suspended))
         return;
-    if (membership->member.in_shard && !(question->sender_serves && lists_a_replica(membership, roster)))
+    if (replication->member.in_shard && !(question->sender_serves && lists_a_replica(replication, roster)))
         return;
     if (question->sender_serves)
-        membership->called_ms = clock_now_ms();
-    snprintf(membership->calling_primary, sizeof membership->calling_primary, "%s",
+        replication->polled_ms = clock_now_ms();
+    snprintf(replication->polling_primary, sizeof replication->polling_primary, "%s",
              roster_address(roster, roster->config.primary));
-    suspend(membership);
+    suspend(replication);
 }
 
-bool membership_is_called_by_primary(const struct membership *membership)
+bool replication_is_polled_by_primary(const struct replication *replication)
 {
-    return !membership->member.in_shard && membership->called_ms &&
-           clock_now_ms() - membership->called_ms < FIRST_CALL_MS;
+    return !replication->member.in_shard && replication->polled_ms &&
+           clock_now_ms() - replication->polled_ms < FIRST_POLL_MS;
 }
 
-void membership_lift_suspension(struct membership *membership)
+void replication_lift_suspension(struct replication *replication)
 {
-    if (membership->engine->store.suspended && membership->engine->disk)
-        (void)disk_remove(membership->engine->disk, SUSPENDED_FILE);
-    membership->engine->store.suspended = NULL;
+    if (replication->engine->store.suspended && replication->engine->disk)
+        (void)disk_remove(replication->engine->disk, SUSPENDED_FILE);
+    replication->engine->store.suspended = NULL;
 }
 
-void membership_end_suspension(struct membership *membership)
+void replication_end_suspension(struct replication *replication)
 {
-    membership_lift_suspension(membership);
-    membership->empty_since_ms = membership->called_ms = 0;
+    replication_lift_suspension(replication);
+    replication->empty_since_ms = replication->polled_ms = 0;
 }

@@ -29,7 +29,7 @@ struct way {
 };
 
 struct courier {
-    struct membership *membership;
+    struct replication *replication;
     struct store *store;
     struct mover *mover;
     struct mover_io io;
@@ -70,17 +70,17 @@ static void wake(struct courier *courier)
 /* Tells the mover the members' addresses, this node's first. */
 static void locate(struct courier *courier)
 {
-    struct membership *membership = courier->membership;
-    const struct roster *roster = &membership->member.file.roster;
-    const char *own = membership->member.in_shard && member_serves(&membership->member, clock_now_ms())
-                          ? roster_address(roster, membership->member.file.node)
+    struct replication *replication = courier->replication;
+    const struct roster *roster = &replication->member.file.roster;
+    const char *own = replication->member.in_shard && member_serves(&replication->member, clock_now_ms())
+                          ? roster_address(roster, replication->member.file.node)
                           : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
     size_t len = (size_t)snprintf(all, sizeof all, "%s", own);
     for (uint32_t i = 0; own[0] && i < roster->config.count; i++)
         if (roster->addresses[i] != own && roster->addresses[i][0])
             len += (size_t)snprintf(all + len, sizeof all - len, " %s", roster->addresses[i]);
-    mover_locate(courier->mover, own[0] ? all : membership_moved_in_cluster(membership));
+    mover_locate(courier->mover, own[0] ? all : replication_new_address(replication));
 }
 
 static void tell_log(struct courier *courier)
@@ -169,7 +169,7 @@ static int carry(void *user, const struct map_shard *shard, struct bytes message
         pick_address(shard, way->turn++ % (2 * SHARD_MEMBERS_MAX), way->address);
     *call = (struct call){.courier = courier, .tag = tag, .shard = shard->number};
     memcpy(call->address, way->address, sizeof call->address);
-    int64_t timeout_ms = shard_scale_ms(&courier->membership->options.times, PATIENCE_MS);
+    int64_t timeout_ms = shard_scale_ms(&courier->replication->options.times, PATIENCE_MS);
     int rc = peers_call(&courier->peers, call->address, &request,
                         (uint32_t)timeout_ms + (uint32_t)(message.len / BYTES_PER_MS), on_carried, call);
     if (rc < 0) {
@@ -203,12 +203,12 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
 {
     struct courier *courier = user;
     const struct roster_home *home = &courier->store->state.placement.map->home,
-                             *own = &courier->membership->member.file.roster.home;
-    if (member_is_watched(&courier->membership->member) && own->registers_id == home->registers_id)
+                             *own = &courier->replication->member.file.roster.home;
+    if (member_is_watched(&courier->replication->member) && own->registers_id == home->registers_id)
         home = own;
-    else if (!courier->membership->member.in_shard &&
-             courier->membership->offered_home.registers_id == home->registers_id)
-        home = &courier->membership->offered_home;
+    else if (!courier->replication->member.in_shard &&
+             courier->replication->sentinel_group.registers_id == home->registers_id)
+        home = &courier->replication->sentinel_group;
     struct register_request asked = {.registers_id = home->registers_id,
                                      .name = CLUSTER_REGISTER,
                                      .expected = value ? expected : 0,
@@ -241,7 +241,7 @@ static void on_synced(struct sync_wait *wait, int error)
 static bool is_safe(void *user, uint64_t index)
 {
     struct courier *courier = user;
-    struct journal *journal = engine_journal(courier->membership->engine);
+    struct journal *journal = engine_journal(courier->replication->engine);
     const struct store_wait what = {index, DURABILITY_SYNCED, false};
     if (!journal || journal_judge(journal, &what) == JOURNAL_LEAVES)
         return journal;
@@ -252,30 +252,30 @@ static bool is_safe(void *user, uint64_t index)
 
 /* --- life --- */
 
-int courier_new(struct membership *membership, struct courier **ret_courier)
+int courier_new(struct replication *replication, struct courier **ret_courier)
 {
     struct courier *courier = calloc(1, sizeof *courier);
     if (!courier)
         return -ENOMEM;
     uint64_t chance = random_nonzero();
     courier->io = (struct mover_io){carry, consult, is_safe, courier};
-    courier->mover = mover_new(&membership->engine->store, &courier->io, chance);
-    int rc =
-        courier->mover ? peers_open(&courier->peers, membership->loop, "kvcored", &membership->options.login) : -ENOMEM;
+    courier->mover = mover_new(&replication->engine->store, &courier->io, chance);
+    int rc = courier->mover ? peers_open(&courier->peers, replication->loop, "kvcored", &replication->options.login)
+                            : -ENOMEM;
     if (rc < 0) {
         mover_free(courier->mover);
         free(courier);
         return rc;
     }
     courier->peers.waits_for_slow_links = true;
-    mover_set_frozen_ms(courier->mover, shard_scale_ms(&membership->options.times, MOVER_FROZEN_MS));
-    courier->membership = membership;
-    courier->store = &membership->engine->store;
+    mover_set_frozen_ms(courier->mover, shard_scale_ms(&replication->options.times, MOVER_FROZEN_MS));
+    courier->replication = replication;
+    courier->store = &replication->engine->store;
     courier->sentinel = (unsigned)(chance % SENTINELS_MAX);
     courier->sink.on_effect = on_effect;
     courier->synced.on_open = on_synced;
-    uv_timer_init(membership->loop, &courier->timer);
-    uv_idle_init(membership->loop, &courier->idle);
+    uv_timer_init(replication->loop, &courier->timer);
+    uv_idle_init(replication->loop, &courier->idle);
     courier->timer.data = courier->idle.data = courier;
     store_add_sink(courier->store, &courier->sink);
     wake(courier);

@@ -12,7 +12,7 @@
 struct courier;
 
 /* The membership has started, and is borrowed with its engine. -ENOMEM. */
-int courier_new(struct membership *membership, struct courier **ret_courier);
+int courier_new(struct replication *replication, struct courier **ret_courier);
 /* Before the membership is closed. on_closed fires when the loop no longer uses the courier; at once for NULL. */
 void courier_free(struct courier *courier, void (*on_closed)(void *user), void *user);
 
