@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/net/resolver.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 #include "sentinel/embedded.h"
 #include "sentinel/paxos/builtin.h"
 #include "sentinel/paxos/paxos_file.h"

@@ -4,7 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/config/config_words.h"
 #include "kvcore/text/size.h"
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 
 #include <stdio.h>
 #include <stdlib.h>

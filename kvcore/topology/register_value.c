@@ -1,7 +1,7 @@
 #include "kvcore/topology/register_value.h"
 
 #include "kvcore/topology/member_address.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 static bool is_alphanumeric(char c)
 {

@@ -1,5 +1,5 @@
-/* What a register holds (sentinel/core/registers.h), and how a node asks a sentinel for it: the argument and the answer of
- * the operation `register`, as bytes (packed.h). Pure. */
+/* What a register holds (sentinel/core/registers.h), and how a node asks a sentinel for it: the argument and the answer
+ * of the operation `register`, as bytes (peer_codec.h). Pure. */
 #ifndef KV_TOPOLOGY_REGISTER_VALUE_H
 #define KV_TOPOLOGY_REGISTER_VALUE_H
 

@@ -1,6 +1,6 @@
-/* THE BYTES of a map (packed.h), all varints but the addresses:
+/* THE BYTES of a map (peer_codec.h), all varints but the addresses:
  *
- *   cluster, version, next number; the home (roster.h)
+ *   cluster, version, next number; the home (membership.h)
  *   number of shards;  of each: its number, bytes: its addresses
  *   runs of slots until there are SLOTS; of each: its length, the owner
  *   number of moves;   of each: its number, from, to, number of runs; of each run: first slot, last slot
@@ -8,7 +8,7 @@
 #include "kvcore/topology/slot_map.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <stdio.h>
 #include <stdlib.h>

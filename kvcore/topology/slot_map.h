@@ -18,7 +18,7 @@
 #define KV_TOPOLOGY_SLOT_MAP_H
 
 #include "kvcore/base/slot.h"
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 #define CLUSTER_REGISTER "cluster"
 

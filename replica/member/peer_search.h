@@ -4,8 +4,8 @@
  * MEMBERS. A member that has lacked a peer for a moment probes every address of its roster, its own included, and the
  * seeds, which are the addresses of `replica-of`. A probe carries the sender's address. A reply carries the address and
  * the roster of the node that replies. All of these are probed in turn, so one name that leads to any member connects
- * the whole shard. kvcore/topology/locator.h decides when a member has moved. The node then corrects its own copy of the
- * roster, and the primary publishes the correction in a new version.
+ * the whole shard. kvcore/topology/locator.h decides when a member has moved. The node then corrects its own copy of
+ * the roster, and the primary publishes the correction in a new version.
  *
  * In a cluster a node may have the former address of a node of any shard. So a node that stays lost also probes the
  * addresses of its slot map. A node without replicas has no roster, and looks only for itself.
@@ -20,8 +20,8 @@
 
 #include "kvcore/base/limits.h"
 #include "kvcore/topology/locator.h"
+#include "kvcore/topology/member_status.h"
 #include "kvcore/topology/slot_map.h"
-#include "kvcore/topology/standing.h"
 
 enum {
     PEER_SEARCH_DELAY_MS = 200,      /* a peer that is missing for a shorter time is just reconnecting */

@@ -17,7 +17,7 @@
 #define KV_REPLICA_MEMBER_REGISTER_CLIENT_H
 
 #include "kvcore/base/limits.h"
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 enum { REGISTER_TIMEOUT_MS = 1500 }; /* of a call; a sentinel times out sooner, and replies with the reason */
 

@@ -13,7 +13,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 
 /* A start skips up to this many epochs. An operator's promotion skips more, and so prevails over a concurrent start. */
 enum { CONVENE_RESTART_EPOCHS = 1 << 12, CONVENE_PROMOTION_EPOCHS = 1 << 16 };

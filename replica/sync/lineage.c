@@ -1,6 +1,6 @@
 #include "replica/sync/lineage.h"
 
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <string.h>
 

@@ -3,7 +3,7 @@
 #ifndef KV_REPLICA_SYNC_LINEAGE_H
 #define KV_REPLICA_SYNC_LINEAGE_H
 
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 enum { LINEAGE_MAX = 12 };
 

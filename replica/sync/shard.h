@@ -50,13 +50,13 @@
  * - begins no epoch by itself, at a start neither: the log with the highest epoch counts as the most advanced.
  * - lets only nodes of this shard in: whoever acknowledges everything is taken into the set.
  *
- * The simulation (tests/sim/shard/test_shard.c) runs shards of this code with faults of every kind, and plants a fault for
- * each rule, which it has to find.
+ * The simulation (tests/sim/shard/test_shard.c) runs shards of this code with faults of every kind, and plants a fault
+ * for each rule, which it has to find.
  */
 #ifndef KV_REPLICA_SYNC_SHARD_H
 #define KV_REPLICA_SYNC_SHARD_H
 
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 
 enum {
     /* The default and the minimum: versions without the setting promise and rely on this lease. */

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <string.h>
 

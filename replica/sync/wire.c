@@ -1,7 +1,7 @@
 #include "replica/sync/wire.h"
 
 #include "kvcore/topology/member_address.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 #include "replica/sync/shard.h"
 
 enum { FIELDS_MAX = 13 };

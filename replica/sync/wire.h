@@ -1,5 +1,5 @@
-/* What a primary and its replicas say to each other, as bytes (kvcore/topology/packed.h): the arguments and answers of the
- * operations `follow` and `feed` (kvcore/rpc/op_list.h). Pure.
+/* What a primary and its replicas say to each other, as bytes (kvcore/topology/peer_codec.h): the arguments and answers
+ * of the operations `follow` and `feed` (kvcore/rpc/op_list.h). Pure.
  *
  *   replica ──follow(joining)──> primary            the answer is a welcome
  *   replica <──feed(fed)──────── primary            records, a copy's bytes, or a new roster, each a heartbeat, too
@@ -8,7 +8,7 @@
 #ifndef KV_REPLICA_SYNC_WIRE_H
 #define KV_REPLICA_SYNC_WIRE_H
 
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 #include "replica/sync/lineage.h"
 
 /* Who wants to follow. */

@@ -10,11 +10,11 @@
  * NO SENTINEL LEADS. Several may fail one primary over at once: they ask for the same epoch, and one compare-and-swap
  * wins. The quorum keeps one sentinel's bad link from disturbing a shard, but nothing that is promised rests on it.
  *
- * WHY NOTHING IS LOST. A member promises a higher epoch only when the primary's lease is over (replica/sync/shard.h), and
- * acknowledges nothing of the old one from then on. The old primary cannot commit without that member, and cannot take
- * it out of the set without changing the version that the swap expects. So each member of the set that has promised,
- * and has kept its incarnation, has every acknowledged change. Of those the best priority is named, then the longest
- * log.
+ * WHY NOTHING IS LOST. A member promises a higher epoch only when the primary's lease is over (replica/sync/shard.h),
+ * and acknowledges nothing of the old one from then on. The old primary cannot commit without that member, and cannot
+ * take it out of the set without changing the version that the swap expects. So each member of the set that has
+ * promised, and has kept its incarnation, has every acknowledged change. Of those the best priority is named, then the
+ * longest log.
  *
  * ALL LOST. If every member of the set has answered and none has kept its incarnation, the longest log of all is named,
  * and the roster says that changes may be missing. An empty log never is. If some do not answer, the shard waits for
@@ -22,7 +22,7 @@
  *
  * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
  * one roster that names these registers as its home, and that is put into the register (replica/member/member.h).
- * A vacant roster (kvcore/topology/roster.h) counts as empty, but no earlier roster is taken any more.
+ * A vacant roster (kvcore/topology/membership.h) counts as empty, but no earlier roster is taken any more.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
  * has moved itself, a sentinel does (monitor_moves.c).
@@ -30,7 +30,7 @@
 #ifndef KV_SENTINEL_CORE_MONITOR_H
 #define KV_SENTINEL_CORE_MONITOR_H
 
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 #include "sentinel/core/settings.h"
 
 enum {

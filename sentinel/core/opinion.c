@@ -1,6 +1,6 @@
 #include "sentinel/core/opinion.h"
 
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <stdio.h>
 

@@ -1,9 +1,9 @@
-/* What sentinels ask each other, and answer: the operation `opinion`, as bytes (kvcore/topology/packed.h). Pure. */
+/* What sentinels ask each other, and answer: the operation `opinion`, as bytes (kvcore/topology/peer_codec.h). Pure. */
 #ifndef KV_SENTINEL_CORE_OPINION_H
 #define KV_SENTINEL_CORE_OPINION_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 /* Do you miss the primary of this shard's epoch? Without a name: who are you? */
 struct inquiry {

@@ -17,8 +17,8 @@
 #ifndef KV_SENTINEL_CORE_REGISTERS_H
 #define KV_SENTINEL_CORE_REGISTERS_H
 
+#include "kvcore/topology/membership.h"
 #include "kvcore/topology/register_value.h"
-#include "kvcore/topology/roster.h"
 
 enum { REGISTER_PATIENCE_MS = 1000, REGISTER_CHANGE_MS = 30000 };
 

@@ -16,7 +16,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 #include "kvcore/topology/address.h"
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 enum {
     SETTINGS_ETCD_MAX = 9,

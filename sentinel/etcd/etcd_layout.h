@@ -9,7 +9,7 @@
 #ifndef KV_SENTINEL_ETCD_ETCD_LAYOUT_H
 #define KV_SENTINEL_ETCD_ETCD_LAYOUT_H
 
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 enum {
     ETCD_PREFIX_BYTES = 257,

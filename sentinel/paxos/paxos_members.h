@@ -3,8 +3,8 @@
 #ifndef KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H
 #define KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H
 
-#include "kvcore/topology/packed.h"
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
+#include "kvcore/topology/peer_codec.h"
 
 struct paxos_members {
     uint64_t registers_id; /* 0: there is no list */
@@ -29,7 +29,7 @@ uint64_t paxos_addresses_hash(const struct sentinel_list *list);
 void paxos_members_put(struct paxos_members *members, uint64_t id, const char *address);
 void paxos_members_drop(struct paxos_members *members, unsigned place);
 
-/* As a part of a message (packed.h). -ENOMEM. */
+/* As a part of a message (peer_codec.h). -ENOMEM. */
 int paxos_members_encode(struct buf *out, const struct paxos_members *members);
 void paxos_members_decode(struct decode *decode, struct paxos_members *ret_members);
 

@@ -20,7 +20,7 @@
 #include "kvcore/client/link/peers.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/text/progress.h"
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 
 #include <jansson.h>
 

@@ -2,9 +2,9 @@
  * back as a second owner of the slots.
  *
  * A member that sentinels watch serves only after it has read its roster in their register, and is promoted only by a
- * swap of that. So the roster is replaced by a vacant one (roster.h) before the new node joins. The former members keep
- * their data, and wait for ever. A new number alone would not do: a former primary would serve until it has
- * read the map, and then remove what may be the last copy of the data.
+ * swap of that. So the roster is replaced by a vacant one (membership.h) before the new node joins. The former members
+ * keep their data, and wait for ever. A new number alone would not do: a former primary would serve until it has read
+ * the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cluster/cluster.h"

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/state/placement.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 int carry_encode(struct buf *out, const struct carry *carry)
 {

@@ -1,5 +1,5 @@
-/* What one shard's primary sends to another's by the operation `carry`, and the answer, as bytes (kvcore/topology/packed.h).
- * Each message may be sent again, and may arrive late. Pure. */
+/* What one shard's primary sends to another's by the operation `carry`, and the answer, as bytes
+ * (kvcore/topology/peer_codec.h). Each message may be sent again, and may arrive late. Pure. */
 #ifndef KV_STORE_MIGRATE_CARRY_H
 #define KV_STORE_MIGRATE_CARRY_H
 

@@ -9,7 +9,7 @@
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 /* --- leases --- */
 

@@ -1,7 +1,7 @@
 #include "kvcore/store/state/placement.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <stdlib.h>
 

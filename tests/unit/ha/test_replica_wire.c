@@ -1,6 +1,6 @@
 /* Tests the messages between members: what was encoded comes back, and nothing else is accepted. */
 #include "kvcore/base/error.h"
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 #include "replica/sync/wire.h"
 
 #include <setjmp.h>

@@ -1,6 +1,6 @@
 #include "kvcore/topology/member_address.h"
 
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

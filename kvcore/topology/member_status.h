@@ -1,9 +1,9 @@
 /* What a member of a shard is asked by the others and by sentinels, and what it answers: the argument and the answer of
- * the operation `member`, as bytes (packed.h). Pure. */
-#ifndef KV_TOPOLOGY_STANDING_H
-#define KV_TOPOLOGY_STANDING_H
+ * the operation `member`, as bytes (peer_codec.h). Pure. */
+#ifndef KV_TOPOLOGY_MEMBER_STATUS_H
+#define KV_TOPOLOGY_MEMBER_STATUS_H
 
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
 

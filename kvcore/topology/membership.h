@@ -1,7 +1,7 @@
-/* The roster of a shard: its configuration (replica/sync/shard.h), and what its members need to find each other. Members
- * and sentinels tell it to each other. Pure. */
-#ifndef KV_TOPOLOGY_ROSTER_H
-#define KV_TOPOLOGY_ROSTER_H
+/* The roster of a shard: its configuration (replica/sync/shard.h), and what its members need to find each other.
+ * Members and sentinels tell it to each other. Pure. */
+#ifndef KV_TOPOLOGY_MEMBERSHIP_H
+#define KV_TOPOLOGY_MEMBERSHIP_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/code.h"

@@ -1,8 +1,8 @@
-#include "kvcore/topology/roster.h"
+#include "kvcore/topology/membership.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/topology/member_address.h"
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,8 +1,8 @@
 /* The messages between daemons, which travel as the one argument or the answer of an operation. Each is its version,
  * then varints and byte strings (kvcore/base/code.h). A newer kvfs may add fields at the end: an older one passes over
  * them, and a newer one asks packed_has_more. Pure. */
-#ifndef KV_TOPOLOGY_PACKED_H
-#define KV_TOPOLOGY_PACKED_H
+#ifndef KV_TOPOLOGY_PEER_CODEC_H
+#define KV_TOPOLOGY_PEER_CODEC_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/code.h"

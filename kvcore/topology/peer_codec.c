@@ -1,4 +1,4 @@
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 int packed_put_numbers(struct buf *out, const uint64_t *numbers, size_t count)
 {

@@ -1,6 +1,6 @@
-#include "kvcore/topology/standing.h"
+#include "kvcore/topology/member_status.h"
 
-#include "kvcore/topology/packed.h"
+#include "kvcore/topology/peer_codec.h"
 
 int question_encode(struct buf *out, const struct question *question)
 {
