@@ -115,7 +115,7 @@ static void take_value(struct sentinel *sentinel, const struct register_value *v
 static bool is_home_behind(const struct sentinel *sentinel)
 {
     const struct slot_map *map = sentinel->charting.map;
-    return map && !sentinel_list_is_same(&map->home.sentinels, &sentinel->registers->sentinels);
+    return map && !sentinel_list_equal(&map->group.sentinels, &sentinel->registers->sentinels);
 }
 
 static void on_value(void *user, int rc, const struct register_value *value, const char *why)
@@ -144,7 +144,7 @@ static int relist(struct sentinel *sentinel)
     struct buf bytes = {0};
     if (!next)
         return -ENOMEM;
-    next->home.sentinels = registers->sentinels;
+    next->group.sentinels = registers->sentinels;
     int rc = slot_map_encode(&bytes, next);
     const struct register_value value = {next->version, sentinel->id, buf_bytes(&bytes)};
     if (rc == 0)

@@ -42,13 +42,13 @@ static int save_post(const char *dir, const struct post *post)
 {
     struct buf bytes = {0};
     struct disk *disk = NULL;
-    int rc = PACKED_PUT(&bytes, PACKED_VERSION, post->sentinels.count);
+    int rc = PEER_CODEC_PUT(&bytes, PEER_CODEC_VERSION, post->sentinels.count);
     for (uint32_t i = 0; rc == 0 && i < post->sentinels.count; i++)
-        rc = packed_put_bytes(&bytes, bytes_of(post->sentinels.addresses[i]));
+        rc = peer_codec_put_bytes(&bytes, bytes_of(post->sentinels.addresses[i]));
     if (rc == 0)
-        rc = packed_put_bytes(&bytes, bytes_of(post->address));
+        rc = peer_codec_put_bytes(&bytes, bytes_of(post->address));
     if (rc == 0)
-        rc = PACKED_PUT(&bytes, (uint64_t)post->listen_port);
+        rc = PEER_CODEC_PUT(&bytes, (uint64_t)post->listen_port);
     if (rc == 0)
         rc = builtin_make_directory(dir);
     if (rc == 0)
@@ -62,14 +62,14 @@ static int save_post(const char *dir, const struct post *post)
 
 static int decode_post(struct bytes bytes, struct post *ret_post)
 {
-    struct decode decode = packed_begin(bytes);
+    struct decode decode = peer_codec_begin(bytes);
     struct post post = {.sentinels.count = (uint32_t)decode_varint_to(&decode, SENTINELS_MAX)};
     for (uint32_t i = 0; i < post.sentinels.count; i++)
-        packed_get_text(&decode, post.sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
-    packed_get_text(&decode, post.address, sizeof post.address);
-    if (packed_has_more(&decode))
+        peer_codec_get_text(&decode, post.sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+    peer_codec_get_text(&decode, post.address, sizeof post.address);
+    if (peer_codec_has_more(&decode))
         post.listen_port = (int)decode_varint_to(&decode, UINT16_MAX);
-    if (packed_end(&decode) < 0 || !strchr(post.address, ':'))
+    if (peer_codec_end(&decode) < 0 || !strchr(post.address, ':'))
         return -EBADMSG;
     if (!post.listen_port)
         post.listen_port = announced_port_of(&post);

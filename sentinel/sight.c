@@ -29,7 +29,7 @@ static void add_shard(const struct monitor *monitor, struct kv_fields *fields)
     fields_row(fields);
     fields_text(fields, "name", "%s", monitor->settings->name);
     fields_text(fields, "state", "%s", state_of_shard(monitor));
-    fields_text(fields, "primary", "%s", roster_address(&monitor->roster, config->primary));
+    fields_text(fields, "primary", "%s", membership_address(&monitor->roster, config->primary));
     fields_number(fields, "epoch", config->epoch);
     fields_number(fields, "members", config->count);
     fields_number(fields, "in_sync", count_in_sync(config));

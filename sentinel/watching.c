@@ -24,9 +24,9 @@ void watching_wake(struct watching *watching)
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
 /* After addresses were swapped, a member of one shard replies to the monitor of another. */
-static void report_to_own_monitor(const struct probe *probe, const struct standing *standing)
+static void report_to_own_monitor(const struct probe *probe, const struct member_status *standing)
 {
-    const struct roster_home *home = &standing->roster.home;
+    const struct sentinel_group *home = &standing->membership.group;
     if (!home->registers_id || strcmp(home->name, probe->watching->settings.name) == 0)
         return;
     struct watching *own = sentinel_find(probe->watching->sentinel, bytes_of(home->name));
@@ -39,10 +39,10 @@ static void on_standing(void *user, const struct kv_reply *reply)
     struct probe *probe = user;
     struct monitor *monitor = &probe->watching->monitor;
     struct monitor_node *node;
-    struct standing standing;
+    struct member_status standing;
     if (reply->error)
         monitor_missed(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
-    else if (standing_decode(kv_reply_bytes(reply), &standing) < 0)
+    else if (member_status_decode(kv_reply_bytes(reply), &standing) < 0)
         monitor_missed(monitor, probe->address, "its answer is of another version of kvfs");
     else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, clock_now_ms()))) {
         node->clock_ahead_ms = standing.time_ms ? standing.time_ms - sentinel_wall_ms() : 0;
@@ -56,10 +56,10 @@ static void ask_node(struct watching *watching, uint32_t at)
 {
     const char *address = watching->monitor.nodes[at].address;
     struct probe *probe = malloc(sizeof *probe);
-    struct question question;
+    struct status_request question;
     struct buf bytes = {0};
     monitor_question(&watching->monitor, at, &question);
-    int rc = probe ? question_encode(&bytes, &question) : -ENOMEM;
+    int rc = probe ? status_request_encode(&bytes, &question) : -ENOMEM;
     if (rc == 0) {
         const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
         *probe = (struct probe){.watching = watching, .epoch = question.epoch};
@@ -78,12 +78,12 @@ static void ask_node(struct watching *watching, uint32_t at)
 static void on_value(void *user, int rc, const struct register_value *value, const char *why)
 {
     struct watching *watching = user;
-    struct roster roster;
+    struct membership roster;
     if (watching->sentinel->closing)
         return;
     if (rc < 0)
         monitor_refused(&watching->monitor, why, clock_now_ms());
-    else if (roster_from_value(value, &roster) < 0)
+    else if (membership_from_value(value, &roster) < 0)
         monitor_refused(&watching->monitor, "the register of this name holds no roster that this kvfs can read",
                         clock_now_ms());
     else
@@ -97,7 +97,7 @@ static void call_register(struct watching *watching, const struct monitor_todo *
     const char *name = watching->monitor.settings->name;
     struct register_value value;
     struct buf bytes = {0};
-    int rc = todo->swap ? roster_to_value(todo->swap, watching->sentinel->id, &bytes, &value)
+    int rc = todo->swap ? membership_to_value(todo->swap, watching->sentinel->id, &bytes, &value)
                         : registers->ops->get(registers, name, on_value, watching);
     if (rc == 0 && todo->swap)
         rc = registers->ops->swap(registers, name, todo->expected, &value, on_value, watching);

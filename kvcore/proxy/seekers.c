@@ -15,7 +15,7 @@ static int encode_hello(struct buf *out, struct asker asker, const struct kv_req
 {
     struct kv_request passed = *hello;
     passed.options &= ~(uint64_t)KV_OPT_HOST;
-    login_into_hello(guest_login(asker.guest), &passed);
+    login_fill_hello(guest_login(asker.guest), &passed);
     return encode_request(out, asker.id, &passed);
 }
 

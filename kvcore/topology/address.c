@@ -15,22 +15,22 @@ enum { PORT_MAX = 65535 };
 
 static const char host_default[] = "127.0.0.1";
 
-/* Copies `len` bytes as a string. False: they do not fit. */
-static bool copy(char *to, size_t room, const char *from, size_t len)
+/* Copies `len` bytes and appends a NUL. Returns false if they do not fit. */
+static bool copy_string(char *to, size_t capacity, const char *from, size_t len)
 {
-    if (len >= room)
+    if (len >= capacity)
         return false;
     memcpy(to, from, len);
     to[len] = 0;
     return true;
 }
 
-/* An IPv6 address, perhaps with its zone: fe80::1%eth0. */
+/* Returns whether `host` is an IPv6 address, with an optional zone as in fe80::1%eth0. */
 static bool is_ipv6(const char *host)
 {
     struct in6_addr ignored;
     char bare[INET6_ADDRSTRLEN];
-    return copy(bare, sizeof bare, host, strcspn(host, "%")) && inet_pton(AF_INET6, bare, &ignored) == 1;
+    return copy_string(bare, sizeof bare, host, strcspn(host, "%")) && inet_pton(AF_INET6, bare, &ignored) == 1;
 }
 
 static bool is_host_name(const char *host)
@@ -51,7 +51,7 @@ static int parse_port(const char *text, int *ret_port, struct errmsg *errmsg)
     return 0;
 }
 
-/* Splits HOST[:PORT] into the host and the text behind the colon (NULL: there is no port). */
+/* Splits HOST[:PORT] into the host and the text after the colon. *ret_port is NULL if there is no port. */
 static int split_host_port(const char *text, char *host, size_t host_bytes, const char **ret_port,
                            struct errmsg *errmsg)
 {
@@ -61,7 +61,8 @@ static int split_host_port(const char *text, char *host, size_t host_bytes, cons
         if (!end)
             return errmsg_set(errmsg, -EINVAL, "'[%.128s' lacks the closing bracket", text);
         if (end[1] && end[1] != ':')
-            return errmsg_set(errmsg, -EINVAL, "'%.64s' behind the bracket: only :PORT may follow it", end + 1);
+            return errmsg_set(errmsg, -EINVAL, "unexpected '%.64s' after the bracket: only :PORT may follow it",
+                              end + 1);
         port = end[1] ? end + 2 : NULL;
     } else if (is_ipv6(text)) {
         end = text + strlen(text);
@@ -69,7 +70,7 @@ static int split_host_port(const char *text, char *host, size_t host_bytes, cons
         end = strchrnul(text, ':');
         port = *end ? end + 1 : NULL;
     }
-    if (!copy(host, host_bytes, text, (size_t)(end - text)))
+    if (!copy_string(host, host_bytes, text, (size_t)(end - text)))
         return errmsg_set(errmsg, -EINVAL, "the host name is longer than %zu bytes", host_bytes - 1);
     if (end[0] == ']' ? !is_ipv6(host) : host[0] && !is_ipv6(host) && !is_host_name(host))
         return errmsg_set(errmsg, -EINVAL, "'%.128s' is not a host name or address", host);
@@ -93,13 +94,13 @@ static int parse_host_port(const char *text, int default_port, struct address *a
     return port ? parse_port(port, &address->port, errmsg) : 0;
 }
 
-/* Copies `len` bytes as a string and decodes each %XX. False: the result does not fit, or contains a NUL. */
-static bool copy_decoded(char *to, size_t room, const char *from, size_t len)
+/* Copies `len` bytes as a string and decodes each %XX. Returns false if the result does not fit or contains a NUL. */
+static bool copy_decoded(char *to, size_t capacity, const char *from, size_t len)
 {
-    for (const char *end = from + len; from < end; from++, to++, room--) {
+    for (const char *end = from + len; from < end; from++, to++, capacity--) {
         int high = *from == '%' && end - from > 2 ? hex_digit(from[1]) : -1;
         int low = high >= 0 ? hex_digit(from[2]) : -1;
-        if (room < 2 || (high == 0 && low == 0))
+        if (capacity < 2 || (high == 0 && low == 0))
             return false;
         *to = low >= 0 ? (char)(high << 4 | low) : *from;
         from += low >= 0 ? 2 : 0;
@@ -108,7 +109,7 @@ static bool copy_decoded(char *to, size_t room, const char *from, size_t len)
     return true;
 }
 
-static bool address_names(const struct address *address, const char *host, int port)
+static bool has_node(const struct address *address, const char *host, int port)
 {
     bool found = address->port == port && strcasecmp(address->host, host) == 0;
     for (int i = 0; i < address->other_count && !found; i++)
@@ -116,7 +117,7 @@ static bool address_names(const struct address *address, const char *host, int p
     return found;
 }
 
-/* Parses the part behind host and port, for example "/jobs/". Slashes around the directory are ignored. */
+/* Parses the part after host and port, for example "/jobs/". Slashes around the directory are ignored. */
 static int parse_directory(const char *text, struct address *address, struct errmsg *errmsg)
 {
     size_t len = strlen(text);
@@ -125,12 +126,12 @@ static int parse_directory(const char *text, struct address *address, struct err
     for (; len && *text == '/'; len--)
         text++;
     if (!copy_decoded(address->path, sizeof address->path, text, len))
-        return errmsg_set(errmsg, -EINVAL, "the directory has a byte 0, or more than %zu bytes",
+        return errmsg_set(errmsg, -EINVAL, "the directory contains a NUL byte, or is longer than %zu bytes",
                           sizeof address->path - 1);
     return 0;
 }
 
-/* Adds a node to the address, unless it stands there already. */
+/* Adds a node to the address, unless it is already listed. */
 static int add_node(struct address *address, const char *host, int port, struct errmsg *errmsg)
 {
     if (!address->host[0]) {
@@ -138,10 +139,10 @@ static int add_node(struct address *address, const char *host, int port, struct 
         address->port = port;
         return 0;
     }
-    if (address_names(address, host, port))
+    if (has_node(address, host, port))
         return 0;
     if (address->other_count == ADDRESS_NODES_MAX - 1)
-        return errmsg_set(errmsg, -EINVAL, "more than %d nodes are named", ADDRESS_NODES_MAX);
+        return errmsg_set(errmsg, -EINVAL, "the address lists more than %d nodes", ADDRESS_NODES_MAX);
     struct address_node *other = &address->others[address->other_count++];
     strcpy(other->host, host);
     other->port = port;
@@ -161,7 +162,8 @@ static const struct scheme {
     {0},
 };
 
-/* The scheme for TCP with which the text begins, of which the last `omitted` characters may lack. NULL: none. */
+/* Returns the TCP scheme that the text begins with, or NULL. The scheme's last `omitted` characters are not
+ * compared. */
 static const struct scheme *scheme_at(const char *text, size_t omitted)
 {
     for (const struct scheme *scheme = schemes; scheme->text; scheme++)
@@ -182,27 +184,27 @@ static int parse_node(const char *text, size_t len, bool listed, struct address 
 {
     struct address node = {0};
     char server[sizeof address->host + 32]; /* with brackets and a port */
-    if (!copy(server, sizeof server, text, len))
+    if (!copy_string(server, sizeof server, text, len))
         return errmsg_set(errmsg, -EINVAL, "the host name is longer than %zu bytes", sizeof address->host - 1);
     if (listed && !len)
-        return errmsg_set(errmsg, -EINVAL, "a comma stands between two nodes, as in %sHOST:PORT,HOST:PORT",
+        return errmsg_set(errmsg, -EINVAL, "a comma must separate two nodes, as in %sHOST:PORT,HOST:PORT",
                           scheme_of(address));
-    char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* its '%' as RFC 6874 has it: fe80::1%25eth0 */
+    char *zone = server[0] == '[' ? strstr(server, "%25") : NULL; /* RFC 6874 encodes the zone's '%': fe80::1%25eth0 */
     if (zone && isalpha((unsigned char)zone[3]))
         memmove(zone + 1, zone + 3, strlen(zone + 3) + 1);
     int rc = parse_host_port(server, address->by_sentinels ? KV_SENTINEL_PORT_DEFAULT : KV_PORT_DEFAULT, &node, errmsg);
     if (rc < 0)
         return rc;
-    if (node.port == 0) /* port 0 means "any" to a listener, and nothing to a client */
+    if (node.port == 0) /* port 0 means "any" to a listener, and is invalid for a client */
         return errmsg_set(errmsg, -EINVAL, "'0' is not a port: 1 to 65535");
-    size_t used = strlen(address->text), room = sizeof address->text - used;
-    if ((size_t)snprintf(address->text + used, room, "%s%s", address->host[0] ? "," : scheme_of(address), server) >=
-        room)
+    size_t used = strlen(address->text), capacity = sizeof address->text - used;
+    if ((size_t)snprintf(address->text + used, capacity, "%s%s", address->host[0] ? "," : scheme_of(address), server) >=
+        capacity)
         return errmsg_set(errmsg, -EINVAL, "the address is longer than %zu bytes", sizeof address->text - 1);
     return add_node(address, node.host, node.port, errmsg);
 }
 
-/* HOST[:PORT][,HOST[:PORT]...], `len` bytes */
+/* Parses `len` bytes of the form HOST[:PORT][,HOST[:PORT]...]. */
 static int parse_nodes(const char *text, size_t len, struct address *address, struct errmsg *errmsg)
 {
     const char *end = text + len, *comma;
@@ -211,12 +213,12 @@ static int parse_nodes(const char *text, size_t len, struct address *address, st
         if ((rc = parse_node(text, (size_t)(comma - text), listed, address, errmsg)) < 0)
             return rc;
     if (listed && scheme_at(text, 0))
-        return errmsg_set(errmsg, -EINVAL, "'%s' stands once, before the first node: %sHOST:PORT,HOST:PORT",
+        return errmsg_set(errmsg, -EINVAL, "write '%s' only once, before the first node: %sHOST:PORT,HOST:PORT",
                           scheme_at(text, 0)->text, scheme_of(address));
     return parse_node(text, (size_t)(end - text), listed, address, errmsg);
 }
 
-/* Parses "/NAME", if it is there, and appends it to the address's text. Returns what follows in `text`. */
+/* Parses an optional "/NAME", appends it to the address's text, and advances *text past it. */
 static int parse_monitor(const char **text, struct address *address, struct errmsg *errmsg)
 {
     const char *name = *text + strspn(*text, "/");
@@ -226,14 +228,14 @@ static int parse_monitor(const char **text, struct address *address, struct errm
         return 0;
     if (!register_name_is_valid(bytes_make(name, len)))
         return errmsg_set(errmsg, -EINVAL,
-                          "'%.*s' is no name of a shard: write the one behind `monitor` in kvsentinel.conf",
+                          "'%.*s' is not a valid shard name: use the name after `monitor` in kvsentinel.conf",
                           len < 80 ? (int)len : 80, name);
-    copy(address->monitor, sizeof address->monitor, name, len);
+    copy_string(address->monitor, sizeof address->monitor, name, len);
     snprintf(address->text + used, sizeof address->text - used, "/%s", address->monitor);
     return 0;
 }
 
-/* Parses "[USER][:PASSWORD]@", if it is there, and moves *text behind it. Messages repeat none of it. */
+/* Parses an optional "[USER][:PASSWORD]@", and advances *text past it. Error messages never quote the login. */
 static int parse_login(const char **text, struct login *login, struct errmsg *errmsg)
 {
     const char *start = *text, *colon = start + strcspn(start, ":"), *slash = strchrnul(start, '/');
@@ -245,16 +247,16 @@ static int parse_login(const char **text, struct login *login, struct errmsg *er
         return 0;
     colon = colon < at ? colon : at;
     if (!copy_decoded(login->user, sizeof login->user, start, (size_t)(colon - start)))
-        return errmsg_set(errmsg, -EINVAL, "the user's name has a byte 0, or more than %zu bytes",
+        return errmsg_set(errmsg, -EINVAL, "the user name contains a NUL byte, or is longer than %zu bytes",
                           sizeof login->user - 1);
     if (colon < at && !copy_decoded(login->password, sizeof login->password, colon + 1, (size_t)(at - colon - 1)))
-        return errmsg_set(errmsg, -EINVAL, "the password has a byte 0, or more than %zu bytes",
+        return errmsg_set(errmsg, -EINVAL, "the password contains a NUL byte, or is longer than %zu bytes",
                           sizeof login->password - 1);
     *text = at + 1;
     return 0;
 }
 
-/* [LOGIN@]NODES[/NAME][/DIRECTORY], with NAME for sentinels only */
+/* Parses [LOGIN@]NODES[/NAME][/DIRECTORY]. Only a sentinel address has a NAME. */
 static int parse_tcp(const char *rest, struct address *address, struct errmsg *errmsg)
 {
     if (parse_login(&rest, &address->login, errmsg) < 0)
@@ -278,13 +280,14 @@ static int parse_path(enum address_kind kind, const char *path, const char *text
         return errmsg_set(errmsg, -EINVAL, "the path is empty");
     if (home_check(path, errmsg) < 0)
         return -EINVAL;
-    if (!copy(address->path, sizeof address->path, path, strlen(path)) ||
-        !copy(address->text, sizeof address->text, text, strlen(text)))
+    if (!copy_string(address->path, sizeof address->path, path, strlen(path)) ||
+        !copy_string(address->text, sizeof address->text, text, strlen(text)))
         return errmsg_set(errmsg, -EINVAL, "the path is longer than %zu bytes", sizeof address->path - 1);
     return 0;
 }
 
-/* Is this HOST:PORT, or a list that begins so, without the scheme? It would be taken for the name of a directory. */
+/* Returns whether the text is HOST:PORT, or a list that begins with one, without a scheme. Such text would otherwise be
+ * mistaken for a directory name. */
 static bool looks_like_server(const char *text)
 {
     const char *comma = strchr(text, ','), *first = strchr(text, ':');
@@ -293,7 +296,7 @@ static bool looks_like_server(const char *text)
     return colon > text && digits && (!colon[1 + digits] || colon + 1 + digits == comma) && !strchr(text, '/');
 }
 
-/* Refuses kv: and the like without the two slashes, which would be taken for a directory. The message leaves out the
+/* Rejects a scheme such as kv: without the two slashes, which would be mistaken for a directory. The message omits the
  * password. */
 static int check_slashes(const char *text, struct errmsg *errmsg)
 {
@@ -318,14 +321,14 @@ static int parse(const char *text, struct address *address, struct errmsg *errms
     int rc = check_slashes(text, errmsg);
     if (rc < 0)
         return rc;
-    const char *mark = strstr(text, "://");
-    if (!mark && looks_like_server(text))
+    const char *separator = strstr(text, "://");
+    if (!separator && looks_like_server(text))
         return errmsg_set(errmsg, -EINVAL, "a server is written kv://%.256s, and a directory of that name ./%.256s",
                           text, text);
-    if (!mark)
+    if (!separator)
         return parse_path(ADDRESS_DIRECTORY, text, text, address, errmsg);
-    int scheme_len = (int)(mark - text);
-    const char *rest = mark + 3;
+    int scheme_len = (int)(separator - text);
+    const char *rest = separator + 3;
     const struct scheme *scheme = scheme_at(text, 0);
     if (scheme) {
         address->is_secure = scheme->is_secure;
@@ -335,27 +338,26 @@ static int parse(const char *text, struct address *address, struct errmsg *errms
     }
     if (scheme_len == 7 && strncasecmp(text, "kv+unix", 7) == 0)
         return parse_path(ADDRESS_UNIX, rest, text, address, errmsg);
-    return errmsg_set(
-        errmsg, -EINVAL,
-        "stores of the kind '%.*s://' are not known here; kv://, kv+sentinel://, kv+hash://, kv+unix:// or a "
-        "directory are; with TLS the first three begin with kvs",
-        scheme_len < 32 ? scheme_len : 32, text);
+    return errmsg_set(errmsg, -EINVAL,
+                      "unknown scheme '%.*s://': use kv://, kv+sentinel://, kv+hash://, kv+unix:// or a directory; "
+                      "with TLS the first three begin with kvs",
+                      scheme_len < 32 ? scheme_len : 32, text);
 }
 
 int address_parse(const char *text, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address;
-    int rc = address_parse_nameless(text, &address, errmsg);
+    int rc = address_parse_optional_name(text, &address, errmsg);
     if (rc == 0 && address.by_sentinels && !address.monitor[0])
         return errmsg_set(
             errmsg, -EINVAL,
-            "the shard's name is missing: write /NAME behind the sentinels; `kv sentinel status` shows the names");
+            "the shard's name is missing: write /NAME after the sentinels; `kv sentinel status` shows the names");
     if (rc == 0)
         *ret_address = address;
     return rc;
 }
 
-int address_parse_nameless(const char *text, struct address *ret_address, struct errmsg *errmsg)
+int address_parse_optional_name(const char *text, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address = {0};
     int rc = parse(text, &address, errmsg);
@@ -387,14 +389,15 @@ size_t address_store_len(const struct address *address)
 int address_set_password(struct address *address, const char *password)
 {
     struct login *login = &address->login;
-    return login->password[0] || copy(login->password, sizeof login->password, password, strlen(password)) ? 0
-                                                                                                           : -EINVAL;
+    return login->password[0] || copy_string(login->password, sizeof login->password, password, strlen(password))
+               ? 0
+               : -EINVAL;
 }
 
 int address_set_user(struct address *address, const char *user)
 {
     struct login *login = &address->login;
-    return login->user[0] || copy(login->user, sizeof login->user, user, strlen(user)) ? 0 : -EINVAL;
+    return login->user[0] || copy_string(login->user, sizeof login->user, user, strlen(user)) ? 0 : -EINVAL;
 }
 
 void address_make_secure(struct address *address)
@@ -407,7 +410,7 @@ void address_make_secure(struct address *address)
     memcpy(address->text, text, sizeof text);
 }
 
-/* Is the one directory the other, or above it? "" is the root. */
+/* Returns whether the two directories are equal or one contains the other. "" is the root. */
 static bool is_nested(const char *a, const char *b)
 {
     size_t a_len = strlen(a), b_len = strlen(b), len = a_len < b_len ? a_len : b_len;
@@ -421,9 +424,9 @@ bool address_overlap(const struct address *a, const struct address *b)
         return false;
     if (a->kind != ADDRESS_TCP)
         return strcmp(a->path, b->path) == 0;
-    bool shared = address_names(b, a->host, a->port);
+    bool shared = has_node(b, a->host, a->port);
     for (int i = 0; i < a->other_count && !shared; i++)
-        shared = address_names(b, a->others[i].host, a->others[i].port);
+        shared = has_node(b, a->others[i].host, a->others[i].port);
     return shared && is_nested(a->path, b->path);
 }
 
@@ -435,7 +438,7 @@ int address_parse_host_port(const char *text, struct address *ret_address, struc
 int address_parse_with_port(const char *text, int default_port, struct address *ret_address, struct errmsg *errmsg)
 {
     struct address address = {0};
-    if (!copy(address.text, sizeof address.text, text, strlen(text)))
+    if (!copy_string(address.text, sizeof address.text, text, strlen(text)))
         return errmsg_set(errmsg, -EINVAL, "the address is longer than %zu bytes", sizeof address.text - 1);
     int rc = parse_host_port(text, default_port, &address, errmsg);
     if (rc == 0)

@@ -1,27 +1,27 @@
-/* The address of a store: the text a user gives after -s, to kvfs or in a configuration file.
+/* Parses the address of a store, as given after -s, to kvfs, or in a configuration file.
  *
- *   kv://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
- *                                   TCP; an IPv6 address in brackets; the port defaults to 7400; several hosts are
- *                                   nodes of one shard, of which any may be the primary; DIRECTORY: use only that
- *                                   directory of the store
- *   kv+sentinel://[LOGIN@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
- *                                   TCP, too; the hosts are sentinels, which watch the shard under NAME; the port
- *                                   defaults to 27400
- *   kv+hash://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
- *                                   TCP, too; the hosts are independent nodes, over which the client spreads the
- *                                   keys (kvcore/client/route/ring.h)
- *   kvs://, kvs+sentinel://, kvs+hash://
- *                                   the same with TLS
- *   kv+unix://PATH                  a Unix socket
- *   anything without "://"          a directory: the embedded store's data; but not "kv:..." and the like,
- *                                   which lack their slashes
- *   other schemes                   refused by name
+ *    kv://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
+ *                                    TCP. An IPv6 address goes in brackets, and the port defaults to 7400. Several
+ *                                    hosts are nodes of one shard, any of which may be the primary. DIRECTORY
+ *                                    restricts the client to that directory of the store.
+ *    kv+sentinel://[LOGIN@]HOST[:PORT][,HOST[:PORT]...]/NAME[/DIRECTORY]
+ *                                    TCP. The hosts are sentinels that monitor the shard as NAME. The port defaults
+ *                                    to 27400.
+ *    kv+hash://[LOGIN@]HOST[:PORT][,HOST[:PORT]...][/DIRECTORY]
+ *                                    TCP. The hosts are independent nodes, and the client distributes the keys over
+ *                                    them (kvcore/client/route/ring.h).
+ *    kvs://, kvs+sentinel://, kvs+hash://
+ *                                    The same with TLS.
+ *    kv+unix://PATH                  A Unix socket.
+ *    anything without "://"          The data directory of an embedded store. A scheme that lacks its slashes, such
+ *                                    as "kv:...", is rejected.
+ *    other schemes                   Rejected, with an error that names the scheme.
  *
- * LOGIN is :PASSWORD, USER or USER:PASSWORD. An address that leads to a node of a cluster names the whole cluster.
+ * LOGIN is :PASSWORD, USER or USER:PASSWORD. The address of any node of a cluster refers to the whole cluster.
  *
- * As in other URLs (RFC 3986) the scheme may be in upper case, and %XX stands for a byte of the password or the
- * directory. A '%' without two hexadecimal digits behind it stands for itself. The last '@' ends the password, which
- * may contain '/' unless there is a user.
+ * As in other URLs (RFC 3986), the scheme is case-insensitive, and %XX encodes a byte of the password or the directory.
+ * A '%' that is not followed by two hexadecimal digits is literal. The last '@' ends the password, which may contain
+ * '/' unless a user is given.
  */
 #ifndef KV_TOPOLOGY_ADDRESS_H
 #define KV_TOPOLOGY_ADDRESS_H
@@ -44,55 +44,56 @@ struct address_node {
 
 struct address {
     enum address_kind kind;
-    char host[256]; /* the first node, or the only one */
+    char host[256]; /* the first or only node */
     int port;
     struct address_node others[ADDRESS_NODES_MAX - 1];
     int other_count;
     bool by_hash;                      /* TCP: the hosts are independent nodes */
     bool by_sentinels;                 /* TCP: the hosts are sentinels */
     char monitor[REGISTER_NAME_BYTES]; /* with by_sentinels: the shard's name */
-    /* The path of the Unix socket or data directory. For TCP: the key of DIRECTORY, "" for the whole store. */
+    /* The path of the Unix socket or data directory. For TCP: the key of DIRECTORY, or "" for the whole store. */
     char path[4096];
-    bool is_secure; /* TCP: with TLS; nobody may connect before login.tls is set */
+    bool is_secure; /* TCP: use TLS; login.tls must be set before connecting */
     struct login login;
-    char text[4096]; /* the address as given, without the login: for messages */
+    char text[4096]; /* the address as given, without the login; for messages */
 };
 
-/* Parses a store's address. 0, or -EINVAL with a sentence in `errmsg`. */
+/* Parses a store's address. Returns 0, or -EINVAL and sets `errmsg`. */
 int address_parse(const char *text, struct address *ret_address, struct errmsg *errmsg);
 
-/* The same, but kv+sentinel:// may lack its /NAME: for questions to the sentinels themselves. */
-int address_parse_nameless(const char *text, struct address *ret_address, struct errmsg *errmsg);
+/* Like address_parse, but kv+sentinel:// may omit its /NAME. Used for requests to the sentinels themselves. */
+int address_parse_optional_name(const char *text, struct address *ret_address, struct errmsg *errmsg);
 
-/* The address of a shard's members: HOST:PORT of each, separated by spaces. 0 or -EINVAL. */
+/* Builds the address of a shard from the space-separated HOST:PORT of its members. Returns 0 or -EINVAL. */
 int address_of_members(const char *members, const struct login *login, struct address *ret_address);
 
-/* The length of the address's text without /DIRECTORY. For TCP. */
+/* Returns the length of a TCP address's text without /DIRECTORY. */
 size_t address_store_len(const struct address *address);
 
-/* Sets the password unless the address contains one. -EINVAL: the password is too long. */
+/* Sets the password unless the address contains one. Returns -EINVAL if the password is too long. */
 int address_set_password(struct address *address, const char *password);
 
-/* Sets the user unless the address contains one. -EINVAL: the name is too long. */
+/* Sets the user unless the address contains one. Returns -EINVAL if the name is too long. */
 int address_set_user(struct address *address, const char *user);
 
-/* Makes a TCP address one with TLS, as if it had been written kvs://. */
+/* Enables TLS on a TCP address, as if it had been written with kvs://. */
 void address_make_secure(struct address *address);
 
-/* Does the text begin with one of the schemes for TCP? */
+/* Returns whether the text begins with one of the TCP schemes. */
 bool address_is_tcp(const char *text);
 
-/* May the two addresses name one store, or one of them a directory in the other? They do if they share a node, or
- * a sentinel and the name: other members of a shard are not known here. */
+/* Returns whether the two addresses may refer to the same directory of one store, or to nested directories. They are in
+ * the same store if they share a node, or a sentinel and the shard's name. Members that an address does not list are
+ * not considered. */
 bool address_overlap(const struct address *a, const struct address *b);
 
-/* Parses HOST:PORT, [IPv6]:PORT, HOST or :PORT, as --listen takes them; the host defaults to 127.0.0.1. 0 or
- * -EINVAL. */
+/* Parses HOST:PORT, [IPv6]:PORT, HOST or :PORT, the forms that --listen accepts. The host defaults to 127.0.0.1.
+ * Returns 0 or -EINVAL. */
 int address_parse_host_port(const char *text, struct address *ret_address, struct errmsg *errmsg);
-/* The same with another default for the port. */
+/* Like address_parse_host_port, with another default port. */
 int address_parse_with_port(const char *text, int default_port, struct address *ret_address, struct errmsg *errmsg);
 
-/* Does this host name or address mean this machine only (127.0.0.0/8, ::1, localhost)? */
+/* Returns whether this host name or IP address is a loopback address (127.0.0.0/8, ::1, localhost). */
 bool address_is_loopback(const char *host);
 
 #endif

@@ -13,7 +13,7 @@ static bool has_fresh_result(const struct locator_entry *entry, int64_t now_ms)
     return entry->has_result && now_ms - entry->result_ms < LOCATOR_EXPIRY_MS;
 }
 
-/* -1: the address is not a live candidate. */
+/* Returns the index of the address, or -1 if it is not a live candidate. */
 static int find(const struct locator *locator, const char *address, int64_t now_ms)
 {
     for (int i = 0; i < LOCATOR_ENTRIES_MAX; i++)
@@ -52,7 +52,7 @@ static void set_result(struct locator *locator, struct locator_entry *entry, uin
     if (!is_new_peer)
         return;
     entry->id_since = ++locator->clock;
-    /* Its recorded address has to be probed again before it counts as moved. */
+    /* The peer's recorded address must be probed again before the peer counts as moved. */
     for (int i = 0; i < LOCATOR_ENTRIES_MAX; i++)
         locator->entries[i].is_due |= locator->entries[i].id != id;
 }

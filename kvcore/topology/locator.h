@@ -1,5 +1,5 @@
-/* Records which peer replies at which address, in order to find peers that have moved. Pure: the owner sends the probes
- * and reports the id in each reply.
+/* Detects peers whose address has changed, by recording which peer replies at which address. No I/O: the caller sends
+ * the probes and reports the id in each reply.
  *
  * An address from a setting or from another peer is only a candidate. A peer has moved when it has replied at a
  * candidate, and a probe of its recorded address that was sent *after* that reply has failed or reached another peer.
@@ -15,17 +15,17 @@
 
 enum {
     LOCATOR_ENTRIES_MAX = 64,
-    LOCATOR_PROBE_MS = 1000, /* the period of probes, and their timeout */
-    LOCATOR_EXPIRY_MS = 5000 /* of a result, and of a candidate that is not added again */
+    LOCATOR_PROBE_MS = 1000, /* the interval between probes, and their timeout */
+    LOCATOR_EXPIRY_MS = 5000 /* lifetime of a result, and of a candidate that is not added again */
 };
 
 struct locator_entry {
-    char address[MEMBER_ADDRESS_BYTES]; /* "": unused */
+    char address[MEMBER_ADDRESS_BYTES]; /* "" if the entry is unused */
     bool is_seed;                       /* probed, but never returned as a peer's address */
     bool in_flight, is_due, has_result;
-    uint64_t id;      /* of the peer that replied; 0: none did */
-    int64_t added_ms; /* when it was last added */
-    int64_t sent_ms;  /* of the last probe */
+    uint64_t id;      /* id of the peer that replied; 0 if none did */
+    int64_t added_ms; /* when the address was last added */
+    int64_t sent_ms;  /* when the last probe was sent */
     int64_t result_ms;
     /* Values of locator->clock, which orders events within a millisecond: */
     uint64_t sent_at, result_sent_at, id_since;
@@ -37,20 +37,20 @@ struct locator {
     uint64_t clock;
 };
 
-/* Adds a candidate, or keeps it from expiring. A seed may be a name with several peers behind it. Returns true if the
- * address is new. A full locator ignores new addresses. */
+/* Adds a candidate, or keeps it from expiring. A seed may be a DNS name that resolves to several peers. Returns true if
+ * the address is new. A full locator ignores new addresses. */
 bool locator_add(struct locator *locator, const char *address, bool is_seed, int64_t now_ms);
 
-/* The next address to probe, borrowed; NULL: no probe is due. A probe without a report times out. */
+/* Returns the next address to probe (borrowed), or NULL if no probe is due. A probe that is not reported times out. */
 const char *locator_next_probe(struct locator *locator, int64_t now_ms);
 
-/* The peer `id` has replied at this address; 0: the probe failed, or reached something that is not a peer. */
+/* Reports that the peer `id` replied at this address. Pass 0 if the probe failed or did not reach a peer. */
 void locator_report(struct locator *locator, const char *address, uint64_t id, int64_t now_ms);
 
-/* The peer that recently replied at this address; 0: none. */
+/* Returns the id of the peer that recently replied at this address, or 0. */
 uint64_t locator_id_at(const struct locator *locator, const char *address, int64_t now_ms);
 
-/* The new address of a peer that is no longer at `recorded`, borrowed; NULL: it is not known to have moved. */
+/* Returns the new address of a peer that is no longer at `recorded` (borrowed), or NULL if no move is known. */
 const char *locator_find_moved(const struct locator *locator, uint64_t id, const char *recorded, int64_t now_ms);
 
 #endif

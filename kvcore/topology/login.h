@@ -1,4 +1,4 @@
-/* How a program presents itself to the servers that it calls. */
+/* The credentials and TLS context that a program uses to connect to servers. */
 #ifndef KV_TOPOLOGY_LOGIN_H
 #define KV_TOPOLOGY_LOGIN_H
 
@@ -7,15 +7,15 @@
 
 struct tls;
 
-/* Zeroed: nobody, in plaintext. */
+/* A zeroed login connects without authentication or TLS. */
 struct login {
-    char user[USER_NAME_BYTES];    /* "": the password is the server's own */
-    char password[PASSWORD_BYTES]; /* "": none */
-    struct tls *tls;               /* borrowed; NULL: plaintext */
+    char user[USER_NAME_BYTES];    /* "" to log in with the server's password rather than a user's */
+    char password[PASSWORD_BYTES]; /* "" for no password */
+    struct tls *tls;               /* borrowed; NULL for plaintext */
 };
 
-/* Sets the user and the password of a `hello`, which then points into `login`. */
-static inline void login_into_hello(const struct login *login, struct kv_request *hello)
+/* Sets the user and password of a `hello` request, which then borrows them from `login`. */
+static inline void login_fill_hello(const struct login *login, struct kv_request *hello)
 {
     hello->options &= ~(uint64_t)(KV_OPT_USER | KV_OPT_PASSWORD);
     hello->options |= (login->user[0] ? KV_OPT_USER : 0) | (login->password[0] ? KV_OPT_PASSWORD : 0);

@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
-/* Is this 0.0.0.0 or ::, by which a listener means all addresses of its machine? */
+/* Returns whether `host` is a wildcard address, 0.0.0.0 or ::. */
 static bool is_any_address(const char *host)
 {
     struct in_addr v4;
@@ -16,27 +16,27 @@ static bool is_any_address(const char *host)
            (inet_pton(AF_INET6, host, &v6) == 1 && IN6_IS_ADDR_UNSPECIFIED(&v6));
 }
 
-/* Begins the text with the port, which leaves the host to a default? "::1" is a host. */
+/* Returns whether the text begins with ":PORT", and so omits the host. "::1" is a host. */
 static bool lacks_host(const char *text)
 {
-    const char *mark = strstr(text, "://");
-    text = mark ? mark + 3 : text;
+    const char *separator = strstr(text, "://");
+    text = separator ? separator + 3 : text;
     return text[0] == ':' && text[1] != ':';
 }
 
-/* Why other nodes cannot use a valid address. NULL: they can. */
-static const char *fault_of(const char *text, const struct address *address)
+/* Returns the reason why other nodes cannot use this well-formed address, or NULL if they can. */
+static const char *check_peer_address(const char *text, const struct address *address)
 {
     if (address->kind != ADDRESS_TCP)
         return "nodes reach each other by TCP: HOST:PORT";
     if (address->by_sentinels)
         return "name a node, not its sentinels: HOST:PORT";
     if (address->is_secure)
-        return "write HOST:PORT: the tls-* settings of who calls a node decide on TLS";
+        return "write HOST:PORT: the tls-* settings of the connecting program decide whether TLS is used";
     if (address->login.password[0] || address->login.user[0])
         return "the address takes no password: all members of a shard have the same one";
     if (address->other_count)
-        return "one member is enough, since it names the others";
+        return "one member is enough, since it reports the others";
     if (address->path[0])
         return "a replica has the whole store: leave the directory out";
     if (lacks_host(text))
@@ -44,16 +44,16 @@ static const char *fault_of(const char *text, const struct address *address)
     if (address->port == 0)
         return "'0' is not a port: 1 to 65535";
     if (is_any_address(address->host))
-        return "a node listens on all addresses of its machine, but is reached at one: name that";
+        return "a wildcard address is only valid for listening: give the address at which the node is reached";
     return NULL;
 }
 
 static int write_address(const char *text, const struct address *address, char ret_address[MEMBER_ADDRESS_BYTES],
                          struct errmsg *errmsg)
 {
-    const char *fault = fault_of(text, address);
-    if (fault)
-        return errmsg_set(errmsg, -EINVAL, "%s", fault);
+    const char *error = check_peer_address(text, address);
+    if (error)
+        return errmsg_set(errmsg, -EINVAL, "%s", error);
     member_address_format(address->host, address->port, ret_address);
     return 0;
 }
@@ -71,7 +71,7 @@ int member_address_with_port(const char *text, int default_port, char ret_addres
 {
     struct address address;
     if (strstr(text, "://"))
-        return errmsg_set(errmsg, -EINVAL, "write HOST or HOST:PORT, with nothing before it");
+        return errmsg_set(errmsg, -EINVAL, "write HOST or HOST:PORT, without a scheme");
     int rc = address_parse_with_port(text, default_port, &address, errmsg);
     return rc < 0 ? rc : write_address(text, &address, ret_address, errmsg);
 }

@@ -1,4 +1,6 @@
-/* How the members of a shard name each other: HOST:PORT, always with both, an IPv6 address in brackets. */
+/* The canonical form of the addresses that members of a shard exchange: HOST:PORT, always with both parts, and with an
+ * IPv6 address in brackets.
+ */
 #ifndef KV_TOPOLOGY_MEMBER_ADDRESS_H
 #define KV_TOPOLOGY_MEMBER_ADDRESS_H
 
@@ -7,13 +9,13 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-enum { MEMBER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
+enum { MEMBER_ADDRESS_BYTES = 264 }; /* a 255-byte host name, a colon, the port and a NUL */
 
-/* Makes one of what a person has written: HOST[:PORT] or kv://HOST[:PORT]; the port defaults to 7400. -EINVAL with a
- * sentence in `errmsg`: that is no address, or none at which another node can be reached. */
+/* Converts user input, HOST[:PORT] or kv://HOST[:PORT], to the canonical form. The port defaults to 7400. Returns
+ * -EINVAL and sets `errmsg` if the text is not an address at which another node could be reached. */
 int member_address_parse(const char *text, char ret_address[MEMBER_ADDRESS_BYTES], struct errmsg *errmsg);
 
-/* The same for a sentinel or another daemon: HOST[:PORT], with this default for the port. */
+/* Like member_address_parse, for a sentinel or another daemon: accepts HOST[:PORT], with the given default port. */
 int member_address_with_port(const char *text, int default_port, char ret_address[MEMBER_ADDRESS_BYTES],
                              struct errmsg *errmsg);
 
@@ -27,8 +29,8 @@ bool member_address_equal(const char *a, const char *b);
 /* Writes HOST:PORT, with brackets around an IPv6 address. */
 void member_address_format(const char *host, int port, char ret_address[MEMBER_ADDRESS_BYTES]);
 
-/* May `found` replace `recorded` as a peer's address? A loopback address, which only works on one host, must not
- * replace any other kind. */
+/* Returns whether `found` may replace `recorded` as a peer's address. A loopback address only works on one host, so it
+ * must not replace a non-loopback address. */
 bool member_address_may_replace(const char *found, const char *recorded);
 
 #endif

@@ -2,73 +2,74 @@
 
 #include "kvcore/topology/peer_codec.h"
 
-int question_encode(struct buf *out, const struct question *question)
+int status_request_encode(struct buf *out, const struct status_request *request)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION, question->epoch, question->leaves);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, request->epoch, request->leaving_node);
     if (rc == 0)
-        rc = roster_encode(out, &question->roster);
+        rc = membership_encode(out, &request->membership);
     if (rc == 0)
-        rc = roster_home_encode(out, &question->offer);
+        rc = sentinel_group_encode(out, &request->invitation);
     if (rc == 0)
-        rc = packed_put_bytes(out, bytes_of(question->sender_address));
+        rc = peer_codec_put_bytes(out, bytes_of(request->sender_address));
     if (rc == 0)
-        rc = packed_put_bytes(out, bytes_of(question->target_address));
-    return rc < 0 ? rc : PACKED_PUT(out, question->sender_serves);
+        rc = peer_codec_put_bytes(out, bytes_of(request->target_address));
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, request->sender_is_serving);
 }
 
-int question_decode(struct bytes bytes, struct question *ret_question)
+int status_request_decode(struct bytes bytes, struct status_request *ret_request)
 {
-    struct decode decode = packed_begin(bytes);
-    ret_question->epoch = decode_varint(&decode);
-    ret_question->leaves = decode_varint(&decode);
-    roster_decode(&decode, &ret_question->roster);
-    memset(&ret_question->offer, 0, sizeof ret_question->offer);
-    if (packed_has_more(&decode))
-        roster_home_decode(&decode, &ret_question->offer);
-    ret_question->sender_address[0] = ret_question->target_address[0] = '\0';
-    if (packed_has_more(&decode)) {
-        packed_get_text(&decode, ret_question->sender_address, ROSTER_ADDRESS_BYTES);
-        packed_get_text(&decode, ret_question->target_address, ROSTER_ADDRESS_BYTES);
+    struct decode decode = peer_codec_begin(bytes);
+    ret_request->epoch = decode_varint(&decode);
+    ret_request->leaving_node = decode_varint(&decode);
+    membership_decode(&decode, &ret_request->membership);
+    memset(&ret_request->invitation, 0, sizeof ret_request->invitation);
+    if (peer_codec_has_more(&decode))
+        sentinel_group_decode(&decode, &ret_request->invitation);
+    ret_request->sender_address[0] = ret_request->target_address[0] = '\0';
+    if (peer_codec_has_more(&decode)) {
+        peer_codec_get_text(&decode, ret_request->sender_address, ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(&decode, ret_request->target_address, ROSTER_ADDRESS_BYTES);
     }
-    ret_question->sender_serves = packed_has_more(&decode) && decode_varint_to(&decode, 1);
-    return packed_end(&decode);
+    ret_request->sender_is_serving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    return peer_codec_end(&decode);
 }
 
-int standing_encode(struct buf *out, const struct standing *standing)
+int member_status_encode(struct buf *out, const struct member_status *status)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION, standing->node, standing->incarnation, standing->role, standing->serves,
-                        standing->granted, standing->promised, standing->tail.epoch, standing->tail.index);
+    int rc =
+        PEER_CODEC_PUT(out, PEER_CODEC_VERSION, status->node, status->incarnation, status->role, status->is_serving,
+                       status->granted, status->promised, status->tail.epoch, status->tail.index);
     if (rc == 0)
-        rc = roster_encode(out, &standing->roster);
+        rc = membership_encode(out, &status->membership);
     if (rc == 0)
-        rc = PACKED_PUT(out, standing->priority, standing->min_in_sync, standing->misses_register, standing->host,
-                        (uint64_t)standing->time_ms, standing->process, standing->is_loading);
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(standing->address));
+        rc = PEER_CODEC_PUT(out, status->priority, status->min_in_sync, status->register_unreachable, status->host,
+                            (uint64_t)status->time_ms, status->process, status->is_loading);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(status->address));
 }
 
-int standing_decode(struct bytes bytes, struct standing *ret_standing)
+int member_status_decode(struct bytes bytes, struct member_status *ret_status)
 {
-    struct decode decode = packed_begin(bytes);
-    *ret_standing = (struct standing){.priority = SHARD_PRIORITY_DEFAULT};
-    ret_standing->node = decode_varint(&decode);
-    ret_standing->incarnation = decode_varint(&decode);
-    ret_standing->role = (enum shard_role)decode_varint_to(&decode, SHARD_LEADS);
-    ret_standing->serves = decode_varint_to(&decode, 1);
-    ret_standing->granted = decode_varint_to(&decode, 1);
-    ret_standing->promised = decode_varint(&decode);
-    ret_standing->tail = shard_place_decode(&decode);
-    roster_decode(&decode, &ret_standing->roster);
-    if (!packed_has_more(&decode))
-        return packed_end(&decode);
-    ret_standing->priority = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
-    ret_standing->min_in_sync = (uint32_t)decode_varint_to(&decode, SHARD_MEMBERS_MAX);
-    ret_standing->misses_register = decode_varint_to(&decode, 1);
-    ret_standing->host = decode_varint(&decode);
-    ret_standing->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
-    if (!packed_has_more(&decode))
-        return packed_end(&decode);
-    ret_standing->process = decode_varint(&decode);
-    ret_standing->is_loading = decode_varint_to(&decode, 1);
-    packed_get_text(&decode, ret_standing->address, ROSTER_ADDRESS_BYTES);
-    return packed_end(&decode);
+    struct decode decode = peer_codec_begin(bytes);
+    *ret_status = (struct member_status){.priority = SHARD_PRIORITY_DEFAULT};
+    ret_status->node = decode_varint(&decode);
+    ret_status->incarnation = decode_varint(&decode);
+    ret_status->role = (enum shard_role)decode_varint_to(&decode, ROLE_PRIMARY);
+    ret_status->is_serving = decode_varint_to(&decode, 1);
+    ret_status->granted = decode_varint_to(&decode, 1);
+    ret_status->promised = decode_varint(&decode);
+    ret_status->tail = log_position_decode(&decode);
+    membership_decode(&decode, &ret_status->membership);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->priority = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
+    ret_status->min_in_sync = (uint32_t)decode_varint_to(&decode, SHARD_MEMBERS_MAX);
+    ret_status->register_unreachable = decode_varint_to(&decode, 1);
+    ret_status->host = decode_varint(&decode);
+    ret_status->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    if (!peer_codec_has_more(&decode))
+        return peer_codec_end(&decode);
+    ret_status->process = decode_varint(&decode);
+    ret_status->is_loading = decode_varint_to(&decode, 1);
+    peer_codec_get_text(&decode, ret_status->address, ROSTER_ADDRESS_BYTES);
+    return peer_codec_end(&decode);
 }

@@ -1,54 +1,56 @@
-/* What a member of a shard is asked by the others and by sentinels, and what it answers: the argument and the answer of
- * the operation `member`, as bytes (peer_codec.h). Pure. */
+/* The request and reply of the operation `member`, with which members and sentinels query a member's role, epoch and
+ * log position, and their encoding (peer_codec.h). The request can also deliver a membership or ask for a promise.
+ */
 #ifndef KV_TOPOLOGY_MEMBER_STATUS_H
 #define KV_TOPOLOGY_MEMBER_STATUS_H
 
 #include "kvcore/topology/membership.h"
 
-enum shard_role { SHARD_WAITS, SHARD_FOLLOWS, SHARD_LEADS };
+enum shard_role { ROLE_NONE, ROLE_REPLICA, ROLE_PRIMARY };
 
 enum { SHARD_PRIORITY_DEFAULT = 100 };
 
-struct question {
-    uint64_t epoch;       /* to promise; 0: none */
-    uint64_t leaves;      /* this member leaves the shard; 0: none does */
-    struct roster roster; /* a configuration that the other may not know; version 0: none */
-    /* The sentinel that asks; zeroed: a member does. With `since` it invites a primary without a home to take this one,
-     * in that version or a higher one. */
-    struct roster_home offer;
+struct status_request {
+    uint64_t epoch;               /* the epoch that the receiver should promise; 0 for none */
+    uint64_t leaving_node;        /* id of a member that is leaving the shard; 0 for none */
+    struct membership membership; /* a membership that may be newer than the receiver's; version 0 for none */
+    /* The sender's group if the sender is a sentinel, and zeroed otherwise. A nonzero `since` invites an unmonitored
+     * primary to enroll with this group, in that version of the membership or a higher one. */
+    struct sentinel_group invitation;
     /* For finding nodes that have moved (replica/member/peer_search.h); each may be "": */
-    char sender_address[ROSTER_ADDRESS_BYTES]; /* of the member that sends this: HOST:PORT, or ":PORT" */
-    char target_address[ROSTER_ADDRESS_BYTES]; /* to which a sentinel sends this */
-    bool sender_serves;                        /* it is a primary that serves */
+    char sender_address[ROSTER_ADDRESS_BYTES]; /* if the sender is a member: its HOST:PORT, or ":PORT" */
+    char target_address[ROSTER_ADDRESS_BYTES]; /* if the sender is a sentinel: the address it sent this to */
+    bool sender_is_serving;                    /* the sender is a serving primary */
 };
 
-/* What a member knows of itself. */
-struct standing {
+/* A member's own view of its state. */
+struct member_status {
     uint64_t node, incarnation;
     enum shard_role role;
-    bool serves;  /* it leads, and could answer a client now */
-    bool granted; /* it has made the promise that it was asked for */
+    bool is_serving; /* it is the primary, and could reply to a client now */
+    bool granted;    /* it has made the requested promise */
     uint64_t promised;
-    struct shard_place tail;
-    struct roster roster;
+    struct log_position tail;
+    struct membership membership;
     /* For sentinels: */
-    uint32_t priority; /* of several members that could be named the one with the lowest is; 0: never */
+    uint32_t priority; /* the eligible member with the lowest value is elected; 0 means never */
     uint32_t min_in_sync;
-    bool misses_register; /* it has asked its sentinels in vain */
-    uint64_t host;        /* the same for all programs on one kernel; 0: unknown */
-    int64_t time_ms;      /* its wall clock */
+    bool register_unreachable; /* its requests to the sentinels are failing */
+    uint64_t host;             /* identifies the kernel that it runs on; 0 if unknown */
+    int64_t time_ms;           /* its wall clock */
     /* For finding nodes that have moved: */
-    uint64_t process;                   /* random for each start, so a node can tell itself from a clone; 0: unknown */
-    bool is_loading;                    /* so it cannot tell yet whether it belongs to a shard */
-    char address[ROSTER_ADDRESS_BYTES]; /* at which the sender of the request can reach it; "": unknown */
+    /* random for each start, so that a node can distinguish itself from a clone; 0 if unknown */
+    uint64_t process;
+    bool is_loading;                    /* it is still loading, so it cannot report yet whether it belongs to a shard */
+    char address[ROSTER_ADDRESS_BYTES]; /* where the sender of the request can reach it; "" if unknown */
 };
 
-/* Each appends to `out`. -ENOMEM. */
-int question_encode(struct buf *out, const struct question *question);
-int standing_encode(struct buf *out, const struct standing *standing);
+/* Each function appends to `out`, and returns -ENOMEM on failure. */
+int status_request_encode(struct buf *out, const struct status_request *request);
+int member_status_encode(struct buf *out, const struct member_status *status);
 
-/* Each returns 0 or -EPROTO: another version of kvfs, or no part of it, has sent this. */
-int question_decode(struct bytes bytes, struct question *ret_question);
-int standing_decode(struct bytes bytes, struct standing *ret_standing);
+/* Each function returns 0, or -EPROTO if the bytes come from an incompatible version or from another program. */
+int status_request_decode(struct bytes bytes, struct status_request *ret_request);
+int member_status_decode(struct bytes bytes, struct member_status *ret_status);
 
 #endif

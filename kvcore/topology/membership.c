@@ -7,9 +7,9 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { VERSIONS_OF_AN_EPOCH_BITS = 20 };
+enum { EPOCH_VERSION_BITS = 20 };
 
-static uint32_t place_of(const struct shard_config *config, uint64_t node)
+static uint32_t index_of(const struct shard_config *config, uint64_t node)
 {
     uint32_t i = 0;
     while (i < config->count && config->members[i].node != node)
@@ -19,7 +19,7 @@ static uint32_t place_of(const struct shard_config *config, uint64_t node)
 
 const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node)
 {
-    uint32_t i = place_of(config, node);
+    uint32_t i = index_of(config, node);
     return i < config->count ? &config->members[i] : NULL;
 }
 
@@ -29,13 +29,13 @@ static bool has_primary(const struct shard_config *config)
     return primary && primary->in_sync;
 }
 
-const char *roster_address(const struct roster *roster, uint64_t node)
+const char *membership_address(const struct membership *membership, uint64_t node)
 {
-    uint32_t i = place_of(&roster->config, node);
-    return i < roster->config.count ? roster->addresses[i] : "";
+    uint32_t i = index_of(&membership->config, node);
+    return i < membership->config.count ? membership->addresses[i] : "";
 }
 
-void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t text_bytes)
+void sentinel_list_format(const struct sentinel_list *list, char *ret_text, size_t text_bytes)
 {
     size_t len = 0;
     ret_text[0] = '\0';
@@ -43,7 +43,7 @@ void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t
         len += (size_t)snprintf(ret_text + len, text_bytes - len, "%s%s", i ? ", " : "", list->addresses[i]);
 }
 
-bool sentinel_list_is_same(const struct sentinel_list *a, const struct sentinel_list *b)
+bool sentinel_list_equal(const struct sentinel_list *a, const struct sentinel_list *b)
 {
     for (uint32_t i = 0; a->count == b->count && i < a->count; i++)
         if (strcmp(a->addresses[i], b->addresses[i]) != 0)
@@ -51,89 +51,90 @@ bool sentinel_list_is_same(const struct sentinel_list *a, const struct sentinel_
     return a->count == b->count;
 }
 
-bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address)
+bool membership_set_address(struct membership *membership, uint64_t node, uint64_t incarnation, const char *address)
 {
-    uint32_t i = place_of(&roster->config, node);
+    uint32_t i = index_of(&membership->config, node);
     if (i == SHARD_MEMBERS_MAX)
         return false;
-    if (i == roster->config.count)
-        roster->config.members[roster->config.count++] = (struct shard_member){node, incarnation, false};
-    memset(roster->addresses[i], 0, ROSTER_ADDRESS_BYTES);
-    strncpy(roster->addresses[i], address, ROSTER_ADDRESS_BYTES - 1);
+    if (i == membership->config.count)
+        membership->config.members[membership->config.count++] = (struct shard_member){node, incarnation, false};
+    memset(membership->addresses[i], 0, ROSTER_ADDRESS_BYTES);
+    strncpy(membership->addresses[i], address, ROSTER_ADDRESS_BYTES - 1);
     return true;
 }
 
-void roster_name_nowhere(struct roster *roster, uint64_t node)
+void membership_clear_address(struct membership *membership, uint64_t node)
 {
-    uint32_t i = place_of(&roster->config, node);
-    if (i < roster->config.count)
-        memset(roster->addresses[i], 0, ROSTER_ADDRESS_BYTES);
+    uint32_t i = index_of(&membership->config, node);
+    if (i < membership->config.count)
+        memset(membership->addresses[i], 0, ROSTER_ADDRESS_BYTES);
 }
 
-void roster_remove(struct roster *roster, uint64_t node)
+void membership_remove(struct membership *membership, uint64_t node)
 {
-    uint32_t i = place_of(&roster->config, node);
-    if (i == roster->config.count)
+    uint32_t i = index_of(&membership->config, node);
+    if (i == membership->config.count)
         return;
-    size_t behind = --roster->config.count - i;
-    memmove(&roster->config.members[i], &roster->config.members[i + 1], behind * sizeof roster->config.members[0]);
-    memmove(roster->addresses[i], roster->addresses[i + 1], behind * sizeof roster->addresses[0]);
+    size_t following = --membership->config.count - i;
+    memmove(&membership->config.members[i], &membership->config.members[i + 1],
+            following * sizeof membership->config.members[0]);
+    memmove(membership->addresses[i], membership->addresses[i + 1], following * sizeof membership->addresses[0]);
 }
 
-void roster_configure(struct roster *roster, const struct shard_config *config)
+void membership_set_config(struct membership *membership, const struct shard_config *config)
 {
-    struct roster before = *roster;
-    memset(roster->addresses, 0, sizeof roster->addresses);
-    roster->config = *config;
+    struct membership before = *membership;
+    memset(membership->addresses, 0, sizeof membership->addresses);
+    membership->config = *config;
     for (uint32_t i = 0; i < config->count; i++)
-        memcpy(roster->addresses[i], roster_address(&before, config->members[i].node),
-               strlen(roster_address(&before, config->members[i].node)));
+        memcpy(membership->addresses[i], membership_address(&before, config->members[i].node),
+               strlen(membership_address(&before, config->members[i].node)));
 }
 
-uint64_t roster_version(const struct shard_config *before, uint64_t epoch)
+uint64_t shard_config_next_version(const struct shard_config *before, uint64_t epoch)
 {
-    uint64_t first = epoch << VERSIONS_OF_AN_EPOCH_BITS;
+    uint64_t first = epoch << EPOCH_VERSION_BITS;
     return first > before->version ? first : before->version + 1;
 }
 
-int roster_home_encode(struct buf *out, const struct roster_home *home)
+int sentinel_group_encode(struct buf *out, const struct sentinel_group *group)
 {
-    int rc = PACKED_PUT(out, home->registers_id, home->since, home->sentinels.count);
-    for (uint32_t i = 0; rc == 0 && i < home->sentinels.count; i++)
-        rc = packed_put_bytes(out, bytes_of(home->sentinels.addresses[i]));
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(home->name));
+    int rc = PEER_CODEC_PUT(out, group->registers_id, group->since, group->sentinels.count);
+    for (uint32_t i = 0; rc == 0 && i < group->sentinels.count; i++)
+        rc = peer_codec_put_bytes(out, bytes_of(group->sentinels.addresses[i]));
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(group->name));
 }
 
-void roster_home_decode(struct decode *decode, struct roster_home *ret_home)
+void sentinel_group_decode(struct decode *decode, struct sentinel_group *ret_group)
 {
-    ret_home->registers_id = decode_varint(decode);
-    ret_home->since = decode_varint(decode);
-    ret_home->sentinels.count = (uint32_t)decode_varint_to(decode, SENTINELS_MAX);
-    for (uint32_t i = 0; i < ret_home->sentinels.count; i++)
-        packed_get_text(decode, ret_home->sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
-    packed_get_text(decode, ret_home->name, sizeof ret_home->name);
-    decode->bad |= ret_home->registers_id && (!ret_home->sentinels.count || !ret_home->name[0]);
+    ret_group->registers_id = decode_varint(decode);
+    ret_group->since = decode_varint(decode);
+    ret_group->sentinels.count = (uint32_t)decode_varint_to(decode, SENTINELS_MAX);
+    for (uint32_t i = 0; i < ret_group->sentinels.count; i++)
+        peer_codec_get_text(decode, ret_group->sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+    peer_codec_get_text(decode, ret_group->name, sizeof ret_group->name);
+    decode->bad |= ret_group->registers_id && (!ret_group->sentinels.count || !ret_group->name[0]);
 }
 
-int roster_encode(struct buf *out, const struct roster *roster)
+int membership_encode(struct buf *out, const struct membership *membership)
 {
-    const struct shard_config *config = &roster->config;
-    int rc = PACKED_PUT(out, roster->shard, config->version, config->epoch, config->primary, config->count);
+    const struct shard_config *config = &membership->config;
+    int rc = PEER_CODEC_PUT(out, membership->shard, config->version, config->epoch, config->primary, config->count);
     for (uint32_t i = 0; rc == 0 && i < config->count; i++) {
-        rc = PACKED_PUT(out, config->members[i].node, config->members[i].incarnation, config->members[i].in_sync);
+        rc = PEER_CODEC_PUT(out, config->members[i].node, config->members[i].incarnation, config->members[i].in_sync);
         if (rc == 0)
-            rc = packed_put_bytes(out, bytes_of(roster->addresses[i]));
+            rc = peer_codec_put_bytes(out, bytes_of(membership->addresses[i]));
     }
     if (rc == 0)
-        rc = PACKED_PUT(out, config->cause, config->former);
-    return rc < 0 ? rc : roster_home_encode(out, &roster->home);
+        rc = PEER_CODEC_PUT(out, config->cause, config->old_primary);
+    return rc < 0 ? rc : sentinel_group_encode(out, &membership->group);
 }
 
-void roster_decode(struct decode *decode, struct roster *ret_roster)
+void membership_decode(struct decode *decode, struct membership *ret_membership)
 {
-    memset(ret_roster, 0, sizeof *ret_roster);
-    struct shard_config *config = &ret_roster->config;
-    ret_roster->shard = decode_varint(decode);
+    memset(ret_membership, 0, sizeof *ret_membership);
+    struct shard_config *config = &ret_membership->config;
+    ret_membership->shard = decode_varint(decode);
     config->version = decode_varint(decode);
     config->epoch = decode_varint(decode);
     config->primary = decode_varint(decode);
@@ -142,42 +143,43 @@ void roster_decode(struct decode *decode, struct roster *ret_roster)
         config->members[i].node = decode_varint(decode);
         config->members[i].incarnation = decode_varint(decode);
         config->members[i].in_sync = decode_varint_to(decode, 1);
-        packed_get_text(decode, ret_roster->addresses[i], ROSTER_ADDRESS_BYTES);
-        member_address_normalize(ret_roster->addresses[i]);
-        decode->bad |= !config->members[i].node || place_of(config, config->members[i].node) != i;
+        peer_codec_get_text(decode, ret_membership->addresses[i], ROSTER_ADDRESS_BYTES);
+        member_address_normalize(ret_membership->addresses[i]);
+        decode->bad |= !config->members[i].node || index_of(config, config->members[i].node) != i;
     }
     decode->bad |= config->version && !has_primary(config);
-    if (!packed_has_more(decode))
-        return; /* of a kvfs without sentinels */
-    config->cause = (enum shard_cause)decode_varint_to(decode, SHARD_SALVAGED);
-    config->former = decode_varint(decode);
-    roster_home_decode(decode, &ret_roster->home);
+    if (!peer_codec_has_more(decode))
+        return; /* written by a version of kvfs that had no sentinels */
+    config->cause = (enum epoch_cause)decode_varint_to(decode, CAUSE_UNCLEAN_FAILOVER);
+    config->old_primary = decode_varint(decode);
+    sentinel_group_decode(decode, &ret_membership->group);
 }
 
-int roster_to_value(const struct roster *roster, uint64_t request, struct buf *bytes, struct register_value *ret_value)
+int membership_to_value(const struct membership *membership, uint64_t request, struct buf *bytes,
+                        struct register_value *ret_value)
 {
-    CHECK(has_primary(&roster->config)); /* nobody could read it, and so nobody could replace it */
-    int rc = PACKED_PUT(bytes, PACKED_VERSION);
+    CHECK(has_primary(&membership->config)); /* such a value could not be decoded, and so could never be replaced */
+    int rc = PEER_CODEC_PUT(bytes, PEER_CODEC_VERSION);
     if (rc == 0)
-        rc = roster_encode(bytes, roster);
+        rc = membership_encode(bytes, membership);
     if (rc == 0)
-        *ret_value = (struct register_value){roster->config.version, request, buf_bytes(bytes)};
+        *ret_value = (struct register_value){membership->config.version, request, buf_bytes(bytes)};
     return rc;
 }
 
-int roster_from_value(const struct register_value *value, struct roster *ret_roster)
+int membership_from_value(const struct register_value *value, struct membership *ret_membership)
 {
-    memset(ret_roster, 0, sizeof *ret_roster);
+    memset(ret_membership, 0, sizeof *ret_membership);
     if (!value->version)
         return 0;
-    struct decode decode = packed_begin(value->bytes);
-    roster_decode(&decode, ret_roster);
-    decode.bad |= ret_roster->config.version != value->version;
-    return packed_end(&decode);
+    struct decode decode = peer_codec_begin(value->bytes);
+    membership_decode(&decode, ret_membership);
+    decode.bad |= ret_membership->config.version != value->version;
+    return peer_codec_end(&decode);
 }
 
-struct shard_place shard_place_decode(struct decode *decode)
+struct log_position log_position_decode(struct decode *decode)
 {
     uint64_t epoch = decode_varint(decode);
-    return (struct shard_place){epoch, decode_varint(decode)};
+    return (struct log_position){epoch, decode_varint(decode)};
 }

@@ -1,5 +1,6 @@
-/* The roster of a shard: its configuration (replica/sync/shard.h), and what its members need to find each other.
- * Members and sentinels tell it to each other. Pure. */
+/* The membership of a shard: its configuration (replica/sync/shard.h) plus the addresses of its members and sentinels.
+ * Members and sentinels exchange it in the encoding defined here. No I/O.
+ */
 #ifndef KV_TOPOLOGY_MEMBERSHIP_H
 #define KV_TOPOLOGY_MEMBERSHIP_H
 
@@ -7,49 +8,50 @@
 #include "kvcore/base/code.h"
 #include "kvcore/topology/register_value.h"
 
-enum { ROSTER_ADDRESS_BYTES = 264 }; /* a host name of 255 bytes, a colon, the port, and the end */
+enum { ROSTER_ADDRESS_BYTES = 264 }; /* a 255-byte host name, a colon, the port and a NUL */
 
 enum { SHARD_MEMBERS_MAX = 16 };
 
-/* A place in a shard's log: the record `index`, written in `epoch`. Two logs that both have it are equal up to there.
- * */
-struct shard_place {
+/* A position in a shard's log: the record `index`, written in `epoch`. Two logs that contain the same position are
+ * identical up to that position. */
+struct log_position {
     uint64_t epoch, index;
 };
 
-/* Is the log that ends at `a` further on than the one that ends at `b`? */
-static inline bool shard_is_ahead(struct shard_place a, struct shard_place b)
+/* Returns whether a log that ends at `a` is more up to date than one that ends at `b`. */
+static inline bool log_position_is_after(struct log_position a, struct log_position b)
 {
     return a.epoch != b.epoch ? a.epoch > b.epoch : a.index > b.index;
 }
 
 struct shard_member {
-    uint64_t node; /* its id; never 0 */
+    uint64_t node; /* the node's id; never 0 */
     uint64_t
-        incarnation; /* a higher one whenever records that it has acknowledged may be lost: after each restart of its
-                           * machine, and when its log is damaged or removed */
+        /* Increases whenever records that the member has acknowledged may have been lost: after each reboot of its
+         * host, and when its log is corrupted or removed. */
+        incarnation;
     bool in_sync;
 };
 
-/* How an epoch has come about. The numbers are stored. */
-enum shard_cause {
-    SHARD_RENEWED,  /* the primary has taken it: at its start, or since a member had promised a higher one */
-    SHARD_HANDED,   /* the former primary has handed over */
-    SHARD_FAILED,   /* the former primary has failed, and a member with every acknowledged change was named */
-    SHARD_SALVAGED, /* the same, but acknowledged changes may be missing */
+/* Why an epoch began. The numbers are stored on disk. */
+enum epoch_cause {
+    CAUSE_RESTART,    /* the same primary continues: after its restart, or because a member promised a higher epoch */
+    CAUSE_SWITCHOVER, /* a planned change of primary */
+    CAUSE_FAILOVER,   /* the old primary failed, and a member with every acknowledged write was elected */
+    CAUSE_UNCLEAN_FAILOVER, /* a failover after which acknowledged writes may be missing */
 };
 
 struct shard_config {
-    uint64_t version; /* 0: there is none */
+    uint64_t version; /* 0 for an empty configuration */
     uint64_t epoch;
-    uint64_t primary; /* the id of a member that is in sync */
+    uint64_t primary; /* the primary's id; it is always in sync */
     uint32_t count;
     struct shard_member members[SHARD_MEMBERS_MAX];
-    enum shard_cause cause; /* of the epoch */
-    uint64_t former;        /* the primary of the epoch before; 0: there was none */
+    enum epoch_cause cause; /* why this epoch began */
+    uint64_t old_primary;   /* the primary of the previous epoch; 0 if there was none */
 };
 
-/* NULL: no member has this id. */
+/* Returns the member with this id, or NULL. */
 const struct shard_member *shard_config_find(const struct shard_config *config, uint64_t node);
 
 struct sentinel_list {
@@ -57,68 +59,72 @@ struct sentinel_list {
     char addresses[SENTINELS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT */
 };
 
-/* Where sentinels keep a shard's roster. */
-struct roster_home {
-    uint64_t registers_id; /* 0: no sentinels watch the shard, and its primary keeps the roster */
-    uint64_t since;        /* the first version with this home, which the primary has made */
+/* The sentinels that monitor a shard, and the name of the register in which they store its membership. */
+struct sentinel_group {
+    uint64_t registers_id; /* 0 if no sentinels monitor the shard; the primary then owns the membership */
+    /* the first version of the membership that names this group; the primary wrote that version */
+    uint64_t since;
     char name[REGISTER_NAME_BYTES];
     struct sentinel_list sentinels;
 };
 
-struct roster {
-    uint64_t shard; /* a random number that its members share; 0: there is no shard */
+struct membership {
+    uint64_t shard; /* the shard's random id; 0 for no shard */
     struct shard_config config;
     char addresses[SHARD_MEMBERS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT of config.members[i] */
-    struct roster_home home;
+    struct sentinel_group group;
 };
 
-/* The address of a member, borrowed; "": there is no such member. */
-const char *roster_address(const struct roster *roster, uint64_t node);
-/* Writes the addresses with ", " between them, as far as they fit. */
-void sentinel_list_text(const struct sentinel_list *list, char *ret_text, size_t text_bytes);
-/* The same addresses, in the same order? */
-bool sentinel_list_is_same(const struct sentinel_list *a, const struct sentinel_list *b);
-/* Adds a member that is not in sync, or changes the address of one. False: there are SHARD_MEMBERS_MAX already. */
-bool roster_name(struct roster *roster, uint64_t node, uint64_t incarnation, const char *address);
-/* The member has left: it has no address any more. */
-void roster_name_nowhere(struct roster *roster, uint64_t node);
-/* Removes a member. */
-void roster_remove(struct roster *roster, uint64_t node);
+/* Returns the address of a member (borrowed), or "" if there is no such member. */
+const char *membership_address(const struct membership *membership, uint64_t node);
+/* Writes the addresses separated by ", ", truncated to fit. */
+void sentinel_list_format(const struct sentinel_list *list, char *ret_text, size_t text_bytes);
+/* Returns whether the lists have the same addresses in the same order. */
+bool sentinel_list_equal(const struct sentinel_list *a, const struct sentinel_list *b);
+/* Sets a member's address. An unknown node is first added as an out-of-sync member. Returns false if that would exceed
+ * SHARD_MEMBERS_MAX. */
+bool membership_set_address(struct membership *membership, uint64_t node, uint64_t incarnation, const char *address);
+/* Clears the address of a member, which marks it as having left the shard. */
+void membership_clear_address(struct membership *membership, uint64_t node);
+/* Removes a member, if present. */
+void membership_remove(struct membership *membership, uint64_t node);
 
-/* Makes the next version, which is vacant: it is of no shard. In a register it shuts the former members out, and lets
- * another shard move in. */
-static inline void roster_vacate(struct roster *roster)
+/* Turns the membership into its next version, a tombstone that belongs to no shard. Stored in a register, a tombstone
+ * fences the former members and allows another shard to enroll. */
+static inline void membership_make_tombstone(struct membership *membership)
 {
-    roster->shard = 0;
-    roster->config.version++;
+    membership->shard = 0;
+    membership->config.version++;
 }
 
-/* Takes a later configuration over, whose members keep their addresses. */
-void roster_configure(struct roster *roster, const struct shard_config *config);
+/* Replaces the configuration with a newer one. Members that remain keep their addresses. */
+void membership_set_config(struct membership *membership, const struct shard_config *config);
 
-/* Is `a` from after `b`? Epochs count first: without a register a person can name a new primary while the old one
- * changes the set. */
-static inline bool roster_is_later(const struct shard_config *a, const struct shard_config *b)
+/* Returns whether `a` is newer than `b`. Epochs are compared first: without a register, an operator can promote a new
+ * primary while the old one is still changing the in-sync set. */
+static inline bool shard_config_is_newer(const struct shard_config *a, const struct shard_config *b)
 {
     return a->epoch != b->epoch ? a->epoch > b->epoch : a->version > b->version;
 }
 
-/* The version of a configuration that a person asks for. A primary that does not know of it counts up from an earlier
- * one, and does not get there within its epoch. */
-uint64_t roster_version(const struct shard_config *before, uint64_t epoch);
+/* Returns the version for a configuration that an election creates in `epoch`. The version is high enough that an old
+ * primary, which keeps incrementing an earlier version, does not reach it within its own epoch. */
+uint64_t shard_config_next_version(const struct shard_config *before, uint64_t epoch);
 
-/* -ENOMEM. */
-int roster_encode(struct buf *out, const struct roster *roster);
-/* Sets decode->bad where the bytes are no valid roster. */
-void roster_decode(struct decode *decode, struct roster *ret_roster);
-/* Likewise for the home alone. */
-int roster_home_encode(struct buf *out, const struct roster_home *home);
-void roster_home_decode(struct decode *decode, struct roster_home *ret_home);
-/* A roster as the value of a register, which borrows from the empty buffer `bytes`. -ENOMEM. */
-int roster_to_value(const struct roster *roster, uint64_t request, struct buf *bytes, struct register_value *ret_value);
-/* An empty register gives a zeroed roster. -EPROTO: the value is no roster. */
-int roster_from_value(const struct register_value *value, struct roster *ret_roster);
+/* Appends to `out`. Returns -ENOMEM on failure. */
+int membership_encode(struct buf *out, const struct membership *membership);
+/* Sets decode->bad if the bytes are not a valid membership. */
+void membership_decode(struct decode *decode, struct membership *ret_membership);
+/* The same two functions for a sentinel group alone. */
+int sentinel_group_encode(struct buf *out, const struct sentinel_group *group);
+void sentinel_group_decode(struct decode *decode, struct sentinel_group *ret_group);
+/* Encodes a membership as a register value, which borrows from the initially empty buffer `bytes`. Returns -ENOMEM on
+ * failure. */
+int membership_to_value(const struct membership *membership, uint64_t request, struct buf *bytes,
+                        struct register_value *ret_value);
+/* Decodes a register value. An empty register yields a zeroed membership. Returns -EPROTO if the value is invalid. */
+int membership_from_value(const struct register_value *value, struct membership *ret_membership);
 /* Reads the epoch, then the index. */
-struct shard_place shard_place_decode(struct decode *decode);
+struct log_position log_position_decode(struct decode *decode);
 
 #endif

@@ -20,7 +20,7 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
     else if (!password[0])
         errmsg_set(errmsg, -EINVAL, "%s: there is no password in its first line", name);
     else if (text_is_utf16(bytes_of(password)))
-        errmsg_set(errmsg, -EINVAL, "%s: it is in UTF-16; save it as UTF-8", name);
+        errmsg_set(errmsg, -EINVAL, "%s: the file is in UTF-16; save it as UTF-8", name);
     else
         errmsg_set(errmsg, -EINVAL, "%s: the password is longer than %zu bytes", name, password_bytes - 1);
     return is_valid ? 0 : -EINVAL;

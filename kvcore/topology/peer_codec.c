@@ -1,6 +1,6 @@
 #include "kvcore/topology/peer_codec.h"
 
-int packed_put_numbers(struct buf *out, const uint64_t *numbers, size_t count)
+int peer_codec_put_numbers(struct buf *out, const uint64_t *numbers, size_t count)
 {
     int rc = buf_reserve(out, count * VARINT_BYTES_MAX);
     if (rc < 0)
@@ -12,21 +12,21 @@ int packed_put_numbers(struct buf *out, const uint64_t *numbers, size_t count)
     return 0;
 }
 
-int packed_put_bytes(struct buf *out, struct bytes bytes)
+int peer_codec_put_bytes(struct buf *out, struct bytes bytes)
 {
-    int rc = PACKED_PUT(out, bytes.len);
+    int rc = PEER_CODEC_PUT(out, bytes.len);
     return rc < 0 ? rc : buf_append(out, bytes.data, bytes.len);
 }
 
-struct decode packed_begin(struct bytes bytes)
+struct decode peer_codec_begin(struct bytes bytes)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
-    if (decode_varint(&decode) != PACKED_VERSION)
+    if (decode_varint(&decode) != PEER_CODEC_VERSION)
         decode.bad = true;
     return decode;
 }
 
-void packed_get_text(struct decode *decode, char *ret_text, size_t text_bytes)
+void peer_codec_get_text(struct decode *decode, char *ret_text, size_t text_bytes)
 {
     struct bytes text = decode_bytes(decode);
     if (text.len >= text_bytes || (text.len && memchr(text.data, 0, text.len))) {

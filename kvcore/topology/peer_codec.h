@@ -1,6 +1,9 @@
-/* The messages between daemons, which travel as the one argument or the answer of an operation. Each is its version,
- * then varints and byte strings (kvcore/base/code.h). A newer kvfs may add fields at the end: an older one passes over
- * them, and a newer one asks packed_has_more. Pure. */
+/* Encodes and decodes the messages between daemons, which are sent as the single argument of an operation or as its
+ * reply.
+ *
+ * A message is a version number followed by varints and byte strings (kvcore/base/code.h). A newer kvfs may append
+ * fields: older versions ignore them, and newer versions test for them with peer_codec_has_more.
+ */
 #ifndef KV_TOPOLOGY_PEER_CODEC_H
 #define KV_TOPOLOGY_PEER_CODEC_H
 
@@ -9,24 +12,25 @@
 
 #include <errno.h>
 
-enum { PACKED_VERSION = 1 };
+enum { PEER_CODEC_VERSION = 1 };
 
-/* Each appends to `out`. -ENOMEM. */
-int packed_put_numbers(struct buf *out, const uint64_t *numbers, size_t count);
-int packed_put_bytes(struct buf *out, struct bytes bytes);
+/* Each function appends to `out`, and returns -ENOMEM on failure. */
+int peer_codec_put_numbers(struct buf *out, const uint64_t *numbers, size_t count);
+int peer_codec_put_bytes(struct buf *out, struct bytes bytes);
 
-/* The arguments behind `out` are the numbers. */
-#define PACKED_PUT(out, ...)                                                                                           \
-    packed_put_numbers(out, (const uint64_t[]){__VA_ARGS__}, sizeof((const uint64_t[]){__VA_ARGS__}) / sizeof(uint64_t))
+/* Appends the arguments after `out` as varints. */
+#define PEER_CODEC_PUT(out, ...)                                                                                       \
+    peer_codec_put_numbers(out, (const uint64_t[]){__VA_ARGS__},                                                       \
+                           sizeof((const uint64_t[]){__VA_ARGS__}) / sizeof(uint64_t))
 
-/* Begins to read a message, behind its version. */
-struct decode packed_begin(struct bytes bytes);
-/* Reads a byte string as a text. Sets decode->bad if it holds a NUL, or does not fit with its own. */
-void packed_get_text(struct decode *decode, char *ret_text, size_t text_bytes);
+/* Starts to decode a message: checks its version, and returns a decoder positioned after it. */
+struct decode peer_codec_begin(struct bytes bytes);
+/* Reads a byte string as a C string. Sets decode->bad if the bytes contain a NUL or do not fit with a terminator. */
+void peer_codec_get_text(struct decode *decode, char *ret_text, size_t text_bytes);
 
-static inline bool packed_has_more(const struct decode *decode) { return !decode->bad && decode->at < decode->end; }
+static inline bool peer_codec_has_more(const struct decode *decode) { return !decode->bad && decode->at < decode->end; }
 
-/* 0, or -EPROTO: the bytes were no such message. */
-static inline int packed_end(const struct decode *decode) { return decode->bad ? -EPROTO : 0; }
+/* Returns 0, or -EPROTO if the message was malformed. */
+static inline int peer_codec_end(const struct decode *decode) { return decode->bad ? -EPROTO : 0; }
 
 #endif

@@ -18,8 +18,8 @@ bool register_name_is_valid(struct bytes name)
 
 static int put_value(struct buf *out, const struct register_value *value)
 {
-    int rc = PACKED_PUT(out, value->version, value->request);
-    return rc < 0 ? rc : packed_put_bytes(out, value->bytes);
+    int rc = PEER_CODEC_PUT(out, value->version, value->request);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, value->bytes);
 }
 
 static void get_value(struct decode *decode, struct register_value *ret_value)
@@ -32,42 +32,42 @@ static void get_value(struct decode *decode, struct register_value *ret_value)
 
 int register_value_encode(struct buf *out, const struct register_value *value)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION);
     return rc < 0 ? rc : put_value(out, value);
 }
 
 int register_value_decode(struct bytes bytes, struct register_value *ret_value)
 {
-    struct decode decode = packed_begin(bytes);
+    struct decode decode = peer_codec_begin(bytes);
     get_value(&decode, ret_value);
-    return packed_end(&decode);
+    return peer_codec_end(&decode);
 }
 
 int register_request_encode(struct buf *out, const struct register_request *request)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION, request->registers_id, request->expected);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, request->registers_id, request->expected);
     if (rc == 0)
-        rc = packed_put_bytes(out, bytes_of(request->name));
+        rc = peer_codec_put_bytes(out, bytes_of(request->name));
     if (rc == 0)
         rc = put_value(out, &request->value);
     if (rc == 0)
-        rc = PACKED_PUT(out, request->node);
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(request->address));
+        rc = PEER_CODEC_PUT(out, request->node);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(request->address));
 }
 
 int register_request_decode(struct bytes bytes, struct register_request *ret_request)
 {
-    struct decode decode = packed_begin(bytes);
+    struct decode decode = peer_codec_begin(bytes);
     ret_request->registers_id = decode_varint(&decode);
     ret_request->expected = decode_varint(&decode);
-    packed_get_text(&decode, ret_request->name, sizeof ret_request->name);
+    peer_codec_get_text(&decode, ret_request->name, sizeof ret_request->name);
     get_value(&decode, &ret_request->value);
-    ret_request->node = packed_has_more(&decode) ? decode_varint(&decode) : 0;
+    ret_request->node = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
     ret_request->address[0] = '\0';
     if (ret_request->node)
-        packed_get_text(&decode, ret_request->address, sizeof ret_request->address);
+        peer_codec_get_text(&decode, ret_request->address, sizeof ret_request->address);
     member_address_normalize(ret_request->address);
     decode.bad |= !register_name_is_valid(bytes_of(ret_request->name));
     decode.bad |= ret_request->value.version && ret_request->value.version <= ret_request->expected;
-    return packed_end(&decode);
+    return peer_codec_end(&decode);
 }

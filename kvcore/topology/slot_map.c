@@ -1,9 +1,9 @@
-/* THE BYTES of a map (peer_codec.h), all varints but the addresses:
+/* The encoding of a slot map (peer_codec.h). Everything but the addresses is a varint:
  *
- *   cluster, version, next number; the home (membership.h)
- *   number of shards;  of each: its number, bytes: its addresses
- *   runs of slots until there are SLOTS; of each: its length, the owner
- *   number of moves;   of each: its number, from, to, number of runs; of each run: first slot, last slot
+ *    cluster, version, next number; the sentinel group (membership.h)
+ *    number of shards;      for each: its number, its addresses as a byte string
+ *    runs of slots until SLOTS are covered; for each: its length, the owner
+ *    number of migrations;  for each: its number, from, to, number of runs; for each run: first slot, last slot
  */
 #include "kvcore/topology/slot_map.h"
 
@@ -22,8 +22,8 @@ struct slot_map *slot_map_new(uint64_t cluster)
         return NULL;
     map->cluster = cluster;
     map->version = map->next_number = 1;
-    map->home.since = 1;
-    snprintf(map->home.name, sizeof map->home.name, CLUSTER_REGISTER);
+    map->group.since = 1;
+    snprintf(map->group.name, sizeof map->group.name, CLUSTER_REGISTER);
     return map;
 }
 
@@ -40,13 +40,13 @@ static int append_shard(struct slot_map *map, uint32_t number, const char *addre
     return 0;
 }
 
-static int append_move(struct slot_map *map, const struct map_move *move)
+static int append_migration(struct slot_map *map, const struct map_migration *migration)
 {
-    struct map_move *moves = realloc(map->moves, (map->move_count + 1) * sizeof *moves);
-    if (!moves)
+    struct map_migration *migrations = realloc(map->migrations, (map->migration_count + 1) * sizeof *migrations);
+    if (!migrations)
         return -ENOMEM;
-    map->moves = moves;
-    moves[map->move_count++] = *move;
+    map->migrations = migrations;
+    migrations[map->migration_count++] = *migration;
     return 0;
 }
 
@@ -58,13 +58,13 @@ struct slot_map *slot_map_next(const struct slot_map *map)
     *next = *map;
     next->version++;
     next->shards = NULL;
-    next->moves = NULL;
-    next->shard_count = next->move_count = 0;
+    next->migrations = NULL;
+    next->shard_count = next->migration_count = 0;
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++)
         rc = append_shard(next, map->shards[i].number, map->shards[i].addresses);
-    for (uint32_t i = 0; rc == 0 && i < map->move_count; i++)
-        rc = append_move(next, &map->moves[i]);
+    for (uint32_t i = 0; rc == 0 && i < map->migration_count; i++)
+        rc = append_migration(next, &map->migrations[i]);
     if (rc == 0)
         return next;
     slot_map_free(next);
@@ -78,7 +78,7 @@ void slot_map_free(struct slot_map *map)
     for (uint32_t i = 0; i < map->shard_count; i++)
         free(map->shards[i].addresses);
     free(map->shards);
-    free(map->moves);
+    free(map->migrations);
     free(map);
 }
 
@@ -96,11 +96,11 @@ static struct map_shard *find_shard(const struct slot_map *map, uint32_t number)
 
 const struct map_shard *slot_map_shard(const struct slot_map *map, uint32_t number) { return find_shard(map, number); }
 
-const struct map_move *slot_map_move_of(const struct slot_map *map, uint32_t shard)
+const struct map_migration *slot_map_migration_of(const struct slot_map *map, uint32_t shard)
 {
-    for (uint32_t i = 0; i < map->move_count; i++)
-        if (map->moves[i].from == shard || map->moves[i].to == shard)
-            return &map->moves[i];
+    for (uint32_t i = 0; i < map->migration_count; i++)
+        if (map->migrations[i].from == shard || map->migrations[i].to == shard)
+            return &map->migrations[i];
     return NULL;
 }
 
@@ -122,7 +122,7 @@ void slot_map_shard_name(uint32_t shard, char ret_name[REGISTER_NAME_BYTES])
     snprintf(ret_name, REGISTER_NAME_BYTES, "shard-%u", shard);
 }
 
-/* --- changes --- */
+/* --- updates --- */
 
 int slot_map_add(struct slot_map *map, const char *addresses)
 {
@@ -143,7 +143,7 @@ int slot_map_remove(struct slot_map *map, uint32_t number)
     if (!shard)
         return -ENOENT;
     slot_map_slots_of(map, number, &slots);
-    if (slot_set_count(&slots) || slot_map_move_of(map, number))
+    if (slot_set_count(&slots) || slot_map_migration_of(map, number))
         return -EBUSY;
     free(shard->addresses);
     map->shard_count--;
@@ -164,39 +164,40 @@ int slot_map_set_addresses(struct slot_map *map, uint32_t number, const char *ad
     return 0;
 }
 
-static int check_move(const struct slot_map *map, const struct map_move *move)
+static int check_migration(const struct slot_map *map, const struct map_migration *migration)
 {
-    if (!find_shard(map, move->from) || !find_shard(map, move->to))
+    if (!find_shard(map, migration->from) || !find_shard(map, migration->to))
         return -ENOENT;
-    if (slot_map_move_of(map, move->from) || slot_map_move_of(map, move->to))
+    if (slot_map_migration_of(map, migration->from) || slot_map_migration_of(map, migration->to))
         return -EBUSY;
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        if (slot_set_has(&move->slots, slot) && map->owners[slot] != move->from)
+        if (slot_set_has(&migration->slots, slot) && map->owners[slot] != migration->from)
             return -EINVAL;
-    return move->from == move->to || !slot_set_count(&move->slots) ? -EINVAL : 0;
+    return migration->from == migration->to || !slot_set_count(&migration->slots) ? -EINVAL : 0;
 }
 
-int slot_map_begin_move(struct slot_map *map, uint32_t from, uint32_t to, const struct slot_set *slots)
+int slot_map_begin_migration(struct slot_map *map, uint32_t from, uint32_t to, const struct slot_set *slots)
 {
-    const struct map_move move = {map->version, from, to, *slots};
-    int rc = check_move(map, &move);
-    return rc < 0 ? rc : append_move(map, &move);
+    const struct map_migration migration = {map->version, from, to, *slots};
+    int rc = check_migration(map, &migration);
+    return rc < 0 ? rc : append_migration(map, &migration);
 }
 
-void slot_map_end_move(struct slot_map *map, uint32_t shard, bool done)
+void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done)
 {
-    const struct map_move *move = slot_map_move_of(map, shard);
-    CHECK(move);
+    const struct map_migration *migration = slot_map_migration_of(map, shard);
+    CHECK(migration);
     for (unsigned slot = 0; done && slot < SLOTS; slot++)
-        if (slot_set_has(&move->slots, slot))
-            map->owners[slot] = (uint16_t)move->to;
-    size_t at = (size_t)(move - map->moves);
-    map->moves[at] = map->moves[--map->move_count];
+        if (slot_set_has(&migration->slots, slot))
+            map->owners[slot] = (uint16_t)migration->to;
+    size_t at = (size_t)(migration - map->migrations);
+    map->migrations[at] = map->migrations[--map->migration_count];
 }
 
-/* --- bytes --- */
+/* --- encoding --- */
 
-/* The first slot behind `first` with another owner, or SLOTS. Each new client asks for the map, so it takes strides. */
+/* Returns the first slot after `first` with another owner, or SLOTS. Compares in large strides, because the map is
+ * encoded for every new client. */
 static unsigned end_of_run(const uint16_t *owners, unsigned first)
 {
     enum { STRIDE = 256 };
@@ -213,40 +214,40 @@ static int encode_owners(struct buf *out, const struct slot_map *map)
     int rc = 0;
     for (unsigned first = 0, end; rc == 0 && first < SLOTS; first = end) {
         end = end_of_run(map->owners, first);
-        rc = PACKED_PUT(out, end - first, map->owners[first]);
+        rc = PEER_CODEC_PUT(out, end - first, map->owners[first]);
     }
     return rc;
 }
 
-static int encode_move(struct buf *out, const struct map_move *move)
+static int encode_migration(struct buf *out, const struct map_migration *migration)
 {
     unsigned first, last, runs = 0;
-    for (unsigned from = 0; slot_set_next_range(&move->slots, from, &first, &last); from = last + 1)
+    for (unsigned from = 0; slot_set_next_range(&migration->slots, from, &first, &last); from = last + 1)
         runs++;
-    int rc = PACKED_PUT(out, move->number, move->from, move->to, runs);
-    for (unsigned from = 0; rc == 0 && slot_set_next_range(&move->slots, from, &first, &last); from = last + 1)
-        rc = PACKED_PUT(out, first, last);
+    int rc = PEER_CODEC_PUT(out, migration->number, migration->from, migration->to, runs);
+    for (unsigned from = 0; rc == 0 && slot_set_next_range(&migration->slots, from, &first, &last); from = last + 1)
+        rc = PEER_CODEC_PUT(out, first, last);
     return rc;
 }
 
 int slot_map_encode(struct buf *out, const struct slot_map *map)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION, map->cluster, map->version, map->next_number);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, map->cluster, map->version, map->next_number);
     if (rc == 0)
-        rc = roster_home_encode(out, &map->home);
+        rc = sentinel_group_encode(out, &map->group);
     if (rc == 0)
-        rc = PACKED_PUT(out, map->shard_count);
+        rc = PEER_CODEC_PUT(out, map->shard_count);
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++) {
-        rc = PACKED_PUT(out, map->shards[i].number);
+        rc = PEER_CODEC_PUT(out, map->shards[i].number);
         if (rc == 0)
-            rc = packed_put_bytes(out, bytes_of(map->shards[i].addresses));
+            rc = peer_codec_put_bytes(out, bytes_of(map->shards[i].addresses));
     }
     if (rc == 0)
         rc = encode_owners(out, map);
     if (rc == 0)
-        rc = PACKED_PUT(out, map->move_count);
-    for (uint32_t i = 0; rc == 0 && i < map->move_count; i++)
-        rc = encode_move(out, &map->moves[i]);
+        rc = PEER_CODEC_PUT(out, map->migration_count);
+    for (uint32_t i = 0; rc == 0 && i < map->migration_count; i++)
+        rc = encode_migration(out, &map->migrations[i]);
     return rc;
 }
 
@@ -257,7 +258,7 @@ static int decode_shards(struct decode *decode, struct slot_map *map)
     int rc = 0;
     for (uint64_t left = decode_varint_to(decode, SHARDS_MAX); rc == 0 && left; left--) {
         uint32_t number = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
-        packed_get_text(decode, addresses, sizeof addresses);
+        peer_codec_get_text(decode, addresses, sizeof addresses);
         if (decode->bad || number <= before || number >= map->next_number)
             return -EPROTO;
         rc = append_shard(map, number, addresses);
@@ -279,38 +280,39 @@ static int decode_owners(struct decode *decode, struct slot_map *map)
     return 0;
 }
 
-static int decode_move(struct decode *decode, struct slot_map *map)
+static int decode_migration(struct decode *decode, struct slot_map *map)
 {
-    struct map_move move = {.number = decode_varint_to(decode, map->version)};
+    struct map_migration migration = {.number = decode_varint_to(decode, map->version)};
     unsigned slot = 0;
-    move.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
-    move.to = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+    migration.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
+    migration.to = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
     for (uint64_t left = decode_varint_to(decode, SLOTS); left && !decode->bad; left--) {
         uint64_t first = decode_varint_to(decode, SLOTS - 1), last = decode_varint_to(decode, SLOTS - 1);
         if (first < slot || last < first)
             return -EPROTO;
         for (slot = (unsigned)first; slot <= last; slot++)
-            slot_set_add(&move.slots, slot);
+            slot_set_add(&migration.slots, slot);
     }
-    return decode->bad || !move.number || check_move(map, &move) < 0 ? -EPROTO : append_move(map, &move);
+    return decode->bad || !migration.number || check_migration(map, &migration) < 0 ? -EPROTO
+                                                                                    : append_migration(map, &migration);
 }
 
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map)
 {
-    struct decode decode = packed_begin(bytes);
+    struct decode decode = peer_codec_begin(bytes);
     struct slot_map *map = slot_map_new(decode_varint(&decode));
     if (!map)
         return -ENOMEM;
     map->version = decode_varint(&decode);
     map->next_number = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX + 1);
-    roster_home_decode(&decode, &map->home);
+    sentinel_group_decode(&decode, &map->group);
     int rc = map->version ? decode_shards(&decode, map) : -EPROTO;
     if (rc == 0)
         rc = decode_owners(&decode, map);
     for (uint64_t left = decode_varint_to(&decode, SHARDS_MAX / 2); rc == 0 && left; left--)
-        rc = decode_move(&decode, map);
+        rc = decode_migration(&decode, map);
     if (rc == 0)
-        rc = packed_end(&decode);
+        rc = peer_codec_end(&decode);
     if (rc < 0)
         slot_map_free(map);
     else

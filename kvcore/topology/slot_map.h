@@ -1,18 +1,19 @@
-/* The slot map of a cluster: its shards, the owner of each slot, and the moves under way. Pure.
+/* The slot map of a cluster: its shards, the owner of each hash slot, and the slot migrations in progress. No I/O.
  *
- * The map is the value of the sentinels' register CLUSTER_REGISTER, and changes there alone, by compare-and-swap.
- * Nodes, proxies and clients have copies. Any version that the register has held may be passed on by anybody, and
- * nobody returns to an older one.
+ * The map is the value of the sentinels' register CLUSTER_REGISTER, and changes only there, by compare-and-swap. Nodes,
+ * proxies and clients hold copies. Any of them may pass on a version that the register has held, and none of them ever
+ * reverts to an older version.
  *
- *   who              changes
- *   `kv cluster`     adds and removes shards without slots; begins a move; cancels one
- *   a move's source  ends its move: gives the slots to the target, or cancels (replica/migrate/mover.h)
- *   a primary        writes the addresses of its shard
+ *    writer                changes
+ *    `kv cluster`          adds and removes shards without slots; begins or cancels a migration
+ *    a migration's source  ends it: assigns the slots to the target, or cancels (replica/migrate/mover.h)
+ *    a primary             updates the addresses of its shard
  *
- * INVARIANTS (slot_map_decode checks them): shards are in the order of their numbers, and no number is given twice.
- * Each slot has an owner among them. A shard takes part in at most one move, whose slots all belong to its source.
+ * Invariants, checked by slot_map_decode: shards are sorted by number, and no number is reused. Every slot is owned by
+ * one of the shards. A shard takes part in at most one migration, whose slots all belong to its source.
  *
- * A map with the cluster id 0 describes independent nodes, which know nothing of it (kv+hash://). It never changes.
+ * A map with cluster id 0 describes independent nodes (kv+hash://). Those nodes never see the map, and it never
+ * changes.
  */
 #ifndef KV_TOPOLOGY_SLOT_MAP_H
 #define KV_TOPOLOGY_SLOT_MAP_H
@@ -27,59 +28,62 @@ struct map_shard {
     char *addresses; /* HOST:PORT of each member, separated by spaces; the last known primary comes first */
 };
 
-struct map_move {
-    uint64_t number; /* the version of the map that began it */
+struct map_migration {
+    uint64_t number; /* the version of the map that began the migration */
     uint32_t from, to;
     struct slot_set slots;
 };
 
 struct slot_map {
-    uint64_t cluster;        /* a random number below 2^53 */
-    uint64_t version;        /* that of the register; from 1 on */
-    struct roster_home home; /* the sentinels that keep it */
-    uint32_t next_number;    /* for the next shard */
-    uint32_t shard_count, move_count;
+    uint64_t cluster;            /* a random number below 2^53 */
+    uint64_t version;            /* the register's version; starts at 1 */
+    struct sentinel_group group; /* the sentinels that store the map */
+    uint32_t next_number;        /* the number that the next new shard gets */
+    uint32_t shard_count, migration_count;
     struct map_shard *shards;
-    struct map_move *moves;
-    uint16_t owners[SLOTS]; /* numbers of shards */
+    struct map_migration *migrations;
+    uint16_t owners[SLOTS]; /* the shard number for each slot */
 };
 
-/* A map of version 1 without shards, which is valid once it has one. NULL: out of memory. */
+/* Returns a map of version 1 without shards, or NULL if out of memory. The map is valid once it has a shard. */
 struct slot_map *slot_map_new(uint64_t cluster);
-/* The next version, as yet with the same contents. NULL: out of memory. */
+/* Returns a copy of the map with the next version, or NULL if out of memory. */
 struct slot_map *slot_map_next(const struct slot_map *map);
 /* Accepts NULL. */
 void slot_map_free(struct slot_map *map);
 
-/* NULL: there is no such shard; it takes part in no move. Borrowed until the map changes. */
+/* Return a shard, or the migration in which a shard takes part, or NULL if there is none. The result is borrowed until
+ * the map changes. */
 const struct map_shard *slot_map_shard(const struct slot_map *map, uint32_t number);
-const struct map_move *slot_map_move_of(const struct slot_map *map, uint32_t shard);
+const struct map_migration *slot_map_migration_of(const struct slot_map *map, uint32_t shard);
 
-/* The slots that a shard owns. */
+/* Collects the slots that a shard owns. */
 void slot_map_slots_of(const struct slot_map *map, uint32_t shard, struct slot_set *ret_slots);
-/* The first of a shard's addresses, borrowed. */
+/* Returns the first of a shard's addresses (borrowed), which is its last known primary. */
 struct bytes map_shard_primary(const struct map_shard *shard);
 
-/* Adds a shard, and returns its number. The first one owns all slots, a later one none. -ENOSPC: a limit is reached;
- * -ENOMEM. */
+/* Adds a shard and returns its number. The first shard owns all slots, and later shards start with none. Returns
+ * -ENOSPC if a limit is reached, or -ENOMEM. */
 int slot_map_add(struct slot_map *map, const char *addresses);
-/* -ENOENT; -EBUSY: the shard has slots, or takes part in a move. */
+/* Removes a shard. Returns -ENOENT if it does not exist, or -EBUSY if it owns slots or takes part in a migration. */
 int slot_map_remove(struct slot_map *map, uint32_t shard);
-/* -ENOENT, -ENOMEM. */
+/* Replaces a shard's addresses. Returns -ENOENT if the shard does not exist, or -ENOMEM. */
 int slot_map_set_addresses(struct slot_map *map, uint32_t shard, const char *addresses);
 
-/* Begins a move with the map's version as its number. -ENOENT: no such shard; -EBUSY: one of the two takes part in a
- * move; -EINVAL: they are the same, there are no slots, or not all are the source's; -ENOMEM. */
-int slot_map_begin_move(struct slot_map *map, uint32_t from, uint32_t to, const struct slot_set *slots);
-/* Ends the move in which this shard takes part. `done`: the target owns the slots; else the move is cancelled. */
-void slot_map_end_move(struct slot_map *map, uint32_t shard, bool done);
+/* Begins a migration, numbered with the map's version. Returns -ENOENT if a shard does not exist; -EBUSY if one is
+ * already in a migration; -EINVAL if the shards are the same, `slots` is empty, or the source does not own all of the
+ * slots; or -ENOMEM. */
+int slot_map_begin_migration(struct slot_map *map, uint32_t from, uint32_t to, const struct slot_set *slots);
+/* Ends the migration in which this shard takes part. With `done` the target gets the slots; otherwise the migration is
+ * cancelled. */
+void slot_map_end_migration(struct slot_map *map, uint32_t shard, bool done);
 
-/* Appends to `out`. -ENOMEM. */
+/* Appends to `out`. Returns -ENOMEM on failure. */
 int slot_map_encode(struct buf *out, const struct slot_map *map);
-/* -EPROTO, -ENOMEM. */
+/* Decodes a new map, which the caller frees. Returns -EPROTO if the bytes are invalid, or -ENOMEM. */
 int slot_map_decode(struct bytes bytes, struct slot_map **ret_map);
 
-/* The name under which sentinels watch a shard of a cluster: "shard-7". */
+/* Writes the name under which sentinels monitor a shard of a cluster, such as "shard-7". */
 void slot_map_shard_name(uint32_t shard, char ret_name[REGISTER_NAME_BYTES]);
 
 #endif

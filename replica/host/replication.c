@@ -17,32 +17,33 @@ enum { TICKS_PER_SECOND = 1000 / SHARD_TICK_MS };
 
 const char *replication_primary_address(const struct replication *replication)
 {
-    const struct roster *roster = &replication->member.file.roster;
-    return roster->config.primary == replication->member.file.node ? ""
-                                                                   : roster_address(roster, roster->config.primary);
+    const struct membership *membership = &replication->member.file.membership;
+    return membership->config.primary == replication->member.file.node
+               ? ""
+               : membership_address(membership, membership->config.primary);
 }
 
 void replication_publish_addresses(struct replication *replication)
 {
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     size_t len = 0;
     replication->members[0] = '\0';
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        len += roster->addresses[i][0] == '\0'
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        len += membership->addresses[i][0] == '\0'
                    ? 0
                    : (size_t)snprintf(replication->members + len, sizeof replication->members - len, "%s%s",
-                                      len ? " " : "", roster->addresses[i]);
+                                      len ? " " : "", membership->addresses[i]);
     replication->engine->store.members = replication->members;
-    replication->engine->store.shard_id = roster->shard;
-    replication->engine->store.shard_epoch = roster->config.epoch;
+    replication->engine->store.shard_id = membership->shard;
+    replication->engine->store.shard_epoch = membership->config.epoch;
     if (replication->engine->store.follows)
         engine_follow(replication->engine, replication_primary_address(replication));
 }
 
-struct shard_place replication_tail(const struct replication *replication)
+struct log_position replication_tail(const struct replication *replication)
 {
     struct log_end end = engine_log_end(replication->engine);
-    return replication->member.file.is_foreign ? (struct shard_place){0} : (struct shard_place){end.epoch, end.index};
+    return replication->member.file.is_foreign ? (struct log_position){0} : (struct log_position){end.epoch, end.index};
 }
 
 struct member_log replication_log(const struct replication *replication)
@@ -87,7 +88,7 @@ static void step_down(struct member_host *host)
 static int become_primary(struct member_host *host, bool lost, uint64_t *ret_index)
 {
     struct replication *replication = replication_of(host);
-    const struct shard_config *config = &replication->member.file.roster.config;
+    const struct shard_config *config = &replication->member.file.membership.config;
     struct log_end before = engine_log_end(replication->engine);
     replication_close_link(replication);
     int rc = engine_lead(replication->engine, replication->member.shard.epoch, lost, ret_index);
@@ -344,7 +345,7 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
              options->min_in_sync);
     replication->info.add = replication_add_info;
     store_add_info_source(&engine->store, &replication->info);
-    feeders_open(&replication->feeders, loop, engine->disk, &replication->member.file.roster, on_snapshot_needed,
+    feeders_open(&replication->feeders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
                  replication);
     replication->feeders.lineage = &replication->member.file.lineage;
     uv_timer_init(loop, &replication->tick);
@@ -377,7 +378,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     bool is_copy = rc == 0 && file->node != replication_id(replication);
     replication_start_suspension(replication, rc == 0);
-    if (is_copy && !replication->options.is_restored && !shard_config_find(&file->roster.config, file->node)) {
+    if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
         /* the original's id is not in the membership, as with a sub-replica */
         file->node = replication_id(replication);
         is_copy = false;

@@ -112,7 +112,7 @@ struct replication {
     int64_t scan_ms;        /* when to probe more addresses of the slot map */
     unsigned scan_cursor;   /* for peer_search_scan */
     /* on a cluster node without replicas: the group that the sentinels last reported */
-    struct roster_home sentinel_group;
+    struct sentinel_group sentinel_group;
     LIST_HEAD(, identification) identifications;
     LIST_HEAD(, named_command) named_commands;
     struct buf rows, text; /* buffers for building replies */

@@ -129,7 +129,7 @@ static void add_member(struct replication *replication, struct kv_fields *fields
     if (is_self)
         fields_text(fields, "state", "%s",
                     member_serves(&replication->member, clock_now_ms()) ? "serving"
-                    : shard->role == SHARD_LEADS                        ? "waiting"
+                    : shard->role == ROLE_PRIMARY                       ? "waiting"
                     : !replication->upstream                            ? "waiting"
                     : replication->upstream->state == UPSTREAM_FOLLOWS  ? "following"
                     : replication->upstream->state == UPSTREAM_SEEKS    ? "seeking"
@@ -152,7 +152,7 @@ static void add_member(struct replication *replication, struct kv_fields *fields
 
 static void list_members(struct replication *replication, struct conn *conn, uint32_t id)
 {
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     struct kv_fields fields = {.rows = &replication->rows, .text = &replication->text};
     struct kv_reply reply = {0};
     replication->rows.len = replication->text.len = 0;
@@ -161,13 +161,13 @@ static void list_members(struct replication *replication, struct conn *conn, uin
                            replication->upstream->why);
         return;
     }
-    for (uint32_t i = 0; replication->member.in_shard && i < roster->config.count; i++)
-        add_member(replication, &fields, roster->config.members[i].node, roster->addresses[i],
-                   roster->config.members[i].in_sync);
-    if (replication->member.in_shard && !shard_config_find(&roster->config, replication->member.file.node))
+    for (uint32_t i = 0; replication->member.in_shard && i < membership->config.count; i++)
+        add_member(replication, &fields, membership->config.members[i].node, membership->addresses[i],
+                   membership->config.members[i].in_sync);
+    if (replication->member.in_shard && !shard_config_find(&membership->config, replication->member.file.node))
         add_member(replication, &fields, replication->member.file.node, "-", false);
     for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
-        if (feeder->conn && !shard_config_find(&roster->config, feeder->who.node))
+        if (feeder->conn && !shard_config_find(&membership->config, feeder->who.node))
             add_member(replication, &fields, feeder->who.node, feeder->who.address, false);
     int rc = fields_finish_rows(&fields, &reply);
     if (rc < 0)
@@ -180,9 +180,9 @@ static void list_members(struct replication *replication, struct conn *conn, uin
 
 bool replication_has_member_at(const struct replication *replication, const char *address)
 {
-    const struct roster *roster = &replication->member.file.roster;
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        if (member_address_equal(roster->addresses[i], address))
+    const struct membership *membership = &replication->member.file.membership;
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (member_address_equal(membership->addresses[i], address))
             return true;
     return false;
 }
@@ -196,7 +196,7 @@ static bool is_in_slot_map(const struct replication *replication)
 
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
-    const struct shard_config *config = &replication->member.file.roster.config;
+    const struct shard_config *config = &replication->member.file.membership.config;
     if (replication->engine->store.suspended && !replication->is_joining) {
         replication_end_suspension(replication);
         reply_text(conn, id, "this node serves as a separate store now");
@@ -232,7 +232,8 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
         replication_reject(conn, id, KV_BUSY, "replicaof: another admin command is in progress; try again");
         return;
     }
-    const struct question notice = {.leaves = replication->member.file.node, .roster = replication->member.file.roster};
+    const struct status_request notice = {.leaving_node = replication->member.file.node,
+                                          .membership = replication->member.file.membership};
     int rc = replication_leave(replication);
     if (rc < 0) {
         replication_reject(conn, id, rc, "replicaof: the node cannot leave its shard: %s", error_text(rc));
@@ -360,7 +361,7 @@ void replication_switch_over(struct replication *replication, void (*on_switched
 /* Replies with the reason why no switchover to `name`, which may be empty, could start. */
 static void reject_target(const struct replication *replication, struct conn *conn, uint32_t id, struct bytes name)
 {
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     char members[ERROR_TEXT_BYTES] = "";
     for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
         if (feeder->conn && feeder->refusal[0] &&
@@ -374,17 +375,17 @@ static void reject_target(const struct replication *replication, struct conn *co
                            "failover: no replica with a priority above 0 is in sync; `kv replicas` lists the replicas");
         return;
     }
-    for (uint32_t i = 0; i < roster->config.count; i++) {
-        const struct shard_member *member = &roster->config.members[i];
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        const struct shard_member *member = &membership->config.members[i];
         size_t len = strlen(members);
-        if (is_named(name, member->node, roster->addresses[i])) {
-            replication_reject(conn, id, -ENOENT, "failover: %s %s", roster->addresses[i],
+        if (is_named(name, member->node, membership->addresses[i])) {
+            replication_reject(conn, id, -ENOENT, "failover: %s %s", membership->addresses[i],
                                member->node == replication->member.file.node
                                    ? "is the primary already; name a replica, or omit the argument"
                                    : "is not in sync, so it cannot take over now; `kv replicas` shows its progress");
             return;
         }
-        snprintf(members + len, sizeof members - len, "%s%s", i ? ", " : "", roster->addresses[i]);
+        snprintf(members + len, sizeof members - len, "%s%s", i ? ", " : "", membership->addresses[i]);
     }
     replication_reject(conn, id, -ENOENT, "failover: %.*s is not a member; the members are %s",
                        name.len < ROSTER_ADDRESS_BYTES ? (int)name.len : ROSTER_ADDRESS_BYTES, name.data, members);
@@ -407,25 +408,25 @@ static void failover(struct replication *replication, struct conn *conn, const s
 /* Removes a member that is permanently gone. If the node does return, it joins as a new member. */
 static void forget(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    struct roster *roster = &replication->member.file.roster;
+    struct membership *membership = &replication->member.file.membership;
     uint32_t i = 0;
     if (!member_leads(&replication->member)) {
         replication_reject(conn, message->id, replication->member.in_shard ? KV_MOVED : -ENOENT,
                            "forget: this node is not a primary");
         return;
     }
-    while (i < roster->config.count &&
-           !is_named(message->request.name, roster->config.members[i].node, roster->addresses[i]))
+    while (i < membership->config.count &&
+           !is_named(message->request.name, membership->config.members[i].node, membership->addresses[i]))
         i++;
-    if (i == roster->config.count)
+    if (i == membership->config.count)
         replication_reject(conn, message->id, -ENOENT, "forget: there is no such member; `kv replicas` lists them");
-    else if (roster->config.members[i].in_sync ||
-             feeders_of_node(&replication->feeders, roster->config.members[i].node))
+    else if (membership->config.members[i].in_sync ||
+             feeders_of_node(&replication->feeders, membership->config.members[i].node))
         replication_reject(
             conn, message->id, -EBUSY,
             "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave");
     else {
-        roster_name_nowhere(roster, roster->config.members[i].node);
+        membership_clear_address(membership, membership->config.members[i].node);
         reply_text(conn, message->id, "forgotten");
     }
 }

@@ -14,16 +14,16 @@ struct query {
 static void on_query_reply(void *user, const struct kv_reply *reply)
 {
     const struct query query = *(struct query *)user;
-    struct standing status;
+    struct member_status status;
     free(user);
     if (query.replication->on_closed || !query.on_status)
         return;
-    bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &status) == 0;
+    bool is_valid = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
     query.on_status(&query.replication->member, is_valid ? &status : NULL, clock_now_ms());
     replication_finish_step(query.replication);
 }
 
-bool replication_query(struct member_host *host, const char *address, const struct question *question,
+bool replication_query(struct member_host *host, const char *address, const struct status_request *status_request,
                        uint32_t timeout_ms, member_on_status *on_status)
 {
     struct replication *replication = replication_of(host);
@@ -32,7 +32,7 @@ bool replication_query(struct member_host *host, const char *address, const stru
     if (!query)
         return false;
     *query = (struct query){replication, on_status};
-    int rc = question_encode(&bytes, question);
+    int rc = status_request_encode(&bytes, status_request);
     const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
     if (rc == 0)
         rc = peers_call(&replication->peers, address, &request, timeout_ms, on_query_reply, query);
@@ -50,37 +50,37 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
     struct replication *replication = call->replication;
     struct register_reply outcome = {.sentinel = call->sentinel, .is_swap = call->is_swap};
     struct register_value value;
-    struct roster roster;
+    struct membership membership;
     if (replication->on_closed)
         return;
     if (reply->error) {
         outcome.error = is_unresponsive(reply->error) ? NULL : reply->text;
     } else if (register_value_decode(kv_reply_bytes(reply), &value) == 0) {
-        if (roster_from_value(&value, &roster) < 0)
-            roster = (struct roster){0}; /* treated as another shard's value */
-        outcome.roster = &roster;
+        if (membership_from_value(&value, &membership) < 0)
+            membership = (struct membership){0}; /* treated as another shard's value */
+        outcome.membership = &membership;
     }
     member_register_reply(&replication->member, &outcome, clock_now_ms());
     replication_finish_step(replication);
 }
 
 bool replication_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
-                               const struct roster *value)
+                               const struct membership *value)
 {
     struct replication *replication = replication_of(host);
     const struct shard_file *file = &replication->member.file;
-    const struct roster_home *home = &file->roster.home;
+    const struct sentinel_group *group = &file->membership.group;
     struct register_call *call = &replication->register_calls[sentinel][value != NULL];
-    struct register_request request = {.registers_id = home->registers_id, .node = file->node, .expected = expected};
+    struct register_request request = {.registers_id = group->registers_id, .node = file->node, .expected = expected};
     struct buf value_bytes = {0}, bytes = {0};
     *call = (struct register_call){replication, sentinel, value != NULL};
     replication_announced_address(replication, NULL, request.address);
-    memcpy(request.name, home->name, sizeof request.name);
-    int rc = value ? roster_to_value(value, file->node, &value_bytes, &request.value) : 0;
+    memcpy(request.name, group->name, sizeof request.name);
+    int rc = value ? membership_to_value(value, file->node, &value_bytes, &request.value) : 0;
     if (rc == 0)
         rc = register_request_encode(&bytes, &request);
     if (rc == 0)
-        rc = peers_call(&replication->peers, home->sentinels.addresses[sentinel],
+        rc = peers_call(&replication->peers, group->sentinels.addresses[sentinel],
                         &(struct kv_request){.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)}, REGISTER_TIMEOUT_MS,
                         on_register_reply, call);
     buf_close(&value_bytes);

@@ -58,7 +58,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "a node cannot replicate from itself: the address is its own, or that of a copy of its data directory");
         return;
     }
-    if (who.shard && (!replication->member.in_shard || who.shard != replication->member.file.roster.shard)) {
+    if (who.shard && (!replication->member.in_shard || who.shard != replication->member.file.membership.shard)) {
         replication_reject(conn, message->id, -EEXIST,
                            "the replica belongs to another shard; run `kv replicaof none` there to leave that shard");
         return;
@@ -88,7 +88,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         return;
     }
     replication_complete_address(conn, who.address);
-    if (strcmp(own, roster_address(&replication->member.file.roster, replication->member.file.node)) != 0)
+    if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
     conn->apart = true;
     const char *reason = rc == 0 ? member_check_follower(&replication->member, &who, clock_now_ms()) : NULL;
@@ -126,25 +126,25 @@ static void on_ack(struct replication *replication, struct conn *conn, const str
 
 static void on_status_request(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    struct question question;
+    struct status_request status_request;
     struct buf bytes = {0};
-    struct standing standing;
+    struct member_status status;
     conn->apart = true; /* the reply must be sent even if this node steps down */
-    if (question_decode(message->request.value, &question) < 0) {
+    if (status_request_decode(message->request.value, &status_request) < 0) {
         replication_reject(conn, message->id, -EPROTO,
                            "cannot decode the status request: the sender runs another version of kvfs");
         return;
     }
-    replication_suspend_if_polled(replication, &question);
-    member_status_request(&replication->member, &question, clock_now_ms(), &standing);
+    replication_suspend_if_polled(replication, &status_request);
+    member_status_request(&replication->member, &status_request, clock_now_ms(), &status);
     replication_finish_step(replication);
-    replication_search_request(replication, conn, &question);
+    replication_search_request(replication, conn, &status_request);
     replication_find_primary(replication);
-    standing.host = host_id();
-    standing.time_ms = clock_real_ns(clock_system()) / 1000000;
-    standing.is_loading = engine_is_loading(replication->engine);
-    replication_local_address(replication, conn, standing.address);
-    int rc = standing_encode(&bytes, &standing);
+    status.host = host_id();
+    status.time_ms = clock_real_ns(clock_system()) / 1000000;
+    status.is_loading = engine_is_loading(replication->engine);
+    replication_local_address(replication, conn, status.address);
+    int rc = member_status_encode(&bytes, &status);
     struct bytes piece = buf_bytes(&bytes);
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
     if (rc == 0)

@@ -87,21 +87,21 @@ static void start_lookup(struct identification *identification, const char *text
 static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct identification *identification = user;
-    const struct roster *roster = &identification->replication->member.file.roster;
-    struct standing standing;
-    bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0;
-    if (is_valid && standing.process == identification->replication->search.process) {
+    const struct membership *membership = &identification->replication->member.file.membership;
+    struct member_status status;
+    bool is_valid = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
+    if (is_valid && status.process == identification->replication->search.process) {
         finish(identification, replication_id(identification->replication));
-    } else if (is_valid && roster->shard && standing.roster.shard == roster->shard) {
-        finish(identification, standing.node);
-    } else if (identification->replication->on_closed || !roster->config.count) {
+    } else if (is_valid && membership->shard && status.membership.shard == membership->shard) {
+        finish(identification, status.node);
+    } else if (identification->replication->on_closed || !membership->config.count) {
         finish(identification, 0);
     } else {
-        identification->has_replied = is_valid && !standing.is_loading;
+        identification->has_replied = is_valid && !status.is_loading;
         identification->deadline_ms = clock_now_ms() + RESOLVE_TIMEOUT_MS;
         start_lookup(identification, identification->address, 0);
-        for (uint32_t i = 0; i < roster->config.count; i++)
-            start_lookup(identification, roster->addresses[i], roster->config.members[i].node);
+        for (uint32_t i = 0; i < membership->config.count; i++)
+            start_lookup(identification, membership->addresses[i], membership->config.members[i].node);
         finish_if_resolved(identification);
     }
 }
@@ -151,7 +151,7 @@ struct named_command {
 static void run_command(const struct named_command *command, uint64_t node)
 {
     struct replication *replication = command->replication;
-    const char *name = command->address, *recorded = roster_address(&replication->member.file.roster, node);
+    const char *name = command->address, *recorded = membership_address(&replication->member.file.membership, node);
     char id[sizeof "0123456789abcdef"];
     snprintf(id, sizeof id, "%016llx", (unsigned long long)node);
     if (recorded[0])

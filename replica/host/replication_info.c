@@ -24,15 +24,15 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
 {
     const struct replication *replication = container_of(source, struct replication, info);
     const struct shard *shard = &replication->member.shard;
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     fields_text(fields, "replication.role", "%s", role_of(replication));
     if (!replication->member.in_shard)
         return;
     uint64_t end = member_leads(&replication->member) ? shard->tail.index : replication->primary_end;
-    fields_text(fields, "replication.shard", "%016llx", (unsigned long long)roster->shard);
-    fields_text(fields, "replication.primary", "%s", roster_address(roster, roster->config.primary));
+    fields_text(fields, "replication.shard", "%016llx", (unsigned long long)membership->shard);
+    fields_text(fields, "replication.primary", "%s", membership_address(membership, membership->config.primary));
     fields_number(fields, "replication.epoch", shard->epoch);
-    fields_number(fields, "replication.members", roster->config.count);
+    fields_number(fields, "replication.members", membership->config.count);
     fields_number(fields, "replication.in_sync", member_count_in_sync(&replication->member));
     fields_number(fields, "replication.min_in_sync", replication->options.min_in_sync);
     fields_number(fields, "replication.index", shard->tail.index);
@@ -43,8 +43,8 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     fields_number(fields, "replication.priority", replication->options.priority);
     if (!member_is_watched(&replication->member))
         return;
-    char sentinels[sizeof roster->home.sentinels.addresses + 2 * SENTINELS_MAX];
-    sentinel_list_text(&roster->home.sentinels, sentinels, sizeof sentinels);
-    fields_text(fields, "replication.monitor", "%s", roster->home.name);
+    char sentinels[sizeof membership->group.sentinels.addresses + 2 * SENTINELS_MAX];
+    sentinel_list_format(&membership->group.sentinels, sentinels, sizeof sentinels);
+    fields_text(fields, "replication.monitor", "%s", membership->group.name);
     fields_bytes(fields, "replication.sentinels", bytes_of(sentinels));
 }

@@ -31,7 +31,7 @@ const char *replication_primary_address(const struct replication *replication);
  * membership changes. */
 void replication_publish_addresses(struct replication *replication);
 /* Returns the end of this node's copy of the shard's log, or zero if the log on disk belongs to another store. */
-struct shard_place replication_tail(const struct replication *replication);
+struct log_position replication_tail(const struct replication *replication);
 struct member_log replication_log(const struct replication *replication);
 /* Called when one component has closed. After the last one, `replication` may be freed. */
 void replication_on_part_closed(void *user);
@@ -65,16 +65,16 @@ void replication_update_join_status(struct replication *replication);
 
 /* --- replication_calls.c: functions of struct member_host --- */
 
-bool replication_query(struct member_host *host, const char *address, const struct question *question,
+bool replication_query(struct member_host *host, const char *address, const struct status_request *status_request,
                        uint32_t timeout_ms, member_on_status *on_status);
 bool replication_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
-                               const struct roster *value);
+                               const struct membership *value);
 
 /* --- replication_suspension.c --- */
 
 /* Restores a suspension from disk, and records whether the node started empty. Call this once the engine has loaded. */
 void replication_start_suspension(struct replication *replication, bool has_shard);
-void replication_suspend_if_polled(struct replication *replication, const struct question *question);
+void replication_suspend_if_polled(struct replication *replication, const struct status_request *status_request);
 /* Returns whether this is an empty node that a serving primary polled recently. If so, it must not bootstrap a
  * shard. */
 bool replication_is_polled_by_primary(const struct replication *replication);
@@ -102,7 +102,7 @@ void replication_search_start(struct replication *replication, bool is_member);
 void replication_search_tick(struct replication *replication);
 /* Uses the addresses in an incoming `member` request as search hints. */
 void replication_search_request(struct replication *replication, const struct conn *conn,
-                                const struct question *question);
+                                const struct status_request *status_request);
 /* Starts to join the shard that `replica-of` points to. Returns the errors of replication_join. */
 int replication_join_seeds(struct replication *replication, struct errmsg *errmsg);
 /* Returns the address that the slot map should list for a cluster node without replicas (borrowed), or NULL if no new

@@ -33,15 +33,15 @@ struct reachability_check {
 static void describe_failure(const struct feeder *feeder, const struct kv_reply *reply, char text[ERROR_TEXT_BYTES])
 {
     static const char advice[] = "check its `listen` and `announce`";
-    struct standing standing;
+    struct member_status status;
     text[0] = '\0';
     if (reply->error == KV_TLS && strstr(reply->text, ERROR_REFUSES_SERVER_TEXT))
         snprintf(text, ERROR_TEXT_BYTES, "%s", reply->text);
     else if (reply->error == -ETIMEDOUT || reply->error == -ECONNREFUSED || reply->error == -ECONNRESET ||
              reply->error == -EPROTO)
         snprintf(text, ERROR_TEXT_BYTES, "it is unreachable at that address (%.160s); %s", reply->text, advice);
-    else if (reply->error == -ENOTSUP || (!reply->error && (standing_decode(kv_reply_bytes(reply), &standing) < 0 ||
-                                                            standing.node != feeder->who.node)))
+    else if (reply->error == -ENOTSUP || (!reply->error && (member_status_decode(kv_reply_bytes(reply), &status) < 0 ||
+                                                            status.node != feeder->who.node)))
         snprintf(text, ERROR_TEXT_BYTES, "another node replies at that address; %s", advice);
 }
 

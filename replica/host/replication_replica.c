@@ -43,14 +43,15 @@ void replication_announced_address(const struct replication *replication, const 
 static void fill_sync_request(struct upstream *upstream, struct joining *ret_joining)
 {
     struct replication *replication = upstream->owner;
-    *ret_joining = (struct joining){.shard = replication->member.in_shard ? replication->member.file.roster.shard : 0,
-                                    .node = replication_id(replication),
-                                    .incarnation = replication->member.file.incarnation,
-                                    .promised = replication->member.shard.promised,
-                                    .tail = replication_tail(replication),
-                                    .is_sub = replication->member.file.is_sub,
-                                    .priority = replication->options.priority,
-                                    .committed = replication->member.file.committed};
+    *ret_joining =
+        (struct joining){.shard = replication->member.in_shard ? replication->member.file.membership.shard : 0,
+                         .node = replication_id(replication),
+                         .incarnation = replication->member.file.incarnation,
+                         .promised = replication->member.shard.promised,
+                         .tail = replication_tail(replication),
+                         .is_sub = replication->member.file.is_sub,
+                         .priority = replication->options.priority,
+                         .committed = replication->member.file.committed};
     replication->link_incarnation = ret_joining->incarnation;
     replication_announced_address(replication, uplink_conn(&upstream->uplink), ret_joining->address);
 }
@@ -67,18 +68,18 @@ static const char *on_sync_reply(struct upstream *upstream, const struct welcome
             return "it has data of its own";
         }
         const struct member_log log = replication_log(replication);
-        if (member_join(&replication->member, &welcome->roster, &log, clock_now_ms()) < 0)
+        if (member_join(&replication->member, &welcome->membership, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
         engine_follow(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.server);
         replication->is_joining = false;
         replication_end_suspension(replication);
-    } else if (welcome->roster.shard != replication->member.file.roster.shard) {
+    } else if (welcome->membership.shard != replication->member.file.membership.shard) {
         return "the primary belongs to another shard now";
     }
     const char *reason = member_accept_primary(&replication->member, welcome, clock_now_ms());
     replication_finish_step(replication);
-    replication->link_primary = welcome->roster.config.primary;
+    replication->link_primary = welcome->membership.config.primary;
     return reason;
 }
 
@@ -93,7 +94,7 @@ static void append_records(struct replication *replication, const struct fed *fe
         return;
     }
     end = engine_log_end(replication->engine);
-    shard_followed(&replication->member.shard, (struct shard_place){end.epoch, end.index},
+    shard_followed(&replication->member.shard, (struct log_position){end.epoch, end.index},
                    engine_log_synced(replication->engine));
     replication->primary_committed = fed->committed ? fed->committed : replication->primary_committed;
     replication->primary_end = fed->end;
@@ -112,8 +113,8 @@ static void append_records(struct replication *replication, const struct fed *fe
 static void on_append(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack)
 {
     struct replication *replication = upstream->owner;
-    struct roster roster;
-    struct decode decode = {fed->roster.data, fed->roster.data + fed->roster.len, false};
+    struct membership membership;
+    struct decode decode = {fed->membership.data, fed->membership.data + fed->membership.len, false};
     if (!member_accept_feed(&replication->member, fed, clock_now_ms(), ret_ack))
         return;
     engine_heed_time(replication->engine, fed->time_ns);
@@ -124,10 +125,10 @@ static void on_append(struct upstream *upstream, const struct fed *fed, struct a
     ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? replication->member.shard.tail.index : 0;
     ret_ack->synced = replication->member.shard.synced;
     ret_ack->beat_ms = fed->beat_ms;
-    if (fed->roster.len)
-        roster_decode(&decode, &roster);
-    if (fed->roster.len && !decode.bad)
-        member_adopt(&replication->member, &roster, clock_now_ms());
+    if (fed->membership.len)
+        membership_decode(&decode, &membership);
+    if (fed->membership.len && !decode.bad)
+        member_adopt(&replication->member, &membership, clock_now_ms());
     if (upstream->state == UPSTREAM_FOLLOWS)
         member_followed(&replication->member, fed);
     replication_finish_step(replication);
@@ -163,7 +164,7 @@ static int connect_to_primary(struct replication *replication, const char *addre
         return rc;
     }
     upstream->uplink.served =
-        (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.roster.shard};
+        (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.membership.shard};
     replication_close_link(replication);
     replication->upstream = upstream;
     snprintf(replication->link_addresses, sizeof replication->link_addresses, "%s", addresses);
@@ -174,25 +175,25 @@ static int connect_to_primary(struct replication *replication, const char *addre
  * immediately, even if that node is only unresponsive. */
 void replication_find_primary(struct replication *replication)
 {
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     char addresses[sizeof "kv://" + sizeof replication->members] = "kv://";
     struct errmsg errmsg = {0};
     size_t len = strlen(addresses);
-    bool has_new_primary = !replication->member.file.is_sub && roster->config.primary != replication->link_primary;
+    bool has_new_primary = !replication->member.file.is_sub && membership->config.primary != replication->link_primary;
     enum upstream_state state = replication->upstream ? replication->upstream->state : UPSTREAM_SEEKS;
-    if (replication->on_closed || replication->member.shard.role != SHARD_FOLLOWS ||
-        roster->config.primary == replication->member.file.node || state == UPSTREAM_LOADS ||
+    if (replication->on_closed || replication->member.shard.role != ROLE_REPLICA ||
+        membership->config.primary == replication->member.file.node || state == UPSTREAM_LOADS ||
         (state != UPSTREAM_SEEKS && !has_new_primary))
         return;
     if (replication->member.file.is_sub)
         len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", replication->member.file.source);
-    for (uint32_t i = 0; !replication->member.file.is_sub && i < roster->config.count; i++)
-        if (roster->config.members[i].node != replication->member.file.node && roster->addresses[i][0])
+    for (uint32_t i = 0; !replication->member.file.is_sub && i < membership->config.count; i++)
+        if (membership->config.members[i].node != replication->member.file.node && membership->addresses[i][0])
             len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
-                                    addresses[len - 1] == '/' ? "" : ",", roster->addresses[i]);
+                                    addresses[len - 1] == '/' ? "" : ",", membership->addresses[i]);
     if (replication->upstream && !has_new_primary && strcmp(addresses, replication->link_addresses) == 0)
         return;
-    replication->link_primary = roster->config.primary;
+    replication->link_primary = membership->config.primary;
     if (connect_to_primary(replication, addresses, &errmsg) < 0)
         log_error("cannot look for the primary at %s: %s", addresses, errmsg.text);
 }

@@ -22,11 +22,11 @@ struct search_probe {
 int replication_probe(struct replication *replication, const char *address, bool sends_address, uint32_t timeout_ms,
                       peers_on_reply *on_reply, void *user)
 {
-    struct question question = {0};
+    struct status_request status_request = {0};
     struct buf bytes = {0};
     if (sends_address)
-        replication_announced_address(replication, NULL, question.sender_address);
-    int rc = question_encode(&bytes, &question);
+        replication_announced_address(replication, NULL, status_request.sender_address);
+    int rc = status_request_encode(&bytes, &status_request);
     const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
     if (rc == 0)
         rc = peers_call(&replication->peers, address, &request, timeout_ms, on_reply, user);
@@ -38,10 +38,11 @@ static void on_probe_reply(void *user, const struct kv_reply *reply)
 {
     struct search_probe *probe = user;
     struct replication *replication = probe->replication;
-    struct standing standing;
-    bool is_valid = !reply->error && standing_decode(kv_reply_bytes(reply), &standing) == 0;
-    peer_search_report(&replication->search, replication->member.in_shard ? replication->member.file.roster.shard : 0,
-                       probe->address, is_valid ? &standing : NULL, clock_now_ms());
+    struct member_status status;
+    bool is_valid = !reply->error && member_status_decode(kv_reply_bytes(reply), &status) == 0;
+    peer_search_report(&replication->search,
+                       replication->member.in_shard ? replication->member.file.membership.shard : 0, probe->address,
+                       is_valid ? &status : NULL, clock_now_ms());
     free(probe);
 }
 
@@ -168,23 +169,23 @@ void replication_search_tick(struct replication *replication)
 }
 
 void replication_search_request(struct replication *replication, const struct conn *conn,
-                                const struct question *question)
+                                const struct status_request *status_request)
 {
     char address[ROSTER_ADDRESS_BYTES];
     const char *recorded = address_in_slot_map(replication);
-    if (replication->member.in_shard && question->sender_address[0]) {
-        memcpy(address, question->sender_address, sizeof address);
+    if (replication->member.in_shard && status_request->sender_address[0]) {
+        memcpy(address, status_request->sender_address, sizeof address);
         replication_complete_address(conn, address);
         peer_search_hint(&replication->search, address, clock_now_ms());
     }
     if (replication->member.in_shard || !recorded[0] ||
-        question->offer.registers_id != replication->engine->store.state.placement.map->home.registers_id)
+        status_request->invitation.registers_id != replication->engine->store.state.placement.map->group.registers_id)
         return;
-    replication->sentinel_group = question->offer;
-    if (!question->target_address[0] || strcmp(question->target_address, recorded) == 0)
+    replication->sentinel_group = status_request->invitation;
+    if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0)
         replication->scan_ms = clock_now_ms() + LOST_MS;
     else
-        peer_search_hint(&replication->search, question->target_address, clock_now_ms());
+        peer_search_hint(&replication->search, status_request->target_address, clock_now_ms());
 }
 
 const char *replication_new_address(struct replication *replication)

@@ -54,29 +54,31 @@ void replication_start_suspension(struct replication *replication, bool has_shar
 
 /* Two members that lost their disks may form a new shard before the first poll. The polling shard then lists the
  * address of this node's replica too. */
-static bool lists_a_replica(const struct replication *replication, const struct roster *roster)
+static bool lists_a_replica(const struct replication *replication, const struct membership *membership)
 {
     for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
-        for (uint32_t i = 0; i < roster->config.count; i++)
-            if (strcmp(feeder->who.address, roster->addresses[i]) == 0)
+        for (uint32_t i = 0; i < membership->config.count; i++)
+            if (strcmp(feeder->who.address, membership->addresses[i]) == 0)
                 return true;
     return false;
 }
 
-void replication_suspend_if_polled(struct replication *replication, const struct question *question)
+void replication_suspend_if_polled(struct replication *replication, const struct status_request *status_request)
 {
     const struct store *store = &replication->engine->store;
-    const struct roster *roster = &question->roster;
+    const struct membership *membership = &status_request->membership;
     bool is_young = clock_now_ms() - replication->empty_since_ms < FIRST_POLL_MS;
-    if (!replication->empty_since_ms || !roster->shard || roster->shard == replication->member.file.roster.shard ||
-        question->leaves || store->state.placement.map || (store->last_write && !is_young && !store->suspended))
+    if (!replication->empty_since_ms || !membership->shard ||
+        membership->shard == replication->member.file.membership.shard || status_request->leaving_node ||
+        store->state.placement.map || (store->last_write && !is_young && !store->suspended))
         return;
-    if (replication->member.in_shard && !(question->sender_serves && lists_a_replica(replication, roster)))
+    if (replication->member.in_shard &&
+        !(status_request->sender_is_serving && lists_a_replica(replication, membership)))
         return;
-    if (question->sender_serves)
+    if (status_request->sender_is_serving)
         replication->polled_ms = clock_now_ms();
     snprintf(replication->polling_primary, sizeof replication->polling_primary, "%s",
-             roster_address(roster, roster->config.primary));
+             membership_address(membership, membership->config.primary));
     suspend(replication);
 }
 

@@ -88,7 +88,7 @@ uint32_t member_count_in_sync(const struct member *member)
 bool member_may_read(const struct member *member, int64_t now_ms)
 {
     uint32_t least = member_is_watched(member) ? 0 : member->options.min_in_sync;
-    uint32_t members = member->file.roster.config.count;
+    uint32_t members = member->file.membership.config.count;
     return shard_may_read(&member->shard, now_ms) &&
            member_count_in_sync(member) >= (least < members ? least : members);
 }
@@ -127,23 +127,23 @@ uint64_t member_synced_by_all(const struct member *member, uint64_t synced)
     return synced;
 }
 
-struct standing member_status(const struct member *member)
+struct member_status member_status(const struct member *member)
 {
-    const struct shard_member *listed = shard_config_find(&member->file.roster.config, member->file.node);
+    const struct shard_member *listed = shard_config_find(&member->file.membership.config, member->file.node);
     bool has_unsaved_incarnation = member->unsaved && !(listed && listed->incarnation == member->file.incarnation);
     bool is_electable = member->file.state == DISK_CURRENT && !has_unsaved_incarnation;
     bool is_known_copy = member->file.state == DISK_SUPERSEDED || member->identity.is_file_copy;
-    return (struct standing){.node = is_known_copy ? 0 : member->file.node,
-                             .incarnation = member->file.incarnation,
-                             .process = member->process,
-                             .role = member->shard.role,
-                             .serves = member_serves(member, member->now_ms),
-                             .promised = member->shard.promised,
-                             .tail = is_electable ? member->shard.tail : (struct shard_place){0},
-                             .roster = member->file.roster,
-                             .priority = member->options.priority,
-                             .min_in_sync = member->options.min_in_sync,
-                             .misses_register = member_misses_register(member)};
+    return (struct member_status){.node = is_known_copy ? 0 : member->file.node,
+                                  .incarnation = member->file.incarnation,
+                                  .process = member->process,
+                                  .role = member->shard.role,
+                                  .is_serving = member_serves(member, member->now_ms),
+                                  .promised = member->shard.promised,
+                                  .tail = is_electable ? member->shard.tail : (struct log_position){0},
+                                  .membership = member->file.membership,
+                                  .priority = member->options.priority,
+                                  .min_in_sync = member->options.min_in_sync,
+                                  .register_unreachable = member_misses_register(member)};
 }
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
@@ -155,18 +155,18 @@ bool member_misses_register(const struct member *member)
 
 void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES])
 {
-    register_client_explain(&member->register_client, &member->file.roster, member->now_ms, ret_text);
+    register_client_explain(&member->register_client, &member->file.membership, member->now_ms, ret_text);
 }
 
-static void call_register(struct member *member, uint32_t sentinel, uint64_t expected, const struct roster *value)
+static void call_register(struct member *member, uint32_t sentinel, uint64_t expected, const struct membership *value)
 {
     if (!member->host->call_register(member->host, sentinel, expected, value))
-        (void)register_client_reply(&member->register_client, &member->file.roster,
+        (void)register_client_reply(&member->register_client, &member->file.membership,
                                     &(struct register_reply){.sentinel = sentinel, .is_swap = value}, member->now_ms);
 }
 
 static void call_sentinels(struct member *member, const struct register_actions *actions, uint64_t expected,
-                           const struct roster *value)
+                           const struct membership *value)
 {
     for (uint32_t i = 0; i < SENTINELS_MAX; i++) {
         if (actions->reads & 1u << i)
@@ -179,34 +179,34 @@ static void call_sentinels(struct member *member, const struct register_actions 
 void member_read_register(struct member *member)
 {
     struct register_actions actions = {0};
-    register_client_read(&member->register_client, &member->file.roster, member->now_ms, &actions);
+    register_client_read(&member->register_client, &member->file.membership, member->now_ms, &actions);
     call_sentinels(member, &actions, 0, NULL);
 }
 
-void member_swap_register(struct member *member, uint64_t expected, const struct roster *roster)
+void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership)
 {
     struct register_actions actions = {0};
     bool leaves_alone =
-        member_leads(member) && count_in_sync(&roster->config) == 1 && count_in_sync(&member->shard.config) > 1;
-    register_client_swap(&member->register_client, &member->file.roster, roster->config.version, leaves_alone,
+        member_leads(member) && count_in_sync(&membership->config) == 1 && count_in_sync(&member->shard.config) > 1;
+    register_client_swap(&member->register_client, &member->file.membership, membership->config.version, leaves_alone,
                          member->now_ms, &actions);
-    call_sentinels(member, &actions, expected, roster);
+    call_sentinels(member, &actions, expected, membership);
 }
 
 void member_register_reply(struct member *member, const struct register_reply *reply, int64_t now_ms)
 {
     struct register_client *client = &member->register_client;
-    bool had_majority = register_client_has_majority(client, &member->file.roster);
+    bool had_majority = register_client_has_majority(client, &member->file.membership);
     member->now_ms = now_ms;
-    if (!register_client_reply(client, &member->file.roster, reply, now_ms) || !member->in_shard)
+    if (!register_client_reply(client, &member->file.membership, reply, now_ms) || !member->in_shard)
         return;
-    member_take_roster(member, reply->roster, false);
-    if (member->shard.role == SHARD_WAITS)
+    member_take_roster(member, reply->membership, false);
+    if (member->shard.role == ROLE_NONE)
         member_confirm(member);
     switchover_advance(member);
     promotion_advance(member);
-    if (!had_majority && register_client_has_majority(client, &member->file.roster) && member->shard.wanted.version &&
-        member->shard.wanted.version == client->alone_version)
+    if (!had_majority && register_client_has_majority(client, &member->file.membership) &&
+        member->shard.wanted.version && member->shard.wanted.version == client->alone_version)
         member_act(member, &(struct shard_todo){.propose = true});
 }
 
@@ -225,144 +225,147 @@ static void tick_register(struct member *member)
                  "run `kv promote --force` here");
     member_set_blocked(member, text);
     if (member_is_watched(member) && !member->file.is_sub)
-        register_client_tick(&member->register_client, &member->file.roster, is_active, member->now_ms, &actions);
+        register_client_tick(&member->register_client, &member->file.membership, is_active, member->now_ms, &actions);
     call_sentinels(member, &actions, 0, NULL);
 }
 
 /* --- the next roster ---------------------------------------------------------------------------------------------- */
 
 /* The node may listen at another address than before its restart. The next roster tells the others. */
-static void set_own_address(const struct member *member, struct roster *roster)
+static void set_own_address(const struct member *member, struct membership *membership)
 {
     const char *announce = member->options.announce;
     const struct shard_file *file = &member->file;
     char address[ROSTER_ADDRESS_BYTES], *port;
-    snprintf(address, sizeof address, "%s", announce && announce[0] ? announce : roster_address(roster, file->node));
+    snprintf(address, sizeof address, "%s",
+             announce && announce[0] ? announce : membership_address(membership, file->node));
     if (!(announce && announce[0]) && (port = strrchr(address, ':')))
         snprintf(port, (size_t)(address + sizeof address - port), ":%d", member->options.port);
-    if (shard_config_find(&roster->config, file->node))
-        (void)roster_name(roster, file->node, file->incarnation, address);
+    if (shard_config_find(&membership->config, file->node))
+        (void)membership_set_address(membership, file->node, file->incarnation, address);
 }
 
 /* Has this disconnected member left the shard, or is another member connected from its address? In the second case it
  * has lost its disk, and its id will not return. */
-static bool is_gone(const struct member *member, const struct roster *roster, uint32_t at)
+static bool is_gone(const struct member *member, const struct membership *membership, uint32_t at)
 {
-    const struct shard_config *config = &roster->config;
+    const struct shard_config *config = &membership->config;
     struct member_replica replica;
     if (config->members[at].in_sync)
         return false;
     for (uint32_t i = 0; i < config->count; i++)
         if (member->host->find_replica(member->host, config->members[i].node, &replica) &&
-            strcmp(replica.address, roster->addresses[at]) == 0)
+            strcmp(replica.address, membership->addresses[at]) == 0)
             return true;
-    return !roster->addresses[at][0];
+    return !membership->addresses[at][0];
 }
 
 /* The roster of the proposed configuration, with the members' current addresses, and without those that are gone. */
-static void build_roster(const struct member *member, struct roster *ret_roster)
+static void build_roster(const struct member *member, struct membership *ret_membership)
 {
     struct member_replica replica;
-    *ret_roster = member->file.roster;
-    roster_configure(ret_roster, &member->shard.wanted);
-    set_own_address(member, ret_roster);
-    identity_propose(member, &ret_roster->config);
-    for (uint32_t i = ret_roster->config.count; i-- > 0;) {
-        const struct shard_member entry = ret_roster->config.members[i];
+    *ret_membership = member->file.membership;
+    membership_set_config(ret_membership, &member->shard.wanted);
+    set_own_address(member, ret_membership);
+    identity_propose(member, &ret_membership->config);
+    for (uint32_t i = ret_membership->config.count; i-- > 0;) {
+        const struct shard_member entry = ret_membership->config.members[i];
         if (member->host->find_replica(member->host, entry.node, &replica))
-            (void)roster_name(ret_roster, entry.node, entry.incarnation, replica.address);
-        else if (is_gone(member, ret_roster, i))
-            roster_remove(ret_roster, entry.node);
+            (void)membership_set_address(ret_membership, entry.node, entry.incarnation, replica.address);
+        else if (is_gone(member, ret_membership, i))
+            membership_remove(ret_membership, entry.node);
     }
 }
 
 /* Has a replica's address changed, or is a member gone? */
 static bool roster_is_stale(const struct member *member)
 {
-    const struct roster *roster = &member->file.roster;
+    const struct membership *membership = &member->file.membership;
     struct member_replica replica;
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        if (member->host->find_replica(member->host, roster->config.members[i].node, &replica)
-                ? strcmp(replica.address, roster->addresses[i]) != 0
-                : is_gone(member, roster, i))
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (member->host->find_replica(member->host, membership->config.members[i].node, &replica)
+                ? strcmp(replica.address, membership->addresses[i]) != 0
+                : is_gone(member, membership, i))
             return true;
-    return member->corrected_in == roster->config.version;
+    return member->corrected_in == membership->config.version;
 }
 
 static void log_home(struct member *member)
 {
-    const struct roster_home *home = &member->file.roster.home;
+    const struct sentinel_group *group = &member->file.membership.group;
     char all[ERROR_TEXT_BYTES];
-    sentinel_list_text(&home->sentinels, all, sizeof all);
-    if (home->registers_id)
-        member_log(member, LOG_LEVEL_INFO, "the sentinels %s watch this shard, under the name %s", all, home->name);
+    sentinel_list_format(&group->sentinels, all, sizeof all);
+    if (group->registers_id)
+        member_log(member, LOG_LEVEL_INFO, "the sentinels %s watch this shard, under the name %s", all, group->name);
     else
         member_log(member, LOG_LEVEL_INFO, "no sentinels watch this shard any more");
 }
 
 /* Passes a new roster on to the host and the shard. */
-static void publish(struct member *member, const struct roster *before, struct shard_todo *next)
+static void publish(struct member *member, const struct membership *before, struct shard_todo *next)
 {
-    const struct roster *roster = &member->file.roster;
-    member->shard.proposes_first = member->file.next_incarnation && roster->home.registers_id;
+    const struct membership *membership = &member->file.membership;
+    member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
     member->host->roster_changed(member->host);
-    if (roster->home.registers_id != before->home.registers_id || roster->home.since != before->home.since) {
+    if (membership->group.registers_id != before->group.registers_id ||
+        membership->group.since != before->group.since) {
         register_client_reset(&member->register_client);
         log_home(member);
     }
-    for (uint32_t i = 0; member_leads(member) && i < roster->config.count; i++) {
-        const struct shard_member *now = &roster->config.members[i],
+    for (uint32_t i = 0; member_leads(member) && i < membership->config.count; i++) {
+        const struct shard_member *now = &membership->config.members[i],
                                   *then = shard_config_find(&before->config, now->node);
         if (now->in_sync != (then && then->in_sync))
-            member_log(member, LOG_LEVEL_INFO, "%s is %s", roster->addresses[i],
+            member_log(member, LOG_LEVEL_INFO, "%s is %s", membership->addresses[i],
                        now->in_sync ? "in sync" : "not in sync any more");
     }
     if (!member->host->is_loading(member->host) && !member->identity.is_unverified) /* otherwise member_resume does */
-        shard_configured(&member->shard, &roster->config, member->now_ms, next);
+        shard_configured(&member->shard, &membership->config, member->now_ms, next);
 }
 
 /* Without a register, the configuration has changed once the primary has saved it. The caller retries an error. */
-static void establish(struct member *member, const struct roster *roster, struct shard_todo *next)
+static void establish(struct member *member, const struct membership *membership, struct shard_todo *next)
 {
-    const struct roster before = member->file.roster;
-    member->file.roster = *roster;
+    const struct membership before = member->file.membership;
+    member->file.membership = *membership;
     if (member_save(member) < 0) {
-        member->file.roster = before;
+        member->file.membership = before;
         return;
     }
-    identity_take_roster(member, roster);
+    identity_take_roster(member, membership);
     publish(member, &before, next);
 }
 
-void member_take_roster(struct member *member, const struct roster *roster, bool lost)
+void member_take_roster(struct member *member, const struct membership *membership, bool lost)
 {
     struct shard_todo todo = {0};
-    if (roster->shard != member->file.roster.shard || !roster_is_later(&roster->config, &member->file.roster.config))
+    if (membership->shard != member->file.membership.shard ||
+        !shard_config_is_newer(&membership->config, &member->file.membership.config))
         return;
-    const struct roster before = member->file.roster;
+    const struct membership before = member->file.membership;
     const struct shard_member *self = shard_config_find(&before.config, member->file.node);
     bool was_cut = self && self->incarnation != member->file.incarnation; /* it is elected only if all logs were cut */
-    if (roster->config.primary == member->file.node && !roster->home.registers_id)
+    if (membership->config.primary == member->file.node && !membership->group.registers_id)
         member->lost |= lost || was_cut;
-    member->lead_failed &= roster->config.primary == member->file.node;
-    if (roster->config.version <= member->shard.config.version)
+    member->lead_failed &= membership->config.primary == member->file.node;
+    if (membership->config.version <= member->shard.config.version)
         member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
-    identity_take_roster(member, roster);
-    member->file.roster = *roster;
+    identity_take_roster(member, membership);
+    member->file.membership = *membership;
     (void)member_save(member);
     publish(member, &before, &todo);
     member_act(member, &todo);
 }
 
-void member_adopt(struct member *member, const struct roster *roster, int64_t now_ms)
+void member_adopt(struct member *member, const struct membership *membership, int64_t now_ms)
 {
     member->now_ms = now_ms;
-    member_take_roster(member, roster, false);
+    member_take_roster(member, membership, false);
 }
 
 void member_confirm(struct member *member)
 {
-    const struct shard_config *config = &member->file.roster.config;
+    const struct shard_config *config = &member->file.membership.config;
     struct shard_todo todo = {0};
     if (member->host->is_loading(member->host) || member->identity.is_unverified)
         return;
@@ -375,9 +378,9 @@ void member_confirm(struct member *member)
 
 static const char *cause_of(const struct shard_config *config)
 {
-    if (config->cause == SHARD_RENEWED)
+    if (config->cause == CAUSE_RESTART)
         return "";
-    return config->cause == SHARD_HANDED ? ": the former one has handed over" : ": the former one has failed";
+    return config->cause == CAUSE_SWITCHOVER ? ": the former one has handed over" : ": the former one has failed";
 }
 
 static void step_down(struct member *member)
@@ -391,7 +394,7 @@ static void lead(struct member *member, struct shard_todo *next)
 {
     struct shard *shard = &member->shard;
     uint64_t index = 0;
-    member->lost |= shard->config.cause == SHARD_SALVAGED;
+    member->lost |= shard->config.cause == CAUSE_UNCLEAN_FAILOVER;
     int rc = member->unsaved ? member_save(member) : 0; /* a restart must not forget this epoch */
     if (rc == 0)
         rc = identity_lead(member);
@@ -431,16 +434,17 @@ static bool needs_poll(const struct shard *shard)
 /* If the configuration does not change, shard_tick proposes it again. */
 static void propose(struct member *member, struct shard_todo *next)
 {
-    struct roster roster;
-    build_roster(member, &roster);
-    bool renews = roster.config.primary == member->file.node && roster.config.epoch != member->shard.config.epoch;
+    struct membership membership;
+    build_roster(member, &membership);
+    bool renews =
+        membership.config.primary == member->file.node && membership.config.epoch != member->shard.config.epoch;
     if (member_is_watched(member) && (renews || (member->shard.proposes_first && !member_leads(member))) &&
         (member->unsaved || member->lead_failed))
         return; /* it could not lead that epoch, and would obstruct the sentinels */
     if (member_is_watched(member))
-        member_swap_register(member, member->shard.config.version, &roster);
-    else if (!needs_poll(&member->shard) || member->poll.cleared == roster.config.version)
-        establish(member, &roster, next);
+        member_swap_register(member, member->shard.config.version, &membership);
+    else if (!needs_poll(&member->shard) || member->poll.cleared == membership.config.version)
+        establish(member, &membership, next);
     else if (member_leads(member)) /* otherwise POLL_START is due */
         poll_start(member, POLL_REMOVAL, 0);
 }
@@ -493,14 +497,14 @@ bool member_promise(struct member *member, uint64_t epoch)
 
 /* --- entering and leaving a shard --------------------------------------------------------------------------------- */
 
-static void init_shard(struct member *member, struct shard_place tail, uint64_t synced)
+static void init_shard(struct member *member, struct log_position tail, uint64_t synced)
 {
     const struct shard_file *file = &member->file;
     shard_init(&member->shard, &member->options.times, file->node, file->incarnation, file->promised, tail, synced,
                member->now_ms);
     member->shard.min_in_sync = member->options.min_in_sync;
     shard_restore_promise(&member->shard, file->promised_lease_ms, member->now_ms);
-    member->shard.proposes_first = file->next_incarnation && file->roster.home.registers_id;
+    member->shard.proposes_first = file->next_incarnation && file->membership.group.registers_id;
 }
 
 void member_reset_shard(struct member *member)
@@ -518,18 +522,18 @@ void member_resume(struct member *member)
     struct shard_todo todo = {0};
     if (member->identity.is_unverified)
         return;
-    set_own_address(member, &file->roster);
+    set_own_address(member, &file->membership);
     member->host->roster_changed(member->host);
-    if (file->roster.config.primary == file->node || member->host->is_loading(member->host))
+    if (file->membership.config.primary == file->node || member->host->is_loading(member->host))
         return; /* the register or a poll must first confirm that it is still the primary */
-    shard_configured(&member->shard, &file->roster.config, member->now_ms, &todo);
+    shard_configured(&member->shard, &file->membership.config, member->now_ms, &todo);
     member_act(member, &todo);
 }
 
 /* At a start, and when the end of the log has moved. */
 static void restart_shard(struct member *member, const struct member_log *log)
 {
-    init_shard(member, member->file.is_foreign ? (struct shard_place){0} : log->tail, log->synced);
+    init_shard(member, member->file.is_foreign ? (struct log_position){0} : log->tail, log->synced);
     member->in_shard = true;
     member->host->roster_changed(member->host);
     member_resume(member);
@@ -540,7 +544,7 @@ void member_log_reloaded(struct member *member, const struct member_log *log, in
     member->now_ms = now_ms;
     if (!log->is_whole)
         identity_lose_log(member);
-    if (shard_is_ahead(member->file.committed, log->tail))
+    if (log_position_is_after(member->file.committed, log->tail))
         member->file.committed = log->tail;
     (void)member_save(member);
     restart_shard(member, log);
@@ -565,19 +569,19 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
                      int64_t now_ms)
 {
     struct shard_file *file = &member->file;
-    struct shard_config *config = &file->roster.config;
+    struct shard_config *config = &file->membership.config;
     struct shard_todo todo = {0};
     member->now_ms = now_ms;
     *file = (struct shard_file){.node = node,
                                 .incarnation = member_next_incarnation(member, file->incarnation, now_ms),
                                 .promised = log->tail.epoch};
-    while (file->roster.shard == 0)
-        file->roster.shard = member_random(member);
-    CHECK(roster_name(&file->roster, node, file->incarnation, address));
+    while (file->membership.shard == 0)
+        file->membership.shard = member_random(member);
+    CHECK(membership_set_address(&file->membership, node, file->incarnation, address));
     config->members[0].in_sync = true;
     config->primary = node;
     config->epoch = log->tail.epoch + 1;
-    config->version = roster_version(config, config->epoch);
+    config->version = shard_config_next_version(config, config->epoch);
     int rc = member_save(member);
     if (rc < 0)
         return rc;
@@ -587,10 +591,11 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
     return 0;
 }
 
-int member_join(struct member *member, const struct roster *roster, const struct member_log *log, int64_t now_ms)
+int member_join(struct member *member, const struct membership *membership, const struct member_log *log,
+                int64_t now_ms)
 {
     member->now_ms = now_ms;
-    member->file.roster = *roster;
+    member->file.membership = *membership;
     int rc = member_save(member);
     if (rc == 0)
         restart_shard(member, log);
@@ -657,35 +662,38 @@ void member_acknowledged(struct member *member, const struct joining *who, const
 }
 
 /* A sentinel has sent a status request. With offer->since it invites a primary without sentinels to enroll. */
-static void consider_offer(struct member *member, const struct roster_home *offer)
+static void consider_offer(struct member *member, const struct sentinel_group *invitation)
 {
     struct shard_todo todo = {0};
-    if (offer->registers_id && offer->registers_id == member->file.roster.home.registers_id)
+    if (invitation->registers_id && invitation->registers_id == member->file.membership.group.registers_id)
         member->register_client.probed_ms = member->now_ms;
-    if (!offer->since || !offer->registers_id || member_is_watched(member) || !member_serves(member, member->now_ms) ||
-        member->shard.wanted.version || member->switchover.target || member->unsaved)
+    if (!invitation->since || !invitation->registers_id || member_is_watched(member) ||
+        !member_serves(member, member->now_ms) || member->shard.wanted.version || member->switchover.target ||
+        member->unsaved)
         return;
-    struct roster roster = member->file.roster;
-    roster.config.version = offer->since > roster.config.version ? offer->since : roster.config.version + 1;
-    roster.home = *offer;
-    roster.home.since = roster.config.version;
-    establish(member, &roster, &todo);
+    struct membership membership = member->file.membership;
+    membership.config.version =
+        invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
+    membership.group = *invitation;
+    membership.group.since = membership.config.version;
+    establish(member, &membership, &todo);
     member_act(member, &todo);
 }
 
-void member_status_request(struct member *member, const struct question *question, int64_t now_ms,
-                           struct standing *ret_status)
+void member_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
+                           struct member_status *ret_status)
 {
-    bool granted = false, is_ours = member->in_shard && question->roster.shard == member->file.roster.shard;
+    bool granted = false, is_ours = member->in_shard && request->membership.shard == member->file.membership.shard;
     member->now_ms = now_ms;
     if (is_ours)
-        member_take_roster(member, &question->roster, false);
-    if (is_ours && question->leaves && question->leaves != member->file.node && member_leads(member))
-        roster_name_nowhere(&member->file.roster, question->leaves);
+        member_take_roster(member, &request->membership, false);
+    if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_leads(member))
+        membership_clear_address(&member->file.membership, request->leaving_node);
     if (member->in_shard)
-        consider_offer(member, &question->offer);
-    if (is_ours && question->epoch && question->roster.home.registers_id == member->file.roster.home.registers_id)
-        granted = member_promise(member, question->epoch);
+        consider_offer(member, &request->invitation);
+    if (is_ours && request->epoch &&
+        request->membership.group.registers_id == member->file.membership.group.registers_id)
+        granted = member_promise(member, request->epoch);
     *ret_status = member_status(member);
     ret_status->granted = granted;
 }

@@ -40,7 +40,7 @@
 struct member;
 
 /* Reports the outcome of a status request. `status` NULL: the request failed. */
-typedef void member_on_status(struct member *member, const struct standing *status, int64_t now_ms);
+typedef void member_on_status(struct member *member, const struct member_status *status, int64_t now_ms);
 
 /* A replica that is connected to this node. The strings are borrowed until the step returns. */
 struct member_replica {
@@ -76,11 +76,12 @@ struct member_host {
     /* While clients are paused, the server reads no requests, but still sends replies. */
     void (*pause_clients)(struct member_host *host, bool paused);
     /* Sends a status request. on_status may be NULL. False: it could not be sent. */
-    bool (*query)(struct member_host *host, const char *address, const struct question *question, uint32_t timeout_ms,
-                  member_on_status *on_status);
+    bool (*query)(struct member_host *host, const char *address, const struct status_request *request,
+                  uint32_t timeout_ms, member_on_status *on_status);
     /* Reads the register, or replaces version `expected` by `value` if that is not NULL. member_register_reply reports
      * the outcome. False: the call could not be sent. */
-    bool (*call_register)(struct member_host *host, uint32_t sentinel, uint64_t expected, const struct roster *value);
+    bool (*call_register)(struct member_host *host, uint32_t sentinel, uint64_t expected,
+                          const struct membership *value);
     /* The promotion or switchover has ended. With `error` 0 and no `text`, this node was promoted. */
     void (*admin_done)(struct member_host *host, int error, const char *text);
     void (*log)(struct member_host *host, enum log_level level, const char *text);
@@ -95,13 +96,13 @@ struct member_options {
     const char *announce; /* HOST:PORT at which others reach this node; NULL or "": the address that they see */
     int port;             /* on which the server listens; 0: on none */
     uint32_t min_in_sync;
-    uint32_t priority; /* as in struct standing */
+    uint32_t priority; /* as in struct member_status */
     struct shard_times times;
 };
 
 /* What the log on disk holds. */
 struct member_log {
-    struct shard_place tail;
+    struct log_position tail;
     uint64_t synced;
     bool is_whole; /* no record that was ever written is missing */
 };
@@ -110,7 +111,7 @@ enum poll_kind { POLL_NONE, POLL_START, POLL_PROMOTION, POLL_PROMISES, POLL_ROST
 
 struct member_poll {
     enum poll_kind kind;
-    struct standing replies[SHARD_MEMBERS_MAX]; /* [0]: this node's own status */
+    struct member_status replies[SHARD_MEMBERS_MAX]; /* [0]: this node's own status */
     size_t reply_count, in_flight;
     int64_t due_ms;                 /* of the next periodic poll */
     uint64_t cleared;               /* no member knows a configuration later than the one before this version */
@@ -148,10 +149,10 @@ struct member_identity {
     bool next_is_from_disk;             /* file.next_incarnation was drawn by an earlier start */
     bool is_retry;
     int64_t sent_ms, due_ms;
-    bool was_at_own_address;      /* this process has replied at an address that its roster had for it */
-    uint64_t start_epoch;         /* of the roster on disk */
-    bool has_taken_over;          /* this node has led one or more epochs in a row, up to now */
-    struct shard_place inherited; /* the end of its log before those */
+    bool was_at_own_address;       /* this process has replied at an address that its roster had for it */
+    uint64_t start_epoch;          /* of the roster on disk */
+    bool has_taken_over;           /* this node has led one or more epochs in a row, up to now */
+    struct log_position inherited; /* the end of its log before those */
     bool committed_is_unsaved;
 };
 
@@ -164,7 +165,7 @@ struct member_heartbeats {
 struct member {
     struct member_host *host;
     struct member_options options;
-    uint64_t process; /* as in struct standing */
+    uint64_t process; /* as in struct member_status */
     bool in_shard;    /* `shard` is valid */
     struct shard_file file;
     struct shard shard;
@@ -202,7 +203,8 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
 /* A new incarnation, above `before`. */
 uint64_t member_next_incarnation(const struct member *member, uint64_t before, int64_t now_ms);
 /* A primary has accepted this node, whose member->file was prepared for joining. -errno, as for member_bootstrap. */
-int member_join(struct member *member, const struct roster *roster, const struct member_log *log, int64_t now_ms);
+int member_join(struct member *member, const struct membership *membership, const struct member_log *log,
+                int64_t now_ms);
 /* Forgets the shard. The owner has removed shard.conf. */
 void member_leave(struct member *member);
 /* Saves member->file. -errno. */
@@ -224,7 +226,7 @@ void member_log_replaced(struct member *member, int64_t now_ms);
 /* The store was loaded again after a truncation or a full sync. */
 void member_log_reloaded(struct member *member, const struct member_log *log, int64_t now_ms);
 /* Adopts a roster of this shard if it is later than the current one. */
-void member_adopt(struct member *member, const struct roster *roster, int64_t now_ms);
+void member_adopt(struct member *member, const struct membership *membership, int64_t now_ms);
 
 /* A node of this shard asks to follow. Returns why it is rejected; NULL: it is not. */
 const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms);
@@ -238,8 +240,8 @@ void member_followed(struct member *member, const struct fed *fed);
 /* An acknowledgement from a replica that is not a sub-replica. */
 void member_acknowledged(struct member *member, const struct joining *who, const struct ack *ack, int64_t now_ms);
 /* A status request from a member or a sentinel. */
-void member_status_request(struct member *member, const struct question *question, int64_t now_ms,
-                           struct standing *ret_status);
+void member_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
+                           struct member_status *ret_status);
 void member_register_reply(struct member *member, const struct register_reply *reply, int64_t now_ms);
 
 /* --- admin commands; host->admin_done reports the end of each --- */
@@ -254,19 +256,19 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms);
 /* Lets this replica discard committed records that its primary lacks. -errno: shard.conf could not be written. */
 int member_allow_truncation(struct member *member);
 /* Sends the question to all other members of its roster, and ignores the replies. */
-void member_broadcast(struct member *member, uint64_t self, const struct question *question);
+void member_broadcast(struct member *member, uint64_t self, const struct status_request *request);
 
 /* --- queries --- */
 
 static inline bool member_leads(const struct member *member)
 {
-    return member->in_shard && member->shard.role == SHARD_LEADS;
+    return member->in_shard && member->shard.role == ROLE_PRIMARY;
 }
 
 /* Do sentinels keep the roster? */
 static inline bool member_is_watched(const struct member *member)
 {
-    return member->in_shard && member->file.roster.home.registers_id;
+    return member->in_shard && member->file.membership.group.registers_id;
 }
 
 static inline bool member_is_promoting(const struct member *member)

@@ -32,9 +32,9 @@ enum {
     CHECK_PERIOD_MS = 1000,
 };
 
-static const struct shard_member *own_entry(const struct member *member, const struct roster *roster)
+static const struct shard_member *own_entry(const struct member *member, const struct membership *membership)
 {
-    return shard_config_find(&roster->config, member->file.node);
+    return shard_config_find(&membership->config, member->file.node);
 }
 
 /* --- incarnations ------------------------------------------------------------------------------------------------- */
@@ -63,7 +63,7 @@ static void forget_up_to(struct shard_file *file, uint64_t incarnation)
 static uint64_t draw_incarnation(struct member *member)
 {
     struct shard_file *file = &member->file;
-    const struct shard_member *entry = own_entry(member, &file->roster);
+    const struct shard_member *entry = own_entry(member, &file->membership);
     uint64_t listed = entry ? entry->incarnation : 0;
     if (!file->unlisted_count && file->incarnation > listed)
         remember(file, file->incarnation);
@@ -89,10 +89,10 @@ void identity_propose(const struct member *member, struct shard_config *config)
             config->members[i].incarnation = member->file.next_incarnation;
 }
 
-bool identity_is_superseded_by(const struct member *member, const struct roster *roster)
+bool identity_is_superseded_by(const struct member *member, const struct membership *membership)
 {
     const struct shard_file *file = &member->file;
-    const struct shard_member *before = own_entry(member, &file->roster), *listed = own_entry(member, roster);
+    const struct shard_member *before = own_entry(member, &file->membership), *listed = own_entry(member, membership);
     if (!listed || (before && listed->incarnation <= before->incarnation) || listed->incarnation == file->incarnation)
         return false;
     for (uint32_t i = 0; i < file->unlisted_count; i++)
@@ -104,35 +104,35 @@ bool identity_is_superseded_by(const struct member *member, const struct roster 
 
 /* --- the address -------------------------------------------------------------------------------------------------- */
 
-static void begin_check(struct member *member, const struct roster *roster)
+static void begin_check(struct member *member, const struct membership *membership)
 {
     member->identity.is_unverified = member->identity.is_stale = true;
     member->identity.due_ms = member->now_ms;
     snprintf(member->identity.address, sizeof member->identity.address, "%s",
-             roster_address(roster, member->file.node));
+             membership_address(membership, member->file.node));
 }
 
 void identity_start(struct member *member, bool is_file_copy)
 {
     member->identity.is_file_copy = is_file_copy;
-    member->identity.start_epoch = member->file.roster.config.epoch;
-    identity_take_roster(member, &member->file.roster);
+    member->identity.start_epoch = member->file.membership.config.epoch;
+    identity_take_roster(member, &member->file.membership);
     member->identity.next_is_from_disk = member->file.next_incarnation;
     if (!member->file.next_incarnation)
         member->file.next_incarnation = draw_incarnation(member);
-    begin_check(member, &member->file.roster);
+    begin_check(member, &member->file.membership);
 }
 
-void identity_take_roster(struct member *member, const struct roster *roster)
+void identity_take_roster(struct member *member, const struct membership *membership)
 {
     struct shard_file *file = &member->file;
-    const struct shard_member *listed = own_entry(member, roster);
-    if (identity_is_superseded_by(member, roster)) {
+    const struct shard_member *listed = own_entry(member, membership);
+    if (identity_is_superseded_by(member, membership)) {
         file->state = DISK_SUPERSEDED;
-        begin_check(member, roster);
+        begin_check(member, membership);
         member_reset_shard(member);
     } else if (file->state == DISK_SUPERSEDED) {
-        begin_check(member, roster); /* the original may have moved, or left the in-sync set */
+        begin_check(member, membership); /* the original may have moved, or left the in-sync set */
     } else if (listed) {
         if (listed->incarnation == file->next_incarnation) {
             set_incarnation(member, listed->incarnation);
@@ -180,7 +180,7 @@ static const char *advice(const struct member *member)
 static void finish_check(struct member *member, bool is_self)
 {
     struct member_identity *identity = &member->identity;
-    const struct shard_member *listed = own_entry(member, &member->file.roster);
+    const struct shard_member *listed = own_entry(member, &member->file.membership);
     bool may_return = identity->was_at_own_address && !(listed && listed->in_sync);
     bool passes = is_self || (member->file.state == DISK_SUPERSEDED ? may_return : !identity->is_file_copy);
     char text[ERROR_TEXT_BYTES];
@@ -204,13 +204,13 @@ void identity_tick(struct member *member)
     identity->is_stale = false;
     identity->sent_ms = member->now_ms;
     identity->in_flight =
-        identity->address[0] && member->host->query(member->host, identity->address, &(struct question){0},
+        identity->address[0] && member->host->query(member->host, identity->address, &(struct status_request){0},
                                                     CHECK_TIMEOUT_MS, member_identity_reply);
     if (!identity->in_flight)
         finish_check(member, false);
 }
 
-void member_identity_reply(struct member *member, const struct standing *status, int64_t now_ms)
+void member_identity_reply(struct member *member, const struct member_status *status, int64_t now_ms)
 {
     struct member_identity *identity = &member->identity;
     char text[ERROR_TEXT_BYTES];
@@ -236,9 +236,9 @@ void member_identity_reply(struct member *member, const struct standing *status,
 
 /* --- the commit position ------------------------------------------------------------------------------------------ */
 
-static void note_committed(struct member *member, struct shard_place committed)
+static void note_committed(struct member *member, struct log_position committed)
 {
-    if (shard_is_ahead(committed, member->file.committed)) {
+    if (log_position_is_after(committed, member->file.committed)) {
         member->file.committed = committed;
         member->identity.committed_is_unsaved = true;
     }
@@ -247,9 +247,9 @@ static void note_committed(struct member *member, struct shard_place committed)
 /* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. */
 void member_followed(struct member *member, const struct fed *fed)
 {
-    struct shard_place tail = member->shard.tail;
+    struct log_position tail = member->shard.tail;
     if (fed->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
-        note_committed(member, tail.index < fed->committed ? tail : (struct shard_place){fed->epoch, fed->committed});
+        note_committed(member, tail.index < fed->committed ? tail : (struct log_position){fed->epoch, fed->committed});
 }
 
 /* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
@@ -258,7 +258,7 @@ void identity_note_commit(struct member *member)
     if (member_leads(member) && member->shard.committed &&
         member_count_in_sync(member) >= member->options.min_in_sync &&
         member->host->last_write(member->host) > member->identity.inherited.index)
-        note_committed(member, (struct shard_place){member->shard.epoch, member->shard.committed});
+        note_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
 }
 
 int identity_lead(struct member *member)
@@ -271,7 +271,7 @@ int identity_lead(struct member *member)
 }
 
 /* If this primary's log certainly lacks the record, returns the epoch from which it differs. Otherwise 0. */
-static uint64_t find_fork(const struct member *member, struct shard_place record)
+static uint64_t find_fork(const struct member *member, struct log_position record)
 {
     const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
     if (!member_leads(member) || !member->shard.begun || record.epoch < member->file.forced_epoch)
@@ -306,10 +306,10 @@ const char *member_check_follower(struct member *member, const struct joining *w
  * the primary still counts it as in sync, and has not shown that it can reach the register. */
 static void renew_as_replica(struct member *member)
 {
-    const struct roster *roster = &member->file.roster;
-    const struct shard_member *listed = own_entry(member, roster);
-    if (!member->file.next_incarnation || roster->config.primary == member->file.node ||
-        (listed && listed->in_sync && roster->config.epoch == member->identity.start_epoch))
+    const struct membership *membership = &member->file.membership;
+    const struct shard_member *listed = own_entry(member, membership);
+    if (!member->file.next_incarnation || membership->config.primary == member->file.node ||
+        (listed && listed->in_sync && membership->config.epoch == member->identity.start_epoch))
         return;
     set_incarnation(member, member->file.next_incarnation);
     (void)member_save(member);
@@ -319,7 +319,7 @@ const char *member_accept_primary(struct member *member, const struct welcome *w
 {
     struct shard_file *file = &member->file;
     member->now_ms = now_ms;
-    member_take_roster(member, &welcome->roster, false);
+    member_take_roster(member, &welcome->membership, false);
     if (member->identity.is_unverified)
         return "this data directory is a copy of another node's";
     bool is_news = welcome->forced_epoch > file->forced_epoch;
@@ -338,6 +338,6 @@ const char *member_accept_primary(struct member *member, const struct welcome *w
 
 int member_allow_truncation(struct member *member)
 {
-    member->file.committed = (struct shard_place){0};
+    member->file.committed = (struct log_position){0};
     return member_save(member);
 }

@@ -14,7 +14,7 @@ static bool is_connected(const struct member *member, uint64_t node)
 
 static bool has_all_peers(const struct member *member)
 {
-    const struct shard_config *config = &member->file.roster.config;
+    const struct shard_config *config = &member->file.membership.config;
     for (uint32_t i = 0; member_leads(member) && i < config->count; i++)
         if (config->members[i].node != config->primary && !is_connected(member, config->members[i].node))
             return false;
@@ -24,18 +24,18 @@ static bool has_all_peers(const struct member *member)
 /* A connected replica is skipped, because it reports its address itself. */
 void member_find_moved(struct member *member, struct peer_search *search, int64_t now_ms)
 {
-    struct roster *roster = &member->file.roster;
+    struct membership *membership = &member->file.membership;
     member->now_ms = now_ms;
     if (!member->in_shard || member->file.is_sub || member->identity.is_unverified)
         return;
-    peer_search_tick(search, roster, has_all_peers(member), now_ms);
-    for (uint32_t i = 0; i < roster->config.count; i++) {
-        uint64_t node = roster->config.members[i].node;
-        if (is_connected(member, node) || !peer_search_correct(search, roster, i, now_ms))
+    peer_search_tick(search, membership, has_all_peers(member), now_ms);
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        uint64_t node = membership->config.members[i].node;
+        if (is_connected(member, node) || !peer_search_correct(search, membership, i, now_ms))
             continue;
-        member->corrected_in = roster->config.version;
+        member->corrected_in = membership->config.version;
         member_log(member, LOG_LEVEL_INFO, "member %016llx has moved to %s", (unsigned long long)node,
-                   roster->addresses[i]);
+                   membership->addresses[i]);
         member->host->roster_changed(member->host);
     }
 }

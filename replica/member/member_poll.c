@@ -77,8 +77,8 @@ static bool is_bound_by_lease(const struct member *member) { return member->now_
 static void finish_promotion(struct member *member)
 {
     const struct convened *result = &member->promotion.result;
-    const struct shard_config *config = &member->file.roster.config;
-    if (config->epoch < result->roster.config.epoch || config->primary != member->file.node) {
+    const struct shard_config *config = &member->file.membership.config;
+    if (config->epoch < result->membership.config.epoch || config->primary != member->file.node) {
         fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows who leads it");
         return;
     }
@@ -91,7 +91,7 @@ static void finish_promotion(struct member *member)
 
 static void promote_without_register(struct member *member)
 {
-    member_take_roster(member, &member->promotion.result.roster, member->promotion.result.lost);
+    member_take_roster(member, &member->promotion.result.membership, member->promotion.result.lost);
     finish_promotion(member);
 }
 
@@ -101,10 +101,10 @@ void promotion_advance(struct member *member)
     char text[ERROR_TEXT_BYTES];
     if (!promotion->is_swapping)
         return;
-    bool is_decided = member->file.roster.config.version > promotion->expected;
+    bool is_decided = member->file.membership.config.version > promotion->expected;
     promotion->is_swapping = !is_decided && member_is_watched(member) && member->now_ms < promotion->deadline_ms;
     if (promotion->is_swapping) {
-        member_swap_register(member, promotion->expected, &promotion->result.roster);
+        member_swap_register(member, promotion->expected, &promotion->result.membership);
     } else if (is_decided) {
         finish_promotion(member);
     } else {
@@ -117,7 +117,7 @@ void promotion_advance(struct member *member)
 static void promote_with_register(struct member *member)
 {
     char text[ERROR_TEXT_BYTES] = "this node cannot promise a new epoch now";
-    if (!member_promise(member, member->promotion.result.roster.config.epoch)) {
+    if (!member_promise(member, member->promotion.result.membership.config.epoch)) {
         if (member_misses_register(member))
             member_explain_register(member, text);
         retry_promotion(member, text);
@@ -142,7 +142,7 @@ static void decide_promotion(struct member *member, struct convened *ret_result)
 static void on_promotion(struct member *member)
 {
     struct convened *result = &member->promotion.result;
-    member->promotion.expected = member->file.roster.config.version;
+    member->promotion.expected = member->file.membership.config.version;
     decide_promotion(member, result);
     if (result->what == CONVENED_WAITS)
         fail_promotion(member, result->errmsg.text);
@@ -151,7 +151,7 @@ static void on_promotion(struct member *member)
     else if (is_bound_by_lease(member))
         retry_promotion(member, "this node still hears the primary");
     else
-        poll_start(member, POLL_PROMISES, result->roster.config.epoch);
+        poll_start(member, POLL_PROMISES, result->membership.config.epoch);
 }
 
 static void on_promises(struct member *member)
@@ -162,23 +162,23 @@ static void on_promises(struct member *member)
         if (poll->replies[i].granted)
             continue;
         snprintf(text, sizeof text, "%s still hears the primary",
-                 roster_address(&member->file.roster, poll->replies[i].node));
+                 membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
     }
     struct convened again; /* the members may have acknowledged more records between the two polls */
     decide_promotion(member, &again);
-    if (again.what == CONVENED_NAMES && !again.roster.home.registers_id) {
-        again.roster.config.epoch = member->promotion.result.roster.config.epoch;
+    if (again.what == CONVENED_NAMES && !again.membership.group.registers_id) {
+        again.membership.config.epoch = member->promotion.result.membership.config.epoch;
         member->promotion.result = again; /* for its in-sync set */
     }
     if (again.what == CONVENED_WAITS)
         retry_promotion(member, again.errmsg.text);
-    else if (member->shard.promised > member->promotion.result.roster.config.epoch)
+    else if (member->shard.promised > member->promotion.result.membership.config.epoch)
         fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
     else if (is_bound_by_lease(member))
         retry_promotion(member, "this node hears the primary again");
-    else if (member->promotion.result.roster.home.registers_id)
+    else if (member->promotion.result.membership.group.registers_id)
         promote_with_register(member);
     else
         promote_without_register(member);
@@ -192,7 +192,8 @@ static bool awaits_promotion(struct member *member)
     struct member_poll *poll = &member->poll;
     for (size_t i = 0; i < poll->reply_count; i++) {
         uint64_t promised = poll->replies[i].promised;
-        if (promised >= member->file.roster.config.epoch + CONVENE_PROMOTION_EPOCHS && promised > poll->promise_seen) {
+        if (promised >= member->file.membership.config.epoch + CONVENE_PROMOTION_EPOCHS &&
+            promised > poll->promise_seen) {
             poll->promise_seen = promised;
             poll->promise_seen_ms = member->now_ms;
         }
@@ -214,10 +215,10 @@ static void on_start(struct member *member)
     if (result.what == CONVENED_NAMES && awaits_promotion(member))
         return;
     poll->awaited[0] = '\0';
-    member_take_roster(member, &result.roster, result.lost);
+    member_take_roster(member, &result.membership, result.lost);
     /* If this disk is an old image, a silent member may have records of the next epoch. */
-    if (result.what == CONVENED_FOLLOWS && result.roster.config.primary == member->file.node &&
-        poll->reply_count < result.roster.config.count)
+    if (result.what == CONVENED_FOLLOWS && result.membership.config.primary == member->file.node &&
+        poll->reply_count < result.membership.config.count)
         member->shard.promised += 1 + member_random(member) % CONVENE_RESTART_EPOCHS;
     member_confirm(member);
     poll->due_ms = 0; /* if another member was elected, it is notified at once */
@@ -239,12 +240,12 @@ static void on_removal(struct member *member)
 
 /* --- requests and replies ----------------------------------------------------------------------------------------- */
 
-static const struct roster *latest_roster(const struct member_poll *poll)
+static const struct membership *newest_membership(const struct member_poll *poll)
 {
-    const struct roster *latest = &poll->replies[0].roster;
+    const struct membership *latest = &poll->replies[0].membership;
     for (size_t i = 1; i < poll->reply_count; i++)
-        if (roster_is_later(&poll->replies[i].roster.config, &latest->config))
-            latest = &poll->replies[i].roster;
+        if (shard_config_is_newer(&poll->replies[i].membership.config, &latest->config))
+            latest = &poll->replies[i].membership;
     return latest;
 }
 
@@ -256,9 +257,9 @@ static void finish_poll(struct member *member)
     if (!member->in_shard)
         return;
     poll->replies[0] = member_status(member);
-    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || latest_roster(poll)->home.registers_id ||
-        identity_is_superseded_by(member, latest_roster(poll))) {
-        member_take_roster(member, latest_roster(poll), false);
+    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || newest_membership(poll)->group.registers_id ||
+        identity_is_superseded_by(member, newest_membership(poll))) {
+        member_take_roster(member, newest_membership(poll), false);
         poll->replies[0] = member_status(member);
     }
     if (member->identity.is_unverified && (kind == POLL_PROMOTION || kind == POLL_PROMISES))
@@ -286,11 +287,11 @@ static bool has_replied(const struct member *member, uint64_t node)
     return node == member->file.node;
 }
 
-static void on_poll_reply(struct member *member, const struct standing *status, int64_t now_ms)
+static void on_poll_reply(struct member *member, const struct member_status *status, int64_t now_ms)
 {
     struct member_poll *poll = &member->poll;
     member->now_ms = now_ms;
-    if (status && status->roster.shard == member->file.roster.shard && !has_replied(member, status->node) &&
+    if (status && status->membership.shard == member->file.membership.shard && !has_replied(member, status->node) &&
         poll->reply_count < SHARD_MEMBERS_MAX)
         poll->replies[poll->reply_count++] = *status;
     if (--poll->in_flight == 0)
@@ -310,18 +311,18 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
     struct member_poll *poll = &member->poll;
     if (poll->kind != POLL_NONE)
         return;
-    const struct roster *roster = &member->file.roster;
-    const struct question question = {
-        .epoch = epoch, .roster = *roster, .sender_serves = member_serves(member, member->now_ms)};
+    const struct membership *membership = &member->file.membership;
+    const struct status_request request = {
+        .epoch = epoch, .membership = *membership, .sender_is_serving = member_serves(member, member->now_ms)};
     int64_t timeout_ms = kind == POLL_ROSTER || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
     poll->kind = kind;
     poll->due_ms = member->now_ms + POLL_PERIOD_MS;
     poll->reply_count = 1;
     poll->in_flight = 0;
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        if (needs_request(member, roster->config.members[i].node))
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (needs_request(member, membership->config.members[i].node))
             poll->in_flight +=
-                member->host->query(member->host, roster->addresses[i], &question,
+                member->host->query(member->host, membership->addresses[i], &request,
                                     (uint32_t)shard_scale_ms(&member->options.times, timeout_ms), on_poll_reply);
     if (!poll->in_flight)
         finish_poll(member);
@@ -329,7 +330,7 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
 
 void poll_start_if_due(struct member *member)
 {
-    bool is_named = member->file.roster.config.primary == member->file.node;
+    bool is_named = member->file.membership.config.primary == member->file.node;
     if (member->poll.kind != POLL_NONE || member->promotion.is_swapping)
         return;
     if (member->promotion.is_due) {
@@ -345,10 +346,10 @@ void poll_start_if_due(struct member *member)
     }
 }
 
-void member_broadcast(struct member *member, uint64_t self, const struct question *question)
+void member_broadcast(struct member *member, uint64_t self, const struct status_request *request)
 {
-    const struct roster *roster = &question->roster;
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        if (roster->config.members[i].node != self)
-            (void)member->host->query(member->host, roster->addresses[i], question, POLL_TIMEOUT_MS, NULL);
+    const struct membership *membership = &request->membership;
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        if (membership->config.members[i].node != self)
+            (void)member->host->query(member->host, membership->addresses[i], request, POLL_TIMEOUT_MS, NULL);
 }

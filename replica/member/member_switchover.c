@@ -65,12 +65,12 @@ static void finish(struct member *member, int error, const char *text)
 /* This node has stepped down. The switchover ends with the next roster. */
 static void await_roster(struct member *member)
 {
-    const struct roster *roster = &member->file.roster;
+    const struct membership *membership = &member->file.membership;
     char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
-    bool has_changed = roster->config.version > member->switchover.stepped_down;
-    if (has_changed && roster->config.primary != member->file.node) {
-        member_broadcast(member, member->file.node, &(struct question){.roster = *roster});
-        finish(member, 0, roster_address(roster, roster->config.primary));
+    bool has_changed = membership->config.version > member->switchover.stepped_down;
+    if (has_changed && membership->config.primary != member->file.node) {
+        member_broadcast(member, member->file.node, &(struct status_request){.membership = *membership});
+        finish(member, 0, membership_address(membership, membership->config.primary));
     } else if (has_changed) {
         finish(member, -EBUSY, "the shard has changed meanwhile; try again");
     } else if (member->now_ms > member->switchover.deadline_ms) {
@@ -93,7 +93,8 @@ static void step_down_if_drained(struct member *member, const struct member_repl
                              (!member_is_watched(member) || member->register_client.reply_ms >= switchover->start_ms);
     if (!switchover->is_drained || !was_drained || !shard_hand_over(shard, switchover->target, member->now_ms, &todo))
         return;
-    member_log(member, LOG_LEVEL_INFO, "handing over to %s", roster_address(&member->file.roster, switchover->target));
+    member_log(member, LOG_LEVEL_INFO, "handing over to %s",
+               membership_address(&member->file.membership, switchover->target));
     switchover->stepped_down = shard->config.version;
     member_act(member, &todo);
     member->host->pause_clients(member->host, false);

@@ -22,10 +22,10 @@ static void activate(struct peer_search *search, int64_t now_ms)
 
 static bool is_active(const struct peer_search *search, int64_t now_ms) { return now_ms < search->active_until_ms; }
 
-static void add_roster(struct peer_search *search, const struct roster *roster, int64_t now_ms)
+static void add_roster(struct peer_search *search, const struct membership *membership, int64_t now_ms)
 {
-    for (uint32_t i = 0; i < roster->config.count; i++)
-        locator_add(&search->locator, roster->addresses[i], false, now_ms);
+    for (uint32_t i = 0; i < membership->config.count; i++)
+        locator_add(&search->locator, membership->addresses[i], false, now_ms);
 }
 
 static void add_seeds(struct peer_search *search, int64_t now_ms)
@@ -34,7 +34,7 @@ static void add_seeds(struct peer_search *search, int64_t now_ms)
         locator_add(&search->locator, search->seeds[i].address, true, now_ms);
 }
 
-void peer_search_tick(struct peer_search *search, const struct roster *roster, bool is_complete, int64_t now_ms)
+void peer_search_tick(struct peer_search *search, const struct membership *membership, bool is_complete, int64_t now_ms)
 {
     if (is_complete)
         search->complete_ms = now_ms;
@@ -42,7 +42,7 @@ void peer_search_tick(struct peer_search *search, const struct roster *roster, b
         activate(search, now_ms);
     if (!is_active(search, now_ms))
         return;
-    add_roster(search, roster, now_ms);
+    add_roster(search, membership, now_ms);
     add_seeds(search, now_ms);
 }
 
@@ -72,22 +72,22 @@ const char *peer_search_next_probe(struct peer_search *search, int64_t now_ms)
     return is_active(search, now_ms) ? locator_next_probe(&search->locator, now_ms) : NULL;
 }
 
-static enum seed_state seed_state_of(const struct peer_search *search, const struct standing *reply)
+static enum seed_state seed_state_of(const struct peer_search *search, const struct member_status *reply)
 {
     if (!reply)
         return SEED_NO_SHARD;
     if (reply->process == search->process)
         return SEED_SELF;
-    if (reply->roster.shard)
+    if (reply->membership.shard)
         return SEED_IN_SHARD;
     return reply->is_loading ? SEED_LOADING : SEED_NO_SHARD;
 }
 
-void peer_search_report(struct peer_search *search, uint64_t shard, const char *address, const struct standing *reply,
-                        int64_t now_ms)
+void peer_search_report(struct peer_search *search, uint64_t shard, const char *address,
+                        const struct member_status *reply, int64_t now_ms)
 {
     enum seed_state state = seed_state_of(search, reply);
-    bool is_member = reply && shard && reply->roster.shard == shard;
+    bool is_member = reply && shard && reply->membership.shard == shard;
     for (unsigned i = 0; i < search->seed_count; i++)
         if (strcmp(search->seeds[i].address, address) == 0)
             search->seeds[i].state = state;
@@ -95,18 +95,18 @@ void peer_search_report(struct peer_search *search, uint64_t shard, const char *
     if (!is_member)
         return;
     locator_add(&search->locator, reply->address, false, now_ms);
-    add_roster(search, &reply->roster, now_ms);
+    add_roster(search, &reply->membership, now_ms);
 }
 
-bool peer_search_correct(struct peer_search *search, struct roster *roster, uint32_t index, int64_t now_ms)
+bool peer_search_correct(struct peer_search *search, struct membership *membership, uint32_t index, int64_t now_ms)
 {
-    const struct shard_member *member = &roster->config.members[index];
+    const struct shard_member *member = &membership->config.members[index];
     const char *moved = is_active(search, now_ms)
-                            ? locator_find_moved(&search->locator, member->node, roster->addresses[index], now_ms)
+                            ? locator_find_moved(&search->locator, member->node, membership->addresses[index], now_ms)
                             : NULL;
     if (!moved)
         return false;
-    (void)roster_name(roster, member->node, member->incarnation, moved);
+    (void)membership_set_address(membership, member->node, member->incarnation, moved);
     return true;
 }
 

@@ -38,7 +38,7 @@ struct seed {
 struct peer_search {
     struct locator locator;
     uint64_t node;
-    uint64_t process; /* as in struct standing */
+    uint64_t process; /* as in struct member_status */
     struct seed seeds[ADDRESS_NODES_MAX];
     unsigned seed_count;
     int64_t started_ms;
@@ -51,7 +51,8 @@ struct peer_search {
 void peer_search_init(struct peer_search *search, uint64_t node, uint64_t process, const char *seeds, int64_t now_ms);
 
 /* Call this every tick as a member. `is_complete`: a replica has its primary, or a primary has all its replicas. */
-void peer_search_tick(struct peer_search *search, const struct roster *roster, bool is_complete, int64_t now_ms);
+void peer_search_tick(struct peer_search *search, const struct membership *membership, bool is_complete,
+                      int64_t now_ms);
 
 /* A member, perhaps this one, may be at this address. */
 void peer_search_hint(struct peer_search *search, const char *address, int64_t now_ms);
@@ -65,11 +66,11 @@ void peer_search_scan(struct peer_search *search, const struct slot_map *map, bo
 const char *peer_search_next_probe(struct peer_search *search, int64_t now_ms);
 
 /* Reports a probe. `reply` NULL: it failed. `shard`: the id of this node's shard; 0: it has none. */
-void peer_search_report(struct peer_search *search, uint64_t shard, const char *address, const struct standing *reply,
-                        int64_t now_ms);
+void peer_search_report(struct peer_search *search, uint64_t shard, const char *address,
+                        const struct member_status *reply, int64_t now_ms);
 
 /* Corrects the address of roster->config.members[index] if that member has moved. Returns true if it has. */
-bool peer_search_correct(struct peer_search *search, struct roster *roster, uint32_t index, int64_t now_ms);
+bool peer_search_correct(struct peer_search *search, struct membership *membership, uint32_t index, int64_t now_ms);
 
 enum join_action { JOIN_FOLLOW, JOIN_WAIT, JOIN_BOOTSTRAP };
 

@@ -23,11 +23,11 @@ static void note_request(struct register_client *client, int64_t now_ms)
     client->request_ms = client->request_ms ? client->request_ms : now_ms;
 }
 
-void register_client_read(struct register_client *client, const struct roster *own, int64_t now_ms,
+void register_client_read(struct register_client *client, const struct membership *own, int64_t now_ms,
                           struct register_actions *actions)
 {
     client->read_ms = now_ms;
-    for (uint32_t i = 0; i < own->home.sentinels.count; i++) {
+    for (uint32_t i = 0; i < own->group.sentinels.count; i++) {
         if (client->sentinels[i].reads)
             continue;
         client->sentinels[i].reads = true;
@@ -36,7 +36,7 @@ void register_client_read(struct register_client *client, const struct roster *o
     }
 }
 
-void register_client_tick(struct register_client *client, const struct roster *own, bool is_active, int64_t now_ms,
+void register_client_tick(struct register_client *client, const struct membership *own, bool is_active, int64_t now_ms,
                           struct register_actions *actions)
 {
     int64_t period_ms = is_active && !client->request_ms ? READ_MS : READ_SOON_MS;
@@ -60,8 +60,8 @@ static int choose_sentinel(const struct register_client *client, uint32_t count,
     return -1;
 }
 
-void register_client_swap(struct register_client *client, const struct roster *own, uint64_t version, bool leaves_alone,
-                          int64_t now_ms, struct register_actions *actions)
+void register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,
+                          bool leaves_alone, int64_t now_ms, struct register_actions *actions)
 {
     if (leaves_alone && client->alone_version != version) {
         client->alone_version = version;
@@ -71,7 +71,7 @@ void register_client_swap(struct register_client *client, const struct roster *o
         register_client_read(client, own, now_ms, actions);
         return;
     }
-    int at = choose_sentinel(client, own->home.sentinels.count, version, now_ms);
+    int at = choose_sentinel(client, own->group.sentinels.count, version, now_ms);
     if (at < 0)
         return;
     client->sentinels[at].swaps = true;
@@ -83,30 +83,30 @@ void register_client_swap(struct register_client *client, const struct roster *o
 }
 
 /* Why the register's value is not a roster of this shard; NULL: it is one. */
-static const char *check_value(const struct roster *own, const struct roster *value)
+static const char *check_value(const struct membership *own, const struct membership *value)
 {
     if (!value->shard && value->config.version > own->config.version)
         return "`kv cluster add --force` has given its data up; start this node with an empty directory";
-    if (value->shard != own->shard || value->config.version < own->home.since)
+    if (value->shard != own->shard || value->config.version < own->group.since)
         return "their register does not hold this shard; `kv sentinel status` says why";
     return NULL;
 }
 
-bool register_client_reply(struct register_client *client, const struct roster *own, const struct register_reply *reply,
-                           int64_t now_ms)
+bool register_client_reply(struct register_client *client, const struct membership *own,
+                           const struct register_reply *reply, int64_t now_ms)
 {
     uint32_t at = reply->sentinel;
     *(reply->is_swap ? &client->sentinels[at].swaps : &client->sentinels[at].reads) = false;
-    if (!own->home.registers_id)
+    if (!own->group.registers_id)
         return false;
-    const char *error = reply->roster ? check_value(own, reply->roster) : reply->error;
+    const char *error = reply->membership ? check_value(own, reply->membership) : reply->error;
     if (error) {
         snprintf(client->error, sizeof client->error, "%s", error);
         client->error_ms = now_ms;
     }
-    if (error || !reply->roster) {
+    if (error || !reply->membership) {
         if (at == client->preferred)
-            client->preferred = (at + 1) % own->home.sentinels.count;
+            client->preferred = (at + 1) % own->group.sentinels.count;
         return false;
     }
     if (client->request_ms)
@@ -117,9 +117,9 @@ bool register_client_reply(struct register_client *client, const struct roster *
     return true;
 }
 
-bool register_client_has_majority(const struct register_client *client, const struct roster *own)
+bool register_client_has_majority(const struct register_client *client, const struct membership *own)
 {
-    uint32_t count = own->home.sentinels.count, replied = 0;
+    uint32_t count = own->group.sentinels.count, replied = 0;
     for (uint32_t i = 0; i < count; i++)
         replied += client->sentinels[i].reply_ms >= client->alone_ms;
     return replied > count / 2;
@@ -130,11 +130,11 @@ bool register_client_is_unreachable(const struct register_client *client, int64_
     return client->request_ms && now_ms - client->request_ms >= UNREACHABLE_MS;
 }
 
-void register_client_explain(const struct register_client *client, const struct roster *own, int64_t now_ms,
+void register_client_explain(const struct register_client *client, const struct membership *own, int64_t now_ms,
                              char ret_text[ERROR_TEXT_BYTES])
 {
     char all[ERROR_TEXT_BYTES / 2];
-    sentinel_list_text(&own->home.sentinels, all, sizeof all);
+    sentinel_list_format(&own->group.sentinels, all, sizeof all);
     if (client->error[0] && now_ms - client->error_ms < 2 * REGISTER_TIMEOUT_MS)
         snprintf(ret_text, ERROR_TEXT_BYTES, "the shard waits for its sentinels: %.280s", client->error);
     else

@@ -49,8 +49,8 @@ struct register_actions {
 struct register_reply {
     uint32_t sentinel;
     bool is_swap;
-    const struct roster *roster; /* the register's value; NULL: the call failed */
-    const char *error;           /* of a failed call: the sentinel's message; NULL: the sentinel did not respond */
+    const struct membership *membership; /* the register's value; NULL: the call failed */
+    const char *error; /* of a failed call: the sentinel's message; NULL: the sentinel did not respond */
 };
 
 /* The roster has another home, or none. Calls in flight still report. */
@@ -59,25 +59,25 @@ void register_client_reset(struct register_client *client);
 /* In all of these, `own` is the member's current roster. */
 
 /* Reads from every sentinel that has no read in flight. */
-void register_client_read(struct register_client *client, const struct roster *own, int64_t now_ms,
+void register_client_read(struct register_client *client, const struct membership *own, int64_t now_ms,
                           struct register_actions *actions);
 /* Reads if a periodic read is due. `is_active`: the member serves, or is connected to its primary. */
-void register_client_tick(struct register_client *client, const struct roster *own, bool is_active, int64_t now_ms,
+void register_client_tick(struct register_client *client, const struct membership *own, bool is_active, int64_t now_ms,
                           struct register_actions *actions);
 /* Proposes `version`, or defers that. The owner repeats the call until its roster has changed. `leaves_alone`: the
  * proposal shrinks a primary's in-sync set to one. */
-void register_client_swap(struct register_client *client, const struct roster *own, uint64_t version, bool leaves_alone,
-                          int64_t now_ms, struct register_actions *actions);
+void register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,
+                          bool leaves_alone, int64_t now_ms, struct register_actions *actions);
 /* Returns true if reply->roster is a roster of this shard, which the member is to adopt. */
-bool register_client_reply(struct register_client *client, const struct roster *own, const struct register_reply *reply,
-                           int64_t now_ms);
+bool register_client_reply(struct register_client *client, const struct membership *own,
+                           const struct register_reply *reply, int64_t now_ms);
 
 /* Has a majority replied since the version that leaves this node alone was first proposed? */
-bool register_client_has_majority(const struct register_client *client, const struct roster *own);
+bool register_client_has_majority(const struct register_client *client, const struct membership *own);
 /* Have all calls gone without a valid reply for a while? */
 bool register_client_is_unreachable(const struct register_client *client, int64_t now_ms);
 /* Tells the operator why the shard is waiting for its sentinels. */
-void register_client_explain(const struct register_client *client, const struct roster *own, int64_t now_ms,
+void register_client_explain(const struct register_client *client, const struct membership *own, int64_t now_ms,
                              char ret_text[ERROR_TEXT_BYTES]);
 
 #endif

@@ -71,15 +71,15 @@ static void wake(struct courier *courier)
 static void locate(struct courier *courier)
 {
     struct replication *replication = courier->replication;
-    const struct roster *roster = &replication->member.file.roster;
+    const struct membership *membership = &replication->member.file.membership;
     const char *own = replication->member.in_shard && member_serves(&replication->member, clock_now_ms())
-                          ? roster_address(roster, replication->member.file.node)
+                          ? membership_address(membership, replication->member.file.node)
                           : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
     size_t len = (size_t)snprintf(all, sizeof all, "%s", own);
-    for (uint32_t i = 0; own[0] && i < roster->config.count; i++)
-        if (roster->addresses[i] != own && roster->addresses[i][0])
-            len += (size_t)snprintf(all + len, sizeof all - len, " %s", roster->addresses[i]);
+    for (uint32_t i = 0; own[0] && i < membership->config.count; i++)
+        if (membership->addresses[i] != own && membership->addresses[i][0])
+            len += (size_t)snprintf(all + len, sizeof all - len, " %s", membership->addresses[i]);
     mover_locate(courier->mover, own[0] ? all : replication_new_address(replication));
 }
 
@@ -202,26 +202,26 @@ static void on_consulted(void *user, const struct kv_reply *reply)
 static int consult(void *user, uint64_t expected, const struct register_value *value)
 {
     struct courier *courier = user;
-    const struct roster_home *home = &courier->store->state.placement.map->home,
-                             *own = &courier->replication->member.file.roster.home;
-    if (member_is_watched(&courier->replication->member) && own->registers_id == home->registers_id)
-        home = own;
+    const struct sentinel_group *group = &courier->store->state.placement.map->group,
+                                *own = &courier->replication->member.file.membership.group;
+    if (member_is_watched(&courier->replication->member) && own->registers_id == group->registers_id)
+        group = own;
     else if (!courier->replication->member.in_shard &&
-             courier->replication->sentinel_group.registers_id == home->registers_id)
-        home = &courier->replication->sentinel_group;
-    struct register_request asked = {.registers_id = home->registers_id,
+             courier->replication->sentinel_group.registers_id == group->registers_id)
+        group = &courier->replication->sentinel_group;
+    struct register_request asked = {.registers_id = group->registers_id,
                                      .name = CLUSTER_REGISTER,
                                      .expected = value ? expected : 0,
                                      .value = value ? *value : (struct register_value){0}};
     struct buf bytes = {0};
-    struct call *call = home->sentinels.count ? malloc(sizeof *call) : NULL;
+    struct call *call = group->sentinels.count ? malloc(sizeof *call) : NULL;
     if (!call)
-        return home->sentinels.count ? -ENOMEM : -ENXIO;
+        return group->sentinels.count ? -ENOMEM : -ENXIO;
     *call = (struct call){.courier = courier, .sentinel = courier->sentinel + courier->consults};
     int rc = register_request_encode(&bytes, &asked);
     const struct kv_request request = {.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)};
     if (rc == 0)
-        rc = peers_call(&courier->peers, home->sentinels.addresses[call->sentinel % home->sentinels.count], &request,
+        rc = peers_call(&courier->peers, group->sentinels.addresses[call->sentinel % group->sentinels.count], &request,
                         SENTINEL_MS, on_consulted, call);
     buf_close(&bytes);
     courier->consults += rc == 0;

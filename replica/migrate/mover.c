@@ -153,7 +153,7 @@ void mover_carried(struct mover *mover, uint64_t tag, const struct kv_reply *rep
 
 static void tell_target(struct mover *mover)
 {
-    const struct map_move *move = mover_placement(mover)->move;
+    const struct map_migration *move = mover_placement(mover)->move;
     if (mover->move.number && (!move || move->number != mover->move.number)) {
         mover->told = mover->move.to;
         mover->tells_left = TELLS_MAX;
@@ -202,7 +202,7 @@ static void swap(struct mover *mover)
     struct buf bytes = {0};
     int rc = next ? 0 : -ENOMEM;
     if (rc == 0 && mover->move.step >= MOVE_GIVING)
-        slot_map_end_move(next, placement->number, mover->move.step == MOVE_GIVING);
+        slot_map_end_migration(next, placement->number, mover->move.step == MOVE_GIVING);
     if (rc == 0 && has_other_addresses(mover))
         rc = slot_map_set_addresses(next, placement->number, mover->addresses);
     if (rc == 0)

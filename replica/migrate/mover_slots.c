@@ -54,7 +54,7 @@ __attribute__((format(printf, 2, 3))) static void cancel(struct mover *mover, co
     store_wake(mover->store);
 }
 
-static void begin(struct mover *mover, const struct map_move *wanted)
+static void begin(struct mover *mover, const struct map_migration *wanted)
 {
     struct store *store = mover->store;
     struct move *move = &mover->move;
@@ -258,7 +258,7 @@ static void cancel_if_overdue(struct mover *mover)
 void move_step(struct mover *mover)
 {
     const struct placement *placement = mover_placement(mover);
-    const struct map_move *wanted =
+    const struct map_migration *wanted =
         placement->move && placement->move->from == placement->number ? placement->move : NULL;
     struct cluster *cluster = &mover->store->cluster;
     struct move *move = &mover->move;

@@ -7,16 +7,17 @@
 /* By an operator's promotion. */
 enum { EPOCHS_SKIPPED_MIN = CONVENE_PROMOTION_EPOCHS, EPOCHS_SKIPPED_MAX = 1 << 20 };
 
-static const struct roster *latest_roster(const struct standing *members, size_t count)
+static const struct membership *newest_membership(const struct member_status *members, size_t count)
 {
-    const struct roster *latest = &members[0].roster;
+    const struct membership *latest = &members[0].membership;
     for (size_t i = 1; i < count; i++)
-        if (members[i].roster.shard == latest->shard && roster_is_later(&members[i].roster.config, &latest->config))
-            latest = &members[i].roster;
+        if (members[i].membership.shard == latest->shard &&
+            shard_config_is_newer(&members[i].membership.config, &latest->config))
+            latest = &members[i].membership;
     return latest;
 }
 
-static const struct standing *find(const struct standing *members, size_t count, uint64_t node)
+static const struct member_status *find(const struct member_status *members, size_t count, uint64_t node)
 {
     for (size_t i = 0; i < count; i++)
         if (members[i].node == node)
@@ -24,23 +25,24 @@ static const struct standing *find(const struct standing *members, size_t count,
     return NULL;
 }
 
-static bool kept_its_log(const struct shard_config *config, const struct standing *standing)
+static bool kept_its_log(const struct shard_config *config, const struct member_status *status)
 {
-    const struct shard_member *member = shard_config_find(config, standing->node);
-    return member && member->incarnation == standing->incarnation;
+    const struct shard_member *member = shard_config_find(config, status->node);
+    return member && member->incarnation == status->incarnation;
 }
 
 /* Whoever is furthest on, of those members in sync, or of those that kept their logs, or of all: the first of them if
  * several are, unless that is a replica with priority 0. */
-static const struct standing *furthest(const struct shard_config *config, const struct standing *members, size_t count,
-                                       bool in_sync, bool kept)
+static const struct member_status *furthest(const struct shard_config *config, const struct member_status *members,
+                                            size_t count, bool in_sync, bool kept)
 {
-    const struct standing *best = NULL;
+    const struct member_status *best = NULL;
     for (size_t i = 0; i < count; i++) {
         const struct shard_member *member = shard_config_find(config, members[i].node);
         bool counts = member && (!in_sync || member->in_sync) && (!kept || kept_its_log(config, &members[i]));
-        bool wins_tie = best && best != members && !best->priority && !shard_is_ahead(best->tail, members[i].tail);
-        if (counts && (!best || wins_tie || shard_is_ahead(members[i].tail, best->tail)))
+        bool wins_tie =
+            best && best != members && !best->priority && !log_position_is_after(best->tail, members[i].tail);
+        if (counts && (!best || wins_tie || log_position_is_after(members[i].tail, best->tail)))
             best = &members[i];
     }
     return best;
@@ -53,35 +55,37 @@ static uint64_t skipped_by_operator(uint64_t chance)
 
 /* A new epoch with this primary. `trims`: only members that have replied, and have its whole log, stay in the set. The
  * old primary may have removed any other, without anyone here knowing. */
-static void name(struct convened *convened, const struct roster *latest, const struct standing *members, size_t count,
-                 const struct standing *primary, bool trims, uint64_t skipped)
+static void name(struct convened *convened, const struct membership *latest, const struct member_status *members,
+                 size_t count, const struct member_status *primary, bool trims, uint64_t skipped)
 {
-    struct roster *roster = &convened->roster;
-    struct shard_config *config = &roster->config;
-    *roster = *latest;
+    struct membership *membership = &convened->membership;
+    struct shard_config *config = &membership->config;
+    *membership = *latest;
     for (size_t i = 0; i < count; i++)
         if (members[i].promised > config->epoch)
             config->epoch = members[i].promised;
     config->epoch += 1 + skipped;
-    config->version = roster_version(&latest->config, config->epoch);
-    config->cause = convened->lost ? SHARD_SALVAGED : primary->node == config->primary ? SHARD_RENEWED : SHARD_FAILED;
-    config->former = config->primary;
+    config->version = shard_config_next_version(&latest->config, config->epoch);
+    config->cause = convened->lost                     ? CAUSE_UNCLEAN_FAILOVER
+                    : primary->node == config->primary ? CAUSE_RESTART
+                                                       : CAUSE_FAILOVER;
+    config->old_primary = config->primary;
     config->primary = primary->node;
     for (uint32_t i = 0; i < config->count; i++) {
         struct shard_member *member = &config->members[i];
-        const struct standing *standing = find(members, count, member->node);
-        if (standing == primary)
-            *member = (struct shard_member){member->node, standing->incarnation, true};
+        const struct member_status *status = find(members, count, member->node);
+        if (status == primary)
+            *member = (struct shard_member){member->node, status->incarnation, true};
         else if (trims)
             member->in_sync &=
-                standing && kept_its_log(&latest->config, standing) && !shard_is_ahead(primary->tail, standing->tail);
+                status && kept_its_log(&latest->config, status) && !log_position_is_after(primary->tail, status->tail);
     }
     convened->what = CONVENED_NAMES;
 }
 
 /* Those in sync that have not answered, as text. Returns how many. */
-static uint32_t say_silent(struct convened *convened, const struct roster *latest, const struct standing *members,
-                           size_t count)
+static uint32_t say_silent(struct convened *convened, const struct membership *latest,
+                           const struct member_status *members, size_t count)
 {
     uint32_t silent = 0;
     for (uint32_t i = 0; i < latest->config.count; i++)
@@ -91,7 +95,7 @@ static uint32_t say_silent(struct convened *convened, const struct roster *lates
 }
 
 /* A promotion needs the promises of all but min_in_sync - 1 members. */
-static bool may_have_been_replaced(const struct roster *latest, const struct standing *members, size_t count)
+static bool may_have_been_replaced(const struct membership *latest, const struct member_status *members, size_t count)
 {
     bool has_promise = false;
     for (size_t i = 0; i < count; i++)
@@ -99,11 +103,11 @@ static bool may_have_been_replaced(const struct roster *latest, const struct sta
     return count < latest->config.count && (has_promise || count < members[0].min_in_sync);
 }
 
-void convene_start(const struct standing *members, size_t count, uint64_t chance, struct convened *ret_convened)
+void convene_start(const struct member_status *members, size_t count, uint64_t chance, struct convened *ret_convened)
 {
-    const struct roster *latest = latest_roster(members, count);
-    const struct standing *self = &members[0];
-    *ret_convened = (struct convened){.what = CONVENED_FOLLOWS, .roster = *latest};
+    const struct membership *latest = newest_membership(members, count);
+    const struct member_status *self = &members[0];
+    *ret_convened = (struct convened){.what = CONVENED_FOLLOWS, .membership = *latest};
     if (latest->config.primary != self->node)
         return;
     if (say_silent(ret_convened, latest, members, count)) {
@@ -113,7 +117,7 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
         ret_convened->what = CONVENED_WAITS;
         return;
     }
-    const struct standing *best = furthest(&latest->config, members, count, true, true);
+    const struct member_status *best = furthest(&latest->config, members, count, true, true);
     if (best == self)
         return;
     if (may_have_been_replaced(latest, members, count)) {
@@ -134,15 +138,15 @@ void convene_start(const struct standing *members, size_t count, uint64_t chance
 }
 
 /* False, and `errmsg` says why: another member leads or should, or this node is none. */
-static bool may_lead(const struct roster *latest, const struct standing *members, size_t count,
+static bool may_lead(const struct membership *latest, const struct member_status *members, size_t count,
                      struct convened *convened)
 {
-    const struct standing *self = &members[0], *best = furthest(&latest->config, members, count, false, false);
-    const struct standing *primary = find(members, count, latest->config.primary);
+    const struct member_status *self = &members[0], *best = furthest(&latest->config, members, count, false, false);
+    const struct member_status *primary = find(members, count, latest->config.primary);
     for (size_t i = 0; i < count; i++) {
-        if (members[i].serves) {
+        if (members[i].is_serving) {
             errmsg_append(&convened->errmsg, "%s is the primary, and answers; `kv failover` hands over without a loss",
-                          roster_address(latest, members[i].node));
+                          membership_address(latest, members[i].node));
             return false;
         }
     }
@@ -150,24 +154,24 @@ static bool may_lead(const struct roster *latest, const struct standing *members
         errmsg_append(&convened->errmsg,
                       "this node was not in sync yet, or has been removed; `kv replicaof none` lets it serve by "
                       "itself what it has");
-    else if (primary && primary->role == SHARD_LEADS && shard_is_ahead(primary->tail, self->tail))
+    else if (primary && primary->role == ROLE_PRIMARY && log_position_is_after(primary->tail, self->tail))
         errmsg_append(&convened->errmsg, "%s is the primary already; `kv replicas` shows who follows it",
-                      roster_address(latest, primary->node));
-    else if (shard_is_ahead(best->tail, self->tail))
+                      membership_address(latest, primary->node));
+    else if (log_position_is_after(best->tail, self->tail))
         errmsg_append(&convened->errmsg, "%s has more of the changes; promote that one",
-                      roster_address(latest, best->node));
+                      membership_address(latest, best->node));
     return !convened->errmsg.text[0];
 }
 
 /* The same by the set, which a register vouches for. Sets `lost`. */
-static bool may_lead_watched(const struct roster *latest, const struct standing *members, size_t count, bool forced,
-                             struct convened *convened)
+static bool may_lead_watched(const struct membership *latest, const struct member_status *members, size_t count,
+                             bool forced, struct convened *convened)
 {
-    const struct standing *whole = furthest(&latest->config, members, count, true, true);
+    const struct member_status *whole = furthest(&latest->config, members, count, true, true);
     convened->lost = !whole;
     if (whole && whole != &members[0])
         errmsg_append(&convened->errmsg, "%s is in sync, and this node is not; promote that one",
-                      roster_address(latest, whole->node));
+                      membership_address(latest, whole->node));
     else if (!whole && !forced)
         errmsg_append(
             &convened->errmsg,
@@ -175,15 +179,15 @@ static bool may_lead_watched(const struct roster *latest, const struct standing 
     return !convened->errmsg.text[0];
 }
 
-void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
-                       struct convened *ret_convened)
+void convene_promotion(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
+                       uint64_t chance, struct convened *ret_convened)
 {
-    const struct roster *latest = latest_roster(members, count);
+    const struct membership *latest = newest_membership(members, count);
     uint32_t missing = latest->config.count;
     *ret_convened = (struct convened){.what = CONVENED_WAITS};
     if (!may_lead(latest, members, count, ret_convened))
         return;
-    if (latest->home.registers_id) {
+    if (latest->group.registers_id) {
         if (may_lead_watched(latest, members, count, forced, ret_convened))
             name(ret_convened, latest, members, count, &members[0], ret_convened->lost, skipped_by_operator(chance));
         return;
@@ -202,13 +206,13 @@ void convene_promotion(const struct standing *members, size_t count, uint32_t mi
     name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
 }
 
-void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
+void convene_release(const struct member_status *members, size_t count, bool forced, uint64_t chance,
                      struct convened *ret_convened)
 {
-    const struct roster *latest = latest_roster(members, count);
+    const struct membership *latest = newest_membership(members, count);
     *ret_convened = (struct convened){.what = CONVENED_WAITS};
-    if (!members[0].serves && !(may_lead(latest, members, count, ret_convened) &&
-                                may_lead_watched(latest, members, count, forced, ret_convened)))
+    if (!members[0].is_serving && !(may_lead(latest, members, count, ret_convened) &&
+                                    may_lead_watched(latest, members, count, forced, ret_convened)))
         return;
     errmsg_append(&ret_convened->errmsg, "%s",
                   forced ? "this node is the primary, without sentinels; not told: " : "in sync, and silent: ");
@@ -225,5 +229,5 @@ void convene_release(const struct standing *members, size_t count, bool forced, 
         ret_convened->lost = true;
     }
     name(ret_convened, latest, members, count, &members[0], true, skipped_by_operator(chance));
-    ret_convened->roster.home = (struct roster_home){0};
+    ret_convened->membership.group = (struct sentinel_group){0};
 }

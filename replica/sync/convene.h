@@ -26,22 +26,22 @@ enum convened_what {
 
 struct convened {
     enum convened_what what;
-    struct roster roster;
+    struct membership membership;
     bool lost; /* changes may be missing that were acknowledged */
     struct errmsg errmsg;
 };
 
 /* The process of `members[0]` has started. `members`: all who have answered. `chance`: a random number, which makes the
  * epoch another one than that of whoever else acts in the same moment. */
-void convene_start(const struct standing *members, size_t count, uint64_t chance, struct convened *ret_convened);
+void convene_start(const struct member_status *members, size_t count, uint64_t chance, struct convened *ret_convened);
 
 /* A person wants `members[0]` to be the primary. `forced`: even if changes are lost by it. */
-void convene_promotion(const struct standing *members, size_t count, uint32_t min_in_sync, bool forced, uint64_t chance,
-                       struct convened *ret_convened);
+void convene_promotion(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
+                       uint64_t chance, struct convened *ret_convened);
 
 /* The same, and the shard is to be without sentinels; `members[0]` may be serving. Nobody asks the register, so all
  * members in sync have to answer, unless `forced`. `errmsg` is set in any case. */
-void convene_release(const struct standing *members, size_t count, bool forced, uint64_t chance,
+void convene_release(const struct member_status *members, size_t count, bool forced, uint64_t chance,
                      struct convened *ret_convened);
 
 #endif

@@ -31,11 +31,11 @@ static void send_fed(struct feeder *feeder, const struct fed *fed)
 }
 
 /* The head, with the roster if the replica does not know it. */
-static struct fed head_of(struct feeder *feeder, struct buf *roster)
+static struct fed head_of(struct feeder *feeder, struct buf *membership)
 {
     struct fed fed = feeder->feeders->head;
-    if (!feeder->told && roster_encode(roster, feeder->feeders->roster) == 0) {
-        fed.roster = buf_bytes(roster);
+    if (!feeder->told && membership_encode(membership, feeder->feeders->membership) == 0) {
+        fed.membership = buf_bytes(membership);
         feeder->told = true;
     }
     return fed;
@@ -44,17 +44,17 @@ static struct fed head_of(struct feeder *feeder, struct buf *roster)
 /* A heartbeat alone. */
 static void beat(struct feeder *feeder)
 {
-    struct buf roster = {0};
-    struct fed fed = head_of(feeder, &roster);
+    struct buf membership = {0};
+    struct fed fed = head_of(feeder, &membership);
     send_fed(feeder, &fed);
-    buf_close(&roster);
+    buf_close(&membership);
 }
 
 /* What was read last. */
 static void send_chunk(struct feeder *feeder)
 {
-    struct buf roster = {0};
-    struct fed fed = head_of(feeder, &roster);
+    struct buf membership = {0};
+    struct fed fed = head_of(feeder, &membership);
     if (feeder->state == FEEDER_COPIES) {
         fed.copy = buf_bytes(&feeder->chunk);
         fed.copy_offset = feeder->copied;
@@ -67,7 +67,7 @@ static void send_chunk(struct feeder *feeder)
     }
     send_fed(feeder, &fed);
     feeder->chunk.len = 0;
-    buf_close(&roster);
+    buf_close(&membership);
 }
 
 /* What the socket does not take stays on the disk: the acknowledgement of what it has taken calls for more. The socket
@@ -193,7 +193,7 @@ static void welcome(struct feeder *feeder)
                               .common = {feeder->common.epoch, feeder->common.index},
                               .copy_bytes = feeder->copy_bytes,
                               .epoch = feeders->head.epoch,
-                              .roster = *feeders->roster,
+                              .membership = *feeders->membership,
                               .forced_epoch = feeders->forced_epoch,
                               .lineage = feeders->lineage ? *feeders->lineage : (struct lineage){0}};
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .count = 1};
@@ -428,11 +428,11 @@ void feeders_tell(struct feeders *feeders)
         feeder->told = false;
 }
 
-void feeders_open(struct feeders *feeders, uv_loop_t *loop, struct disk *disk, const struct roster *roster,
+void feeders_open(struct feeders *feeders, uv_loop_t *loop, struct disk *disk, const struct membership *membership,
                   void (*on_want_snapshot)(void *user), void *user)
 {
     *feeders = (struct feeders){
-        .loop = loop, .disk = disk, .roster = roster, .on_want_snapshot = on_want_snapshot, .user = user};
+        .loop = loop, .disk = disk, .membership = membership, .on_want_snapshot = on_want_snapshot, .user = user};
 }
 
 void feeders_close(struct feeders *feeders, void (*on_closed)(void *user))

@@ -83,11 +83,11 @@ struct feeders {
     uv_loop_t *loop;
     struct disk *disk; /* borrowed */
     struct feeder *first;
-    uint64_t log_epoch;            /* of the last record in the log */
-    struct fed head;               /* what all are told: epoch, committed, end */
-    const struct roster *roster;   /* borrowed */
-    uint64_t forced_epoch;         /* for struct welcome */
-    const struct lineage *lineage; /* likewise; borrowed, and may be NULL */
+    uint64_t log_epoch;                  /* of the last record in the log */
+    struct fed head;                     /* what all are told: epoch, committed, end */
+    const struct membership *membership; /* borrowed */
+    uint64_t forced_epoch;               /* for struct welcome */
+    const struct lineage *lineage;       /* likewise; borrowed, and may be NULL */
     struct feeders_kept kept[SHARD_MEMBERS_MAX];
     struct buf scratch;
     /* There is no snapshot to copy yet: one has to be made. */
@@ -96,7 +96,7 @@ struct feeders {
     void *user;
 };
 
-void feeders_open(struct feeders *feeders, uv_loop_t *loop, struct disk *disk, const struct roster *roster,
+void feeders_open(struct feeders *feeders, uv_loop_t *loop, struct disk *disk, const struct membership *membership,
                   void (*on_want_snapshot)(void *user), void *user);
 /* Every connection must be closed or given back. on_closed may fire before this returns. */
 void feeders_close(struct feeders *feeders, void (*on_closed)(void *user));

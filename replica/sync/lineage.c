@@ -13,10 +13,10 @@ void lineage_add(struct lineage *lineage, struct takeover takeover)
     lineage->takeovers[lineage->count++] = takeover;
 }
 
-const struct takeover *lineage_find_gap(const struct lineage *lineage, struct shard_place record)
+const struct takeover *lineage_find_gap(const struct lineage *lineage, struct log_position record)
 {
     for (const struct takeover *one = lineage->takeovers; one < lineage->takeovers + lineage->count; one++)
-        if (shard_is_ahead(record, one->last) && record.epoch < one->epoch)
+        if (log_position_is_after(record, one->last) && record.epoch < one->epoch)
             return one;
     return NULL;
 }
@@ -28,9 +28,9 @@ bool lineage_equal(const struct lineage *a, const struct lineage *b)
 
 int lineage_encode(struct buf *out, const struct lineage *lineage)
 {
-    int rc = PACKED_PUT(out, lineage->count);
+    int rc = PEER_CODEC_PUT(out, lineage->count);
     for (const struct takeover *one = lineage->takeovers; rc == 0 && one < lineage->takeovers + lineage->count; one++)
-        rc = PACKED_PUT(out, one->last.epoch, one->last.index, one->epoch);
+        rc = PEER_CODEC_PUT(out, one->last.epoch, one->last.index, one->epoch);
     return rc;
 }
 
@@ -38,7 +38,7 @@ void lineage_decode(struct decode *decode, struct lineage *ret_lineage)
 {
     ret_lineage->count = (uint32_t)decode_varint_to(decode, LINEAGE_MAX);
     for (uint32_t i = 0; i < ret_lineage->count; i++) {
-        ret_lineage->takeovers[i].last = shard_place_decode(decode);
+        ret_lineage->takeovers[i].last = log_position_decode(decode);
         ret_lineage->takeovers[i].epoch = decode_varint(decode);
     }
 }

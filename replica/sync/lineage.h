@@ -9,7 +9,7 @@ enum { LINEAGE_MAX = 12 };
 
 /* In this log, the record after `last` is the first one of `epoch`. */
 struct takeover {
-    struct shard_place last;
+    struct log_position last;
     uint64_t epoch;
 };
 
@@ -21,7 +21,7 @@ struct lineage {
 /* Adds a takeover at the end of the log, and drops those that the log has not reached. */
 void lineage_add(struct lineage *lineage, struct takeover takeover);
 /* The takeover that has left this record out; NULL: none is known to. */
-const struct takeover *lineage_find_gap(const struct lineage *lineage, struct shard_place record);
+const struct takeover *lineage_find_gap(const struct lineage *lineage, struct log_position record);
 bool lineage_equal(const struct lineage *a, const struct lineage *b);
 
 /* -ENOMEM. */

@@ -162,7 +162,7 @@ static bool is_joining(const struct shard *shard, const struct shard_peer *peer,
 
 static void commit(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 {
-    if (shard->role != SHARD_LEADS || !shard->begun)
+    if (shard->role != ROLE_PRIMARY || !shard->begun)
         return;
     uint64_t index = shard_commits_synced(shard) ? lower(shard->tail.index, shard->synced) : shard->tail.index;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
@@ -195,8 +195,8 @@ static void propose_epoch(struct shard *shard, uint64_t taken, int64_t now_ms, s
 {
     struct shard_config config = shard->config;
     if (shard->tail.epoch >= config.epoch) {
-        config.cause = SHARD_RENEWED;
-        config.former = shard->node;
+        config.cause = CAUSE_RESTART;
+        config.old_primary = shard->node;
     }
     config.epoch = higher(higher(config.epoch, shard->promised), taken) + 1;
     propose(shard, &config, now_ms, todo);
@@ -210,15 +210,15 @@ static void promise(struct shard *shard, uint64_t epoch, struct shard_todo *todo
 
 static void step_down(struct shard *shard, struct shard_todo *todo)
 {
-    todo->step_down |= shard->role == SHARD_LEADS;
-    shard->role = SHARD_FOLLOWS;
+    todo->step_down |= shard->role == ROLE_PRIMARY;
+    shard->role = ROLE_REPLICA;
     shard->committed = shard->begun = 0;
 }
 
 static void begin(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 {
     promise(shard, shard->config.epoch, todo);
-    shard->role = SHARD_LEADS;
+    shard->role = ROLE_PRIMARY;
     shard->epoch = shard->config.epoch;
     shard->begun = shard->committed = 0;
     shard->last_beat_ms = 0;
@@ -227,8 +227,8 @@ static void begin(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
         if (shard->config.members[i].node != shard->node)
             shard->peers[shard->peer_count++] =
                 (struct shard_peer){.node = shard->config.members[i].node, .beat_ms = NEVER_MS, .heard_ms = now_ms};
-    if (shard->config.cause == SHARD_FAILED) /* it was missed for long enough */
-        shard_parted(shard, shard->config.former, now_ms);
+    if (shard->config.cause == CAUSE_FAILOVER) /* it was missed for long enough */
+        shard_parted(shard, shard->config.old_primary, now_ms);
     todo->lead = true;
 }
 
@@ -252,13 +252,13 @@ void shard_configured(struct shard *shard, const struct shard_config *config, in
         return; /* it says nothing of a change that is under way */
     shard->config = *config;
     shard->wanted.version = 0;
-    if (shard->role == SHARD_WAITS)
-        shard->role = SHARD_FOLLOWS;
-    if (shard->role == SHARD_LEADS && !names_me(shard))
+    if (shard->role == ROLE_NONE)
+        shard->role = ROLE_REPLICA;
+    if (shard->role == ROLE_PRIMARY && !names_me(shard))
         step_down(shard, todo);
-    else if (shard->role == SHARD_LEADS && config->epoch != shard->epoch)
+    else if (shard->role == ROLE_PRIMARY && config->epoch != shard->epoch)
         begin(shard, now_ms, todo);
-    else if (shard->role == SHARD_FOLLOWS && names_me(shard))
+    else if (shard->role == ROLE_REPLICA && names_me(shard))
         lead(shard, now_ms, todo);
     commit(shard, now_ms, todo);
 }
@@ -267,15 +267,15 @@ void shard_configured(struct shard *shard, const struct shard_config *config, in
 
 void shard_begun(struct shard *shard, uint64_t index, int64_t now_ms, struct shard_todo *todo)
 {
-    CHECK(shard->role == SHARD_LEADS && !shard->begun && index > shard->tail.index);
-    shard->tail = (struct shard_place){shard->epoch, index};
+    CHECK(shard->role == ROLE_PRIMARY && !shard->begun && index > shard->tail.index);
+    shard->tail = (struct log_position){shard->epoch, index};
     shard->begun = index;
     commit(shard, now_ms, todo);
 }
 
 void shard_written(struct shard *shard, uint64_t index, uint64_t synced, int64_t now_ms, struct shard_todo *todo)
 {
-    CHECK(shard->role != SHARD_LEADS || index >= shard->tail.index);
+    CHECK(shard->role != ROLE_PRIMARY || index >= shard->tail.index);
     shard->tail.index = index;
     shard->synced = synced;
     commit(shard, now_ms, todo);
@@ -303,7 +303,7 @@ static struct shard_peer *spare_peer(struct shard *shard, int64_t now_ms)
 void shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_peer *heard, int64_t now_ms,
                         struct shard_todo *todo)
 {
-    if (shard->role != SHARD_LEADS || epoch != shard->epoch || !is_possible(shard, heard, now_ms))
+    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || !is_possible(shard, heard, now_ms))
         return;
     struct shard_peer *peer = find_peer(shard, heard->node);
     if (!peer && (peer = spare_peer(shard, now_ms)))
@@ -342,7 +342,7 @@ void shard_parted(struct shard *shard, uint64_t node, int64_t now_ms)
 
 void shard_refused(struct shard *shard, uint64_t epoch, uint64_t promised, int64_t now_ms, struct shard_todo *todo)
 {
-    if (shard->role != SHARD_LEADS || epoch != shard->epoch || promised <= epoch || !is_credible(shard, promised) ||
+    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || promised <= epoch || !is_credible(shard, promised) ||
         !shard->begun || shard->wanted.version)
         return;
     propose_epoch(shard, promised, now_ms, todo);
@@ -350,7 +350,7 @@ void shard_refused(struct shard *shard, uint64_t epoch, uint64_t promised, int64
 
 void shard_renew(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
 {
-    if (shard->role == SHARD_LEADS && shard->begun && !shard->wanted.version)
+    if (shard->role == ROLE_PRIMARY && shard->begun && !shard->wanted.version)
         propose(shard, &shard->config, now_ms, todo);
 }
 
@@ -381,7 +381,7 @@ int64_t shard_busy(struct shard *shard, int64_t now_ms)
 
 int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret_round_trip_ms)
 {
-    for (uint32_t i = 0; shard->role == SHARD_LEADS && i < shard->peer_count; i++) {
+    for (uint32_t i = 0; shard->role == ROLE_PRIMARY && i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
         if (peer->node != node || !peer->is_slow)
             continue;
@@ -393,7 +393,7 @@ int64_t shard_required_ms(const struct shard *shard, uint64_t node, int64_t *ret
 
 bool shard_may_read(const struct shard *shard, int64_t now_ms)
 {
-    if (shard->role != SHARD_LEADS)
+    if (shard->role != ROLE_PRIMARY)
         return false;
     for (uint32_t i = 0; i < shard->peer_count; i++) {
         const struct shard_peer *peer = &shard->peers[i];
@@ -409,13 +409,13 @@ bool shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct 
 {
     const struct shard_peer *peer = find_peer(shard, node);
     const struct shard_member *member = in_sync(&shard->config, node);
-    if (shard->role != SHARD_LEADS || !shard->begun || shard->wanted.version || !peer || !member ||
+    if (shard->role != ROLE_PRIMARY || !shard->begun || shard->wanted.version || !peer || !member ||
         peer->incarnation != member->incarnation || peer->matched != shard->tail.index)
         return false;
     struct shard_config config = shard->config;
     config.primary = node;
-    config.cause = SHARD_HANDED;
-    config.former = shard->node;
+    config.cause = CAUSE_SWITCHOVER;
+    config.old_primary = shard->node;
     config.epoch = higher(shard->epoch, shard->promised) + 1;
     step_down(shard, todo);
     propose(shard, &config, now_ms, todo);
@@ -445,10 +445,10 @@ static int64_t primary_clock_ms(const struct shard *shard, int64_t now_ms)
 
 bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t now_ms, struct shard_todo *todo)
 {
-    bool is_own = shard->role == SHARD_LEADS && epoch == shard->epoch; /* an epoch has one primary */
+    bool is_own = shard->role == ROLE_PRIMARY && epoch == shard->epoch; /* an epoch has one primary */
     if (epoch < shard->promised || is_own || !is_credible(shard, epoch))
         return false;
-    if (shard->role == SHARD_LEADS)
+    if (shard->role == ROLE_PRIMARY)
         step_down(shard, todo);
     promise(shard, epoch, todo);
     /* A heartbeat that has waited in a queue says less about the primary's clock than an earlier one. */
@@ -466,16 +466,16 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t n
 
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms)
 {
-    if (shard->role == SHARD_LEADS || !shard->last_beat_ms || shard->promised != shard->epoch ||
+    if (shard->role == ROLE_PRIMARY || !shard->last_beat_ms || shard->promised != shard->epoch ||
         shard->tick_ms - shard->lease_request_ms >= shard->times.silent_ms)
         return 0;
     shard->guard_ms = longer(shard->guard_ms, now_ms + guard_of(shard->times.lease_ms));
     return primary_clock_ms(shard, now_ms);
 }
 
-void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced)
+void shard_followed(struct shard *shard, struct log_position tail, uint64_t synced)
 {
-    CHECK(shard->role != SHARD_LEADS);
+    CHECK(shard->role != ROLE_PRIMARY);
     shard->tail = tail;
     shard->synced = synced;
 }
@@ -483,7 +483,7 @@ void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synce
 /* --- as either --------------------------------------------------------------------------------------------------- */
 
 void shard_init(struct shard *shard, const struct shard_times *times, uint64_t node, uint64_t incarnation,
-                uint64_t promised, struct shard_place tail, uint64_t synced, int64_t now_ms)
+                uint64_t promised, struct log_position tail, uint64_t synced, int64_t now_ms)
 {
     CHECK(node && incarnation);
     *shard = (struct shard){.times = *times,
@@ -504,13 +504,13 @@ void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64
 
 bool shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_todo *todo)
 {
-    if (epoch < shard->promised || epoch <= shard->epoch || !is_credible(shard, epoch) || shard->role == SHARD_WAITS)
+    if (epoch < shard->promised || epoch <= shard->epoch || !is_credible(shard, epoch) || shard->role == ROLE_NONE)
         return false;
-    if (shard->role == SHARD_LEADS ? shard_may_read(shard, now_ms) || now_ms < shard->busy_until_ms
-                                   : now_ms < shard->guard_ms)
+    if (shard->role == ROLE_PRIMARY ? shard_may_read(shard, now_ms) || now_ms < shard->busy_until_ms
+                                    : now_ms < shard->guard_ms)
         return false;
     promise(shard, epoch, todo);
-    if (shard->role == SHARD_LEADS)
+    if (shard->role == ROLE_PRIMARY)
         step_down(shard, todo);
     return true;
 }
@@ -588,7 +588,7 @@ void shard_tick(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
         }
         return;
     }
-    if (shard->role == SHARD_FOLLOWS && names_me(shard))
+    if (shard->role == ROLE_REPLICA && names_me(shard))
         lead(shard, now_ms, todo);
     /* Before its first record is written it asks for nothing: only that record tells a later run (lead) that changes
      * may still be under way. */

@@ -103,9 +103,9 @@ struct shard {
     struct shard_times times;
     uint32_t min_in_sync; /* the setting; the owner sets it after shard_init */
     uint64_t node, incarnation;
-    uint64_t promised;       /* no lower epoch is accepted; the owner has it on disk */
-    struct shard_place tail; /* the last record that write(2) has taken */
-    uint64_t synced;         /* up to this index the log is safe from a loss of power */
+    uint64_t promised;        /* no lower epoch is accepted; the owner has it on disk */
+    struct log_position tail; /* the last record that write(2) has taken */
+    uint64_t synced;          /* up to this index the log is safe from a loss of power */
     enum shard_role role;
     uint64_t epoch;      /* that it leads, or follows */
     uint64_t begun;      /* as a primary: the index of the epoch's first record */
@@ -137,7 +137,7 @@ struct shard_todo {
 
 /* A process has started: `promised`, the end of its log and what of it is synced are as the disk has them. */
 void shard_init(struct shard *shard, const struct shard_times *times, uint64_t node, uint64_t incarnation,
-                uint64_t promised, struct shard_place tail, uint64_t synced, int64_t now_ms);
+                uint64_t promised, struct log_position tail, uint64_t synced, int64_t now_ms);
 
 /* Call after shard_init with the promised_lease_ms that is on disk; 0: none is recorded. */
 void shard_restore_promise(struct shard *shard, int64_t promised_lease_ms, int64_t now_ms);
@@ -198,7 +198,7 @@ bool shard_heeds(struct shard *shard, uint64_t epoch, int64_t beat_ms, int64_t n
  * the primary had already timed out at the last tick. */
 int64_t shard_extend_promise(struct shard *shard, int64_t now_ms);
 /* The log ends here now: the primary's records are written, or own ones were given up for them. */
-void shard_followed(struct shard *shard, struct shard_place tail, uint64_t synced);
+void shard_followed(struct shard *shard, struct log_position tail, uint64_t synced);
 
 /* --- as either --- */
 

@@ -48,18 +48,18 @@ static int encode(const struct shard_file *file, struct buf *out)
     rc = buf_append(out, file->source, strlen(file->source));
     if (rc < 0)
         return rc;
-    rc = roster_encode(out, &file->roster);
+    rc = membership_encode(out, &file->membership);
     if (rc == 0)
-        rc = PACKED_PUT(out, (uint64_t)file->promised_lease_ms, file->next_incarnation, file->state,
-                        file->committed.epoch, file->committed.index, file->forced_epoch, file->unlisted_count);
+        rc = PEER_CODEC_PUT(out, (uint64_t)file->promised_lease_ms, file->next_incarnation, file->state,
+                            file->committed.epoch, file->committed.index, file->forced_epoch, file->unlisted_count);
     if (rc == 0)
-        rc = packed_put_numbers(out, file->unlisted, file->unlisted_count);
+        rc = peer_codec_put_numbers(out, file->unlisted, file->unlisted_count);
     if (rc == 0)
         rc = lineage_encode(out, &file->lineage);
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
-    put_u32(out->data + AT_VERSION, file->roster.home.registers_id ? VERSION : VERSION_UNWATCHED);
+    put_u32(out->data + AT_VERSION, file->membership.group.registers_id ? VERSION : VERSION_UNWATCHED);
     put_u32(out->data + AT_LENGTH, (uint32_t)out->len + CRC_BYTES);
     put_u64(out->data + AT_SAVES, file->saves);
     put_u32(crc, crc32c(0, out->data, out->len));
@@ -87,12 +87,12 @@ static int decode(const char *half, struct shard_file *ret_file)
         return -EBADMSG;
     if (source.len)
         memcpy(ret_file->source, source.data, source.len);
-    roster_decode(&in, &ret_file->roster);
-    ret_file->promised_lease_ms = packed_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
-    if (packed_has_more(&in)) {
+    membership_decode(&in, &ret_file->membership);
+    ret_file->promised_lease_ms = peer_codec_has_more(&in) ? (int64_t)decode_varint_to(&in, REPLICA_TIMEOUT_MS_MAX) : 0;
+    if (peer_codec_has_more(&in)) {
         ret_file->next_incarnation = decode_varint(&in);
         ret_file->state = (enum disk_state)decode_varint_to(&in, DISK_OUTDATED);
-        ret_file->committed = shard_place_decode(&in);
+        ret_file->committed = log_position_decode(&in);
         ret_file->forced_epoch = decode_varint(&in);
         ret_file->unlisted_count = (uint32_t)decode_varint_to(&in, UNLISTED_MAX);
         for (uint32_t i = 0; i < ret_file->unlisted_count; i++)
@@ -130,7 +130,7 @@ int shard_file_load(struct disk *disk, struct shard_file *ret_file)
     const char *committed = halves[1] + AT_COMMITTED;
     if (get_u64(committed) == ret_file->saves &&
         get_u32(committed + COMMITTED_BYTES) == crc32c(0, committed, COMMITTED_BYTES))
-        ret_file->committed = (struct shard_place){get_u64(committed + 8), get_u64(committed + 16)};
+        ret_file->committed = (struct log_position){get_u64(committed + 8), get_u64(committed + 16)};
     return 0;
 }
 

@@ -26,12 +26,12 @@ struct shard_file {
     bool is_foreign;           /* the data beside this file are another store's, until a copy replaces them */
     bool is_sub;               /* a sub-replica (wire.h), which follows `source`, HOST:PORT */
     char source[ROSTER_ADDRESS_BYTES];
-    struct roster roster;            /* the last that this member was told of */
+    struct membership membership;    /* the last that this member was told of */
     uint64_t next_incarnation;       /* drawn at a start, and not in use yet; 0: none */
     uint64_t unlisted[UNLISTED_MAX]; /* the last incarnations drawn after the one in `roster`, oldest first */
     uint32_t unlisted_count;
     enum disk_state state;
-    struct shard_place committed; /* the log is known to be committed up to this record */
+    struct log_position committed; /* the log is known to be committed up to this record */
     uint64_t forced_epoch; /* of the last `kv promote --force`, which may discard the records of earlier epochs */
     struct lineage lineage;
 };

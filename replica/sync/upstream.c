@@ -291,7 +291,7 @@ static void on_up(struct uplink *uplink)
     upstream->events->introduce(upstream, &joining);
     joining.accepts_parts = true;
     if (upstream->needs_copy || engine_is_spoilt(upstream->engine))
-        joining.tail = (struct shard_place){0}; /* a copy is for those without a record */
+        joining.tail = (struct log_position){0}; /* a copy is for those without a record */
     int rc = joining_encode(&bytes, &joining);
     request.value = buf_bytes(&bytes);
     if (rc == 0)

@@ -16,12 +16,12 @@ struct joining {
     uint64_t shard; /* 0: it belongs to none yet */
     uint64_t node, incarnation;
     uint64_t promised;
-    struct shard_place tail; /* the end of its log; 0: it has none, or one that it gives up */
-    bool is_sub;             /* a sub-replica: never in sync, never a primary, and any member may feed it */
+    struct log_position tail; /* the end of its log; 0: it has none, or one that it gives up */
+    bool is_sub;              /* a sub-replica: never in sync, never a primary, and any member may feed it */
     char address[ROSTER_ADDRESS_BYTES];
-    uint32_t priority;            /* as in struct standing */
-    bool accepts_parts;           /* it can assemble a large record from parts; older versions cannot */
-    struct shard_place committed; /* as in struct shard_file */
+    uint32_t priority;             /* as in struct member_status */
+    bool accepts_parts;            /* it can assemble a large record from parts; older versions cannot */
+    struct log_position committed; /* as in struct shard_file */
 };
 
 enum welcome_start {
@@ -32,10 +32,10 @@ enum welcome_start {
 
 struct welcome {
     enum welcome_start start;
-    struct shard_place common;
+    struct log_position common;
     uint64_t copy_bytes;
     uint64_t epoch; /* of the primary */
-    struct roster roster;
+    struct membership membership;
     uint64_t forced_epoch; /* as in struct shard_file */
     bool has_forced_epoch; /* set by welcome_decode: older versions do not send it */
     struct lineage lineage;
@@ -51,7 +51,7 @@ struct fed {
     uint64_t to_sync;     /* somebody waits until the log is synced up to here */
     uint64_t copy_offset; /* `copy` begins here */
     /* Each may be empty. Borrowed from the message. */
-    struct bytes records, copy, roster;
+    struct bytes records, copy, membership;
     struct bytes part; /* instead of `records`: the bytes of one large record from part_offset on */
     uint64_t part_offset;
 };

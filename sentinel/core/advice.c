@@ -78,7 +78,7 @@ static struct crowd crowd_of(const struct fellowship *all, const char *name)
         if (together.count <= crowd.together)
             continue;
         crowd.together = together.count;
-        sentinel_list_text(&together, crowd.addresses, sizeof crowd.addresses);
+        sentinel_list_format(&together, crowd.addresses, sizeof crowd.addresses);
     }
     return crowd;
 }

@@ -125,16 +125,16 @@ static struct monitor_node *find_answerer(struct monitor *monitor, const char *a
     return node && strcmp(node->address, address) == 0 ? node : monitor_find_node(monitor, address);
 }
 
-static struct sighting sighting_of(const struct monitor *monitor, const struct standing *standing)
+static struct sighting sighting_of(const struct monitor *monitor, const struct member_status *standing)
 {
-    const struct roster_home *home = &standing->roster.home;
+    const struct sentinel_group *home = &standing->membership.group;
     bool is_ours = home->registers_id == monitor->home.registers_id && strcmp(home->name, monitor->home.name) == 0;
     return (struct sighting){.node = standing->node,
-                             .shard = standing->roster.shard,
-                             .epoch = standing->roster.config.epoch,
+                             .shard = standing->membership.shard,
+                             .epoch = standing->membership.config.epoch,
                              .role = standing->role,
-                             .serves = standing->serves,
-                             .misses_register = standing->misses_register,
+                             .serves = standing->is_serving,
+                             .misses_register = standing->register_unreachable,
                              .is_free = !home->registers_id,
                              .is_foreign = home->registers_id && !is_ours,
                              .promised = standing->promised,
@@ -161,10 +161,10 @@ static void note_serving(struct monitor *monitor, int64_t now_ms)
 }
 
 struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
-                                   const struct standing *standing, int64_t now_ms)
+                                   const struct member_status *standing, int64_t now_ms)
 {
     const struct shard_config *config = &monitor->roster.config;
-    monitor_consider(monitor, &standing->roster, now_ms);
+    monitor_consider(monitor, &standing->membership, now_ms);
     struct monitor_node *node = find_answerer(monitor, address, standing->node);
     if (!node)
         return NULL;
@@ -179,7 +179,7 @@ struct monitor_node *monitor_heard(struct monitor *monitor, const char *address,
         node->promise.is_given = false; /* the member has left this address, and `last` no longer describes it */
         return node;
     }
-    if (standing->serves && standing->node == config->primary && node->last.epoch == config->epoch)
+    if (standing->is_serving && standing->node == config->primary && node->last.epoch == config->epoch)
         note_serving(monitor, now_ms);
     /* A reply from before the member's present incarnation would look as if the member had lost its log. */
     if (standing->granted && monitor->phase == MONITOR_GATHERS && epoch == monitor->epoch &&
@@ -221,7 +221,7 @@ static void begin_gathering(struct monitor *monitor, int64_t now_ms)
     enter(monitor, MONITOR_GATHERS, now_ms);
 }
 
-void monitor_answered(struct monitor *monitor, const struct roster *roster, int64_t now_ms)
+void monitor_answered(struct monitor *monitor, const struct membership *roster, int64_t now_ms)
 {
     bool decides = monitor->decides;
     enum monitor_phase phase = monitor->phase;
@@ -402,15 +402,15 @@ void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct s
     monitor->wake_ms = ret_todo->wake_ms;
 }
 
-void monitor_question(const struct monitor *monitor, uint32_t node, struct question *ret_question)
+void monitor_question(const struct monitor *monitor, uint32_t node, struct status_request *ret_question)
 {
-    *ret_question = (struct question){.offer = monitor->home};
+    *ret_question = (struct status_request){.invitation = monitor->home};
     memcpy(ret_question->target_address, monitor->nodes[node].address, sizeof ret_question->target_address);
     /* A candidate address may lead to any node. */
     if (!monitor->nodes[node].reported_ms || monitor_is_ours(monitor, &monitor->nodes[node].last)) {
         ret_question->epoch = monitor->phase == MONITOR_GATHERS ? monitor->epoch : 0;
-        ret_question->roster = monitor->roster;
+        ret_question->membership = monitor->roster;
     }
     if (monitor_invites(monitor, node))
-        ret_question->offer.since = monitor_version(monitor) + 1;
+        ret_question->invitation.since = monitor_version(monitor) + 1;
 }

@@ -48,7 +48,7 @@ struct sighting {
     bool is_free;    /* no sentinels watch its shard */
     bool is_foreign; /* others do, or these under another name */
     uint64_t promised;
-    struct shard_place tail;
+    struct log_position tail;
     uint32_t priority, min_in_sync;
     uint64_t host;
 };
@@ -57,7 +57,7 @@ struct sighting {
 struct promise {
     bool is_given;
     uint64_t incarnation;
-    struct shard_place tail;
+    struct log_position tail;
 };
 
 struct monitor_node {
@@ -84,8 +84,8 @@ struct monitor {
     const struct monitor_settings *settings; /* borrowed */
     monitor_on_event *on_event;
     void *user;
-    struct roster_home home; /* of this sentinel's registers; `since` is not used */
-    struct roster roster;    /* the latest that the register is known to have held; version 0: none */
+    struct sentinel_group home; /* of this sentinel's registers; `since` is not used */
+    struct membership roster;   /* the latest that the register is known to have held; version 0: none */
     enum monitor_phase phase;
     struct monitor_node nodes[MONITOR_NODES_MAX]; /* with a roster, its members come first, in its order */
     uint32_t node_count;
@@ -113,8 +113,8 @@ struct monitor {
     bool may_have_changed;
     int64_t called_ms, relisted_ms;
     char refusal[ERROR_TEXT_BYTES]; /* why the last call has failed; "": it has not */
-    struct roster wanted;           /* of a swap; version 0: none is due */
-    struct roster swapped;          /* of the last swap that has begun */
+    struct membership wanted;       /* of a swap; version 0: none is due */
+    struct membership swapped;      /* of the last swap that has begun */
     uint64_t expected;
 };
 
@@ -123,7 +123,7 @@ struct monitor_todo {
     uint32_t asks; /* bit i: nodes[i] is to be asked monitor_question; report by monitor_heard or monitor_missed */
     bool polls;    /* the other sentinels are to be asked whether they miss the primary; report those that do */
     bool gets;     /* report by monitor_answered or monitor_refused, as for a swap */
-    const struct roster *swap; /* to be stored, if the register has the version `expected`; borrowed; NULL: none */
+    const struct membership *swap; /* to be stored, if the register has the version `expected`; borrowed; NULL: none */
     uint64_t expected;
     int64_t wake_ms; /* when to call monitor_step again, if nothing is reported before */
 };
@@ -138,21 +138,21 @@ void monitor_list_nodes(struct monitor *monitor);
 /* To be called after each report, and at todo->wake_ms. `registers_id` and `sentinels`: as in struct registers. */
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
                   struct monitor_todo *ret_todo);
-void monitor_question(const struct monitor *monitor, uint32_t node, struct question *ret_question);
+void monitor_question(const struct monitor *monitor, uint32_t node, struct status_request *ret_question);
 
 /* --- reports --- */
 
 /* The node at this address has answered a question that asked it to promise `epoch`, or nothing. Returns it; NULL: it
  * is of no interest any more. */
 struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
-                                   const struct standing *standing, int64_t now_ms);
+                                   const struct member_status *standing, int64_t now_ms);
 void monitor_missed(struct monitor *monitor, const char *address, const char *why);
 /* The member of this id may be at this address. */
 void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
 /* Another sentinel, of this id, misses the primary of `epoch`. */
 void monitor_voted(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms);
 /* The register holds this roster; zeroed: it is empty. */
-void monitor_answered(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+void monitor_answered(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
 void monitor_refused(struct monitor *monitor, const char *why, int64_t now_ms);
 static inline void monitor_may_have_changed(struct monitor *monitor) { monitor->may_have_changed = true; }
 

@@ -26,7 +26,7 @@ static bool is_better(const struct monitor *monitor, uint32_t a, uint32_t b)
         return second->last.misses_register;
     if (first->last.priority != second->last.priority)
         return first->last.priority < second->last.priority;
-    return shard_is_ahead(first->promise.tail, second->promise.tail);
+    return log_position_is_after(first->promise.tail, second->promise.tail);
 }
 
 static bool has_lost_all(const struct monitor *monitor)
@@ -41,13 +41,13 @@ static bool has_lost_all(const struct monitor *monitor)
 /* The longest log, in the set or not: a shorter one would have the others give up what they have beyond it. */
 static int salvage(const struct monitor *monitor)
 {
-    struct shard_place longest = {0};
+    struct log_position longest = {0};
     int best = -1;
     for (uint32_t i = 0; i < monitor->roster.config.count; i++) {
         const struct promise *promise = &monitor->nodes[i].promise;
-        if (!promise->is_given || !promise->tail.index || shard_is_ahead(longest, promise->tail))
+        if (!promise->is_given || !promise->tail.index || log_position_is_after(longest, promise->tail))
             continue;
-        if (shard_is_ahead(promise->tail, longest))
+        if (log_position_is_after(promise->tail, longest))
             best = -1;
         longest = promise->tail;
         if (is_willing(monitor, i) && (best < 0 || is_better(monitor, i, (uint32_t)best)))
@@ -78,19 +78,19 @@ bool monitor_has_all(const struct monitor *monitor, uint32_t candidate)
     return true;
 }
 
-void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct roster *ret_roster)
+void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_roster)
 {
     const struct shard_config *before = &monitor->roster.config;
     const struct promise *promise = &monitor->nodes[candidate].promise;
     struct shard_config *config = &ret_roster->config;
     bool salvages = !is_whole(monitor, candidate);
     bool untold =
-        before->cause == SHARD_SALVAGED && promise->tail.epoch < before->epoch; /* no record tells of it yet */
+        before->cause == CAUSE_UNCLEAN_FAILOVER && promise->tail.epoch < before->epoch; /* no record tells of it yet */
     *ret_roster = monitor->roster;
     config->version++;
     config->epoch = monitor->epoch;
-    config->cause = salvages || untold ? SHARD_SALVAGED : SHARD_FAILED;
-    config->former = before->primary;
+    config->cause = salvages || untold ? CAUSE_UNCLEAN_FAILOVER : CAUSE_FAILOVER;
+    config->old_primary = before->primary;
     config->primary = before->members[candidate].node;
     for (uint32_t i = 0; salvages && i < config->count; i++)
         config->members[i].in_sync = false;

@@ -31,13 +31,13 @@ void monitor_located(struct monitor *monitor, uint64_t node, const char *address
     const struct shard_config *config = &monitor->roster.config;
     const struct shard_member *member = shard_config_find(config, node);
     if (member && !monitor_hears(monitor, (uint32_t)(member - config->members), now_ms) &&
-        member_address_may_replace(address, roster_address(&monitor->roster, node)))
+        member_address_may_replace(address, membership_address(&monitor->roster, node)))
         add_candidate(monitor, address, false, now_ms);
 }
 
-void monitor_take_addresses(struct monitor *monitor, const struct standing *standing, int64_t now_ms)
+void monitor_take_addresses(struct monitor *monitor, const struct member_status *standing, int64_t now_ms)
 {
-    const struct roster *roster = &standing->roster;
+    const struct membership *roster = &standing->membership;
     if (roster->shard != monitor->roster.shard)
         return;
     monitor_located(monitor, standing->node, standing->address, now_ms);
@@ -79,11 +79,12 @@ static void want_moves(struct monitor *monitor, int64_t now_ms)
             continue;
         if (!monitor->wanted.config.version) {
             monitor->wanted = monitor->roster;
-            monitor->wanted.home.sentinels = monitor->home.sentinels;
+            monitor->wanted.group.sentinels = monitor->home.sentinels;
             monitor->expected = monitor->wanted.config.version++;
             monitor->moved_ms = now_ms;
         }
-        (void)roster_name(&monitor->wanted, config->members[i].node, config->members[i].incarnation, address);
+        (void)membership_set_address(&monitor->wanted, config->members[i].node, config->members[i].incarnation,
+                                     address);
     }
 }
 

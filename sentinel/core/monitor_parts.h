@@ -31,16 +31,16 @@ bool monitor_is_ours(const struct monitor *monitor, const struct sighting *sight
 /* --- monitor_moves.c --- */
 
 /* Takes a member's own address as a candidate, and those in its copy of the roster, which it may have corrected. */
-void monitor_take_addresses(struct monitor *monitor, const struct standing *standing, int64_t now_ms);
+void monitor_take_addresses(struct monitor *monitor, const struct member_status *standing, int64_t now_ms);
 /* Updates the candidates, and wants a swap if members have moved. */
 void monitor_follow_moves(struct monitor *monitor, int64_t now_ms);
 
 /* --- monitor_roster.c: which roster holds, and which nodes there are --- */
 
 /* Takes over a roster that the register has held, if it is a later one. */
-void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+void monitor_learn(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
 /* A node has told its roster. */
-void monitor_consider(struct monitor *monitor, const struct roster *roster, int64_t now_ms);
+void monitor_consider(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
 /* Appends a node, for which there must be room. */
 struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address);
 /* Is nodes[i] the primary to invite? */
@@ -55,14 +55,14 @@ int monitor_candidate(const struct monitor *monitor);
 /* Has everybody promised who could be a better choice than that? */
 bool monitor_has_all(const struct monitor *monitor, uint32_t candidate);
 /* The roster that names that member. */
-void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct roster *ret_roster);
+void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_roster);
 
 /* --- monitor_words.c: for people --- */
 
 void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 /* Says how the roster differs from the one before. */
-void monitor_say_changes(const struct monitor *monitor, const struct roster *before);
+void monitor_say_changes(const struct monitor *monitor, const struct membership *before);
 /* Says that this sentinel misses the primary, and why. */
 void monitor_say_down(const struct monitor *monitor);
 /* Brings the note up to date, and says a new one. `votes`: how many sentinels miss the primary. */

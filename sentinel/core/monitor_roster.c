@@ -47,9 +47,9 @@ void monitor_list_nodes(struct monitor *monitor)
 }
 
 /* Has the primary of a shard without a home asked as well, in the one place for that. */
-static void add_primary(struct monitor *monitor, const struct roster *roster)
+static void add_primary(struct monitor *monitor, const struct membership *roster)
 {
-    const char *address = roster_address(roster, roster->config.primary);
+    const char *address = membership_address(roster, roster->config.primary);
     if (monitor_find_node(monitor, address))
         return;
     monitor->node_count = count_listed(monitor);
@@ -58,12 +58,12 @@ static void add_primary(struct monitor *monitor, const struct roster *roster)
 
 /* --- the roster --------------------------------------------------------------------------------------------------- */
 
-void monitor_learn(struct monitor *monitor, const struct roster *roster, int64_t now_ms)
+void monitor_learn(struct monitor *monitor, const struct membership *roster, int64_t now_ms)
 {
     if (roster->config.version <= monitor_version(monitor))
         return;
-    const struct roster before = monitor->roster;
-    monitor->roster = roster->shard ? *roster : (struct roster){0};
+    const struct membership before = monitor->roster;
+    monitor->roster = roster->shard ? *roster : (struct membership){0};
     monitor->vacated = roster->shard ? 0 : roster->config.version;
     monitor->wanted.config.version = 0;
     monitor_list_nodes(monitor);
@@ -96,9 +96,9 @@ static bool may_move_in(const struct monitor *monitor, uint64_t shard, uint64_t 
     return shard == monitor->roster.shard ? epoch > monitor->roster.config.epoch : is_gone(monitor);
 }
 
-void monitor_consider(struct monitor *monitor, const struct roster *roster, int64_t now_ms)
+void monitor_consider(struct monitor *monitor, const struct membership *roster, int64_t now_ms)
 {
-    const struct roster_home *home = &roster->home;
+    const struct sentinel_group *home = &roster->group;
     bool is_welcome = may_move_in(monitor, roster->shard, roster->config.epoch);
     if (!home->registers_id && is_welcome)
         add_primary(monitor, roster);
@@ -129,10 +129,10 @@ bool monitor_invites(const struct monitor *monitor, uint32_t i)
 void monitor_relist(struct monitor *monitor, int64_t now_ms)
 {
     if (monitor->calls || monitor->refusal[0] || now_ms - monitor->relisted_ms < RELIST_MS ||
-        sentinel_list_is_same(&monitor->roster.home.sentinels, &monitor->home.sentinels))
+        sentinel_list_equal(&monitor->roster.group.sentinels, &monitor->home.sentinels))
         return;
     monitor->relisted_ms = now_ms;
     monitor->wanted = monitor->roster;
-    monitor->wanted.home.sentinels = monitor->home.sentinels;
+    monitor->wanted.group.sentinels = monitor->home.sentinels;
     monitor->expected = monitor->wanted.config.version++;
 }

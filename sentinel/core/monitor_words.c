@@ -28,26 +28,26 @@ void monitor_say(const struct monitor *monitor, const char *event, const char *f
 
 static void say_epoch(const struct monitor *monitor)
 {
-    const struct roster *roster = &monitor->roster;
-    const char *primary = roster_address(roster, roster->config.primary);
-    const char *former = roster_address(roster, roster->config.former);
+    const struct membership *roster = &monitor->roster;
+    const char *primary = membership_address(roster, roster->config.primary);
+    const char *former = membership_address(roster, roster->config.old_primary);
     unsigned long long epoch = roster->config.epoch;
     switch (roster->config.cause) {
-    case SHARD_RENEWED:
+    case CAUSE_RESTART:
         monitor_say(monitor, "epoch",
                     "%s stays the primary, in epoch %llu: it was started again, or a failover was "
                     "begun and not needed",
                     primary, epoch);
         break;
-    case SHARD_HANDED:
+    case CAUSE_SWITCHOVER:
         monitor_say(monitor, "hand-over", "%s is the primary, in epoch %llu: %s has handed over", primary, epoch,
                     former);
         break;
-    case SHARD_FAILED:
+    case CAUSE_FAILOVER:
         monitor_say(monitor, "failover", "%s is the primary, in epoch %llu: %s did not serve; nothing is lost", primary,
                     epoch, former);
         break;
-    case SHARD_SALVAGED:
+    case CAUSE_UNCLEAN_FAILOVER:
         monitor_say(monitor, "loss",
                     "%s is the primary, in epoch %llu: no member with every acknowledged change was left; its log says "
                     "from which index on changes may be missing",
@@ -56,9 +56,9 @@ static void say_epoch(const struct monitor *monitor)
     }
 }
 
-void monitor_say_changes(const struct monitor *monitor, const struct roster *before)
+void monitor_say_changes(const struct monitor *monitor, const struct membership *before)
 {
-    const struct roster *roster = &monitor->roster;
+    const struct membership *roster = &monitor->roster;
     if (!roster->shard) {
         if (before->shard)
             monitor_say(monitor, "vacant", "the shard's data are given up, and its former members are shut out");
@@ -66,7 +66,7 @@ void monitor_say_changes(const struct monitor *monitor, const struct roster *bef
     }
     if (roster->shard != before->shard) {
         monitor_say(monitor, "found", "watching %u members, of which %s is the primary", roster->config.count,
-                    roster_address(roster, roster->config.primary));
+                    membership_address(roster, roster->config.primary));
         return;
     }
     if (roster->config.epoch != before->config.epoch)
@@ -74,8 +74,9 @@ void monitor_say_changes(const struct monitor *monitor, const struct roster *bef
     for (uint32_t i = 0; i < roster->config.count; i++) {
         const struct shard_member *now = &roster->config.members[i];
         const struct shard_member *then = shard_config_find(&before->config, now->node);
-        if (then && roster->addresses[i][0] && strcmp(roster->addresses[i], roster_address(before, now->node)) != 0)
-            monitor_say(monitor, "moved", "%s is at %s now", roster_address(before, now->node), roster->addresses[i]);
+        if (then && roster->addresses[i][0] && strcmp(roster->addresses[i], membership_address(before, now->node)) != 0)
+            monitor_say(monitor, "moved", "%s is at %s now", membership_address(before, now->node),
+                        roster->addresses[i]);
         if (now->in_sync && !(then && then->in_sync))
             monitor_say(monitor, "in-sync", "%s has every acknowledged change", roster->addresses[i]);
         else if (!now->in_sync && then && then->in_sync)

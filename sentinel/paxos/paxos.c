@@ -77,7 +77,7 @@ void paxos_found(struct paxos *paxos, const char *name, const struct register_va
     if (strcmp(name, PAXOS_MEMBERS_NAME) != 0 || !value->version)
         return;
     struct paxos_members members;
-    struct decode decode = packed_begin(value->bytes);
+    struct decode decode = peer_codec_begin(value->bytes);
     paxos_members_decode(&decode, &members);
     if (!decode.bad)
         paxos_learn(paxos, &members);
@@ -153,7 +153,7 @@ static void answer_own_requests(struct paxos *paxos)
     if (!paxos->own_requests.len)
         return;
     struct decode requests = {paxos->own_requests.data, paxos->own_requests.data + paxos->own_requests.len, false};
-    while (packed_has_more(&requests))
+    while (peer_codec_has_more(&requests))
         if (answer_request(paxos, decode_bytes(&requests), &answer) == 0)
             take_answer(paxos, &answer);
     buf_close(&paxos->own_requests);

@@ -44,7 +44,7 @@ static void vote_free(struct paxos_vote *vote)
 /* Sets the fields of the vote from its content. */
 static int vote_decode(struct paxos_vote *vote)
 {
-    struct decode decode = packed_begin(buf_bytes(&vote->content));
+    struct decode decode = peer_codec_begin(buf_bytes(&vote->content));
     vote->promised.counter = decode_varint(&decode);
     vote->promised.run = decode_varint(&decode);
     vote->accepted.counter = decode_varint(&decode);
@@ -77,10 +77,10 @@ static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct p
     if (!vote)
         return -ENOMEM;
     snprintf(file, sizeof file, VOTE_PREFIX "%s", name);
-    int rc = PACKED_PUT(&vote->content, PACKED_VERSION, promised.counter, promised.run, accepted.counter, accepted.run,
-                        value->version, value->request);
+    int rc = PEER_CODEC_PUT(&vote->content, PEER_CODEC_VERSION, promised.counter, promised.run, accepted.counter,
+                            accepted.run, value->version, value->request);
     if (rc == 0)
-        rc = packed_put_bytes(&vote->content, value->bytes);
+        rc = peer_codec_put_bytes(&vote->content, value->bytes);
     if (rc == 0)
         rc = vote_decode(vote);
     if (rc == 0)
@@ -98,7 +98,7 @@ static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct p
 static int save_own(struct paxos_acceptor *acceptor)
 {
     struct buf content = {0};
-    int rc = PACKED_PUT(&content, PACKED_VERSION, acceptor->id);
+    int rc = PEER_CODEC_PUT(&content, PEER_CODEC_VERSION, acceptor->id);
     if (rc == 0)
         rc = paxos_members_encode(&content, &acceptor->members);
     if (rc == 0)
@@ -133,7 +133,7 @@ static int load_own(struct paxos_acceptor *acceptor)
     struct buf content = {0};
     int rc = paxos_file_load(acceptor->disk, OWN_FILE, &content);
     if (rc == 0) {
-        struct decode decode = packed_begin(buf_bytes(&content));
+        struct decode decode = peer_codec_begin(buf_bytes(&content));
         acceptor->id = decode_varint(&decode);
         paxos_members_decode(&decode, &acceptor->members);
         acceptor->members_are_saved = true;
@@ -236,7 +236,7 @@ static enum paxos_verdict tell_names(struct paxos_acceptor *acceptor, struct pax
     const struct paxos_vote *vote;
     acceptor->names.len = 0;
     LIST_FOREACH(vote, &acceptor->votes, list)
-        if (packed_put_bytes(&acceptor->names, bytes_of(vote->name)) < 0)
+        if (peer_codec_put_bytes(&acceptor->names, bytes_of(vote->name)) < 0)
             return PAXOS_UNSAVED;
     answer->value.bytes = buf_bytes(&acceptor->names);
     return PAXOS_GRANTED;

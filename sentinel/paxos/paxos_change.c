@@ -311,7 +311,7 @@ static void swap(struct paxos *paxos)
     const struct paxos_members *next = &paxos->change->next;
     uint64_t expected = paxos->members->version == 1 ? 0 : paxos->members->version;
     struct buf bytes = {0};
-    int rc = PACKED_PUT(&bytes, PACKED_VERSION);
+    int rc = PEER_CODEC_PUT(&bytes, PEER_CODEC_VERSION);
     if (rc == 0)
         rc = paxos_members_encode(&bytes, next);
     const struct register_value value = {next->version, paxos_random(paxos), buf_bytes(&bytes)};
@@ -331,7 +331,7 @@ void paxos_change_tick(struct paxos *paxos)
     if (change->stage == NEW || change->poll.version != paxos->members->version)
         enter(paxos, SURVEYING);
     if (!change->address[0] && change->stage == SURVEYING &&
-        sentinel_list_is_same(paxos_locate_routes(paxos), &paxos->members->list))
+        sentinel_list_equal(paxos_locate_routes(paxos), &paxos->members->list))
         end(paxos, 0, "no member has moved");
     else if (paxos_is_due(paxos, change->end_ms))
         give_up(paxos);
@@ -365,9 +365,9 @@ static int note_names(struct buf *names, struct bytes packed)
 {
     struct decode decode = {packed.data, packed.len ? packed.data + packed.len : packed.data, false};
     int rc = 0;
-    while (rc == 0 && packed_has_more(&decode)) {
+    while (rc == 0 && peer_codec_has_more(&decode)) {
         char name[REGISTER_NAME_BYTES] = "";
-        packed_get_text(&decode, name, sizeof name);
+        peer_codec_get_text(&decode, name, sizeof name);
         if (!paxos_name_is_valid(name))
             rc = -EPROTO;
         else if (!has_name(names, name))

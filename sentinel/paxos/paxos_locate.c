@@ -170,6 +170,6 @@ void paxos_locate_tick(struct paxos *paxos)
     for (const char *address; (address = locator_next_probe(&locating->locator, paxos->now_ms));)
         paxos_send(paxos, address, 0, &(struct paxos_message){.kind = PAXOS_HELLO});
     update_routes(paxos);
-    if (!sentinel_list_is_same(&locating->routes, &paxos->members->list) && paxos->now_ms >= locating->retry_ms)
+    if (!sentinel_list_equal(&locating->routes, &paxos->members->list) && paxos->now_ms >= locating->retry_ms)
         (void)paxos_change_begin_readdress(paxos, on_list_changed, paxos);
 }

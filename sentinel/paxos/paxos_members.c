@@ -71,11 +71,11 @@ void paxos_members_drop(struct paxos_members *members, unsigned place)
 
 int paxos_members_encode(struct buf *out, const struct paxos_members *members)
 {
-    int rc = PACKED_PUT(out, members->registers_id, members->version, members->list.count);
+    int rc = PEER_CODEC_PUT(out, members->registers_id, members->version, members->list.count);
     for (unsigned i = 0; rc == 0 && i < members->list.count; i++) {
-        rc = PACKED_PUT(out, members->ids[i]);
+        rc = PEER_CODEC_PUT(out, members->ids[i]);
         if (rc == 0)
-            rc = packed_put_bytes(out, bytes_of(members->list.addresses[i]));
+            rc = peer_codec_put_bytes(out, bytes_of(members->list.addresses[i]));
     }
     return rc;
 }
@@ -89,7 +89,7 @@ void paxos_members_decode(struct decode *decode, struct paxos_members *ret_membe
     for (unsigned i = 0; i < count; i++) {
         uint64_t id = decode_varint(decode);
         decode->bad |= !id || paxos_members_find(ret_members, id) >= 0;
-        packed_get_text(decode, ret_members->list.addresses[i], ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(decode, ret_members->list.addresses[i], ROSTER_ADDRESS_BYTES);
         ret_members->ids[ret_members->list.count++] = id;
     }
 }

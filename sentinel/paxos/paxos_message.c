@@ -14,17 +14,17 @@ bool paxos_name_is_valid(const char *name)
 
 int paxos_message_encode(struct buf *out, const struct paxos_message *message)
 {
-    int rc = PACKED_PUT(out, PACKED_VERSION, message->kind, message->tag, message->addressee, message->verdict,
-                        message->acceptor, message->configured, message->may_create, message->ballot.counter,
-                        message->ballot.run, message->accepted.counter, message->accepted.run, message->value.version,
-                        message->value.request);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, message->kind, message->tag, message->addressee, message->verdict,
+                            message->acceptor, message->configured, message->may_create, message->ballot.counter,
+                            message->ballot.run, message->accepted.counter, message->accepted.run,
+                            message->value.version, message->value.request);
     if (rc == 0)
         rc = paxos_members_encode(out, &message->members);
     if (rc == 0)
-        rc = packed_put_bytes(out, bytes_of(message->address));
+        rc = peer_codec_put_bytes(out, bytes_of(message->address));
     if (rc == 0)
-        rc = packed_put_bytes(out, bytes_of(message->name));
-    return rc < 0 ? rc : packed_put_bytes(out, message->value.bytes);
+        rc = peer_codec_put_bytes(out, bytes_of(message->name));
+    return rc < 0 ? rc : peer_codec_put_bytes(out, message->value.bytes);
 }
 
 /* The bound leaves room for higher counters. */
@@ -36,7 +36,7 @@ static struct paxos_ballot decode_ballot(struct decode *decode)
 
 int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message)
 {
-    struct decode decode = packed_begin(bytes);
+    struct decode decode = peer_codec_begin(bytes);
     ret_message->kind = (enum paxos_kind)decode_varint_to(&decode, PAXOS_ACCEPT);
     ret_message->tag = decode_varint(&decode);
     ret_message->addressee = decode_varint(&decode);
@@ -49,10 +49,10 @@ int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message)
     ret_message->value.version = decode_varint(&decode);
     ret_message->value.request = decode_varint(&decode);
     paxos_members_decode(&decode, &ret_message->members);
-    packed_get_text(&decode, ret_message->address, sizeof ret_message->address);
-    packed_get_text(&decode, ret_message->name, sizeof ret_message->name);
+    peer_codec_get_text(&decode, ret_message->address, sizeof ret_message->address);
+    peer_codec_get_text(&decode, ret_message->name, sizeof ret_message->name);
     ret_message->value.bytes = decode_bytes(&decode);
     decode.bad |= ret_message->value.bytes.len > REGISTER_VALUE_BYTES_MAX;
     decode.bad |= ret_message->kind >= PAXOS_PEEK && !paxos_name_is_valid(ret_message->name);
-    return packed_end(&decode);
+    return peer_codec_end(&decode);
 }

@@ -9,7 +9,7 @@ enum { PAUSE_FIRST_MS = 60, PAUSE_LAST_MS = 240 }; /* before a request is repeat
 static void keep_for_own_acceptor(struct paxos *paxos, struct bytes request)
 {
     if (buf_reserve(&paxos->own_requests, VARINT_BYTES_MAX + request.len) == 0)
-        packed_put_bytes(&paxos->own_requests, request);
+        peer_codec_put_bytes(&paxos->own_requests, request);
     paxos_wake(paxos);
 }
 

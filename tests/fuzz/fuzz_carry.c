@@ -46,10 +46,11 @@ static void read_map(struct bytes bytes)
         return;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         CHECK(slot_map_shard(map, map->owners[slot]));
-    for (const struct map_move *move = map->moves; move && move < map->moves + map->move_count; move++)
-        CHECK(slot_map_move_of(map, move->from) == move && slot_map_move_of(map, move->to) == move);
+    for (const struct map_migration *move = map->migrations; move && move < map->migrations + map->migration_count;
+         move++)
+        CHECK(slot_map_migration_of(map, move->from) == move && slot_map_migration_of(map, move->to) == move);
     CHECK(slot_map_encode(&written, map) == 0 && slot_map_decode(buf_bytes(&written), &again) == 0);
-    CHECK(again->shard_count == map->shard_count && again->move_count == map->move_count);
+    CHECK(again->shard_count == map->shard_count && again->migration_count == map->migration_count);
     CHECK(memcmp(again->owners, map->owners, sizeof map->owners) == 0);
     slot_map_free(again);
     slot_map_free(map);
@@ -129,7 +130,7 @@ static void join(struct target *target)
     map->version = MOVE;
     map->owners[key_slot(bytes_of("far"))] = TARGET;
     slot_set_add(&moving, key_slot(bytes_of("m")));
-    CHECK(slot_map_begin_move(map, SOURCE, TARGET, &moving) == 0 && slot_map_encode(&bytes, map) == 0);
+    CHECK(slot_map_begin_migration(map, SOURCE, TARGET, &moving) == 0 && slot_map_encode(&bytes, map) == 0);
     const struct kv_request request = {
         .op = KV_OP_JOIN, .options = KV_OPT_SHARD, .shard = TARGET, .value = buf_bytes(&bytes)};
     CHECK(run(target, request) == 0);
@@ -145,7 +146,7 @@ static void end_move(struct store *store, bool done)
         return;
     struct slot_map *map = slot_map_next(store->state.placement.map);
     CHECK(map);
-    slot_map_end_move(map, TARGET, done);
+    slot_map_end_migration(map, TARGET, done);
     CHECK(slot_map_encode(&bytes, map) == 0 && store_adopt_map(store, buf_bytes(&bytes)) == 0);
     buf_close(&bytes);
     slot_map_free(map);

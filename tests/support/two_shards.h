@@ -200,7 +200,8 @@ static inline void begin_move(struct pair *pair, const char *key)
     unsigned slot = key_slot(bytes_of(key));
     slot_set_add(&slots, slot);
     pair->map->version++;
-    assert_int_equal(slot_map_begin_move(pair->map, pair->map->owners[slot], 3 - pair->map->owners[slot], &slots), 0);
+    assert_int_equal(slot_map_begin_migration(pair->map, pair->map->owners[slot], 3 - pair->map->owners[slot], &slots),
+                     0);
     pair_tell_map(pair);
 }
 

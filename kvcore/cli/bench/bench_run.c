@@ -256,7 +256,7 @@ static int greet(struct bench_client *client)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_CLIENT, .name = bytes_of("kv bench")};
     const struct address *address = &client->bench->options.address;
-    login_into_hello(&address->login, &hello);
+    login_fill_hello(&address->login, &hello);
     if (client->bench->options.replica)
         hello.options |= KV_OPT_REPLICA;
     client->state = CLIENT_GREETING;

@@ -35,9 +35,9 @@ enum {
 struct cluster {
     struct tool *tool;
     bool quiet, force;
-    struct roster_home home; /* where the register is asked */
-    struct slot_map *map;    /* the latest that is known; NULL: none */
-    uint64_t version;        /* of the register, when it was last read */
+    struct sentinel_group home; /* where the register is asked */
+    struct slot_map *map;       /* the latest that is known; NULL: none */
+    uint64_t version;           /* of the register, when it was last read */
     char why[CLUSTER_WHY_BYTES];
     struct progress progress;
     json_t *done; /* array of sentences */
@@ -54,7 +54,7 @@ struct cluster {
 /* What a node says of itself. */
 struct node_view {
     char address[ROSTER_ADDRESS_BYTES];
-    struct standing standing;
+    struct member_status standing;
     bool serves;      /* as the primary of a shard, or alone */
     bool loads;       /* its data; then the fields below are not known */
     bool has_log;     /* on a disk */
@@ -119,7 +119,8 @@ const struct kv_reply *cluster_ask_sentinels(struct cluster *cluster, const stru
 int cluster_peek(struct cluster *cluster, const char *name, uint64_t *ret_version);
 /* Stores `next` if the register holds the version before; NULL: only reads. *ret_held: what it holds then, zeroed if
  * nothing. The two may be the same. */
-int cluster_swap_roster(struct cluster *cluster, const char *name, const struct roster *next, struct roster *ret_held);
+int cluster_swap_roster(struct cluster *cluster, const char *name, const struct membership *next,
+                        struct membership *ret_held);
 /* Reads the map from the register. -ENOENT: that has none; -EPROTO: it has something else. */
 int cluster_read(struct cluster *cluster, int64_t deadline_ms);
 /* Stores `next`, which it takes, if the register is as it was read; NULL: it is to have no map. Afterwards

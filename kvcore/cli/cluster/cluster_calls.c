@@ -169,7 +169,7 @@ static void take_info(const struct kv_reply *info, struct node_view *view)
 {
     char word[32];
     bool is_alone = strcmp(reply_text(info, "replication.role", word, sizeof word), "alone") == 0;
-    view->serves = (is_alone || view->standing.serves) && !kv_reply_number(info, "persistence.loading");
+    view->serves = (is_alone || view->standing.is_serving) && !kv_reply_number(info, "persistence.loading");
     reply_text(info, "persistence.mode", word, sizeof word);
     view->has_log = strncmp(word, "log", 3) == 0;
     view->loads = kv_reply_number(info, "persistence.loading");
@@ -199,7 +199,7 @@ int cluster_look(struct cluster *cluster, const char *address, struct node_view 
 {
     struct node_view view = {0};
     struct buf question = {0};
-    CHECK(question_encode(&question, &(struct question){0}) == 0);
+    CHECK(status_request_encode(&question, &(struct status_request){0}) == 0);
     snprintf(view.address, sizeof view.address, "%s", address);
     const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&question)};
     const struct kv_reply *reply = cluster_call(cluster, address, &request, CLUSTER_ASK_MS);
@@ -208,7 +208,7 @@ int cluster_look(struct cluster *cluster, const char *address, struct node_view 
         return cluster_fail(cluster, -ENOTSUP, "%s is no node: name the address of a kvcored", address);
     if (reply->error)
         return reply->error;
-    if (standing_decode(kv_reply_bytes(reply), &view.standing) < 0)
+    if (member_status_decode(kv_reply_bytes(reply), &view.standing) < 0)
         return cluster_fail(cluster, -EPROTO, "%s runs another version of kvfs", address);
     reply = cluster_call(cluster, address, &(struct kv_request){.op = KV_OP_INFO}, CLUSTER_ASK_MS);
     if (reply->error)
@@ -243,10 +243,10 @@ static int find_once(struct cluster *cluster, const char *addresses, struct node
     bool is_found = false, has_member = false;
     for (const char *rest = addresses; addresses_next(&rest, address);) {
         rc = cluster_look(cluster, address, &view);
-        const struct roster *roster = &view.standing.roster;
+        const struct membership *roster = &view.standing.membership;
         has_member |= rc == 0 && roster->shard && view.cluster;
         if (rc == 0 && !view.serves && roster->shard) {
-            snprintf(address, sizeof address, "%s", roster_address(roster, roster->config.primary));
+            snprintf(address, sizeof address, "%s", membership_address(roster, roster->config.primary));
             if (address[0] && !addresses_have(addresses, address))
                 rc = cluster_look(cluster, address, &view);
         }
@@ -258,7 +258,7 @@ static int find_once(struct cluster *cluster, const char *addresses, struct node
             return 0;
         is_found |= rc == 0;
     }
-    if (is_found && has_member && !ret_view->standing.roster.shard)
+    if (is_found && has_member && !ret_view->standing.membership.shard)
         return cluster_fail(cluster, -ETIMEDOUT,
                             "no member serves, and %s has lost its data: `kv sentinel status` tells what a failover "
                             "waits for; the data are given up only when all members that have them are stopped",
@@ -376,7 +376,7 @@ int cluster_locate(struct cluster *cluster)
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT)
         cluster_fail(cluster, rc, "%s; -s or $KV_STORE names any node of the cluster, or its sentinels", cluster->why);
     if (cluster->map)
-        cluster->home = cluster->map->home;
+        cluster->home = cluster->map->group;
     return rc;
 }
 
@@ -395,7 +395,7 @@ const struct kv_reply *cluster_ask_sentinels(struct cluster *cluster, const stru
                 memcpy(telling, cluster->why, sizeof telling);
         }
     } while (cluster_pause(cluster, CLUSTER_PAUSE_MS, deadline_ms));
-    sentinel_list_text(list, all, sizeof all);
+    sentinel_list_format(list, all, sizeof all);
     if (telling[0])
         cluster_fail(cluster, 0, "the sentinels cannot agree: %s", telling);
     else
@@ -431,16 +431,17 @@ int cluster_peek(struct cluster *cluster, const char *name, uint64_t *ret_versio
     return rc;
 }
 
-int cluster_swap_roster(struct cluster *cluster, const char *name, const struct roster *next, struct roster *ret_held)
+int cluster_swap_roster(struct cluster *cluster, const char *name, const struct membership *next,
+                        struct membership *ret_held)
 {
     struct register_request request = {.expected = next ? next->config.version - 1 : 0};
     struct register_value value;
     struct buf bytes = {0};
     snprintf(request.name, sizeof request.name, "%s", name);
-    CHECK(!next || roster_to_value(next, uv_hrtime(), &bytes, &request.value) == 0);
+    CHECK(!next || membership_to_value(next, uv_hrtime(), &bytes, &request.value) == 0);
     int rc = call_register(cluster, &request, cluster_deadline(cluster), &value);
     buf_close(&bytes);
-    if (rc == 0 && roster_from_value(&value, ret_held) < 0)
+    if (rc == 0 && membership_from_value(&value, ret_held) < 0)
         return cluster_fail(cluster, -EPROTO, "the sentinels' register '%s' is of another version of kvfs", name);
     return rc;
 }
@@ -465,7 +466,7 @@ static int call_for_map(struct cluster *cluster, struct register_request *reques
     }
     slot_map_free(cluster->map);
     cluster->map = map;
-    cluster->home = map->home;
+    cluster->home = map->group;
     return 0;
 }
 

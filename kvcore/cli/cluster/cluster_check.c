@@ -62,8 +62,8 @@ static void find_slots(struct inspection *inspection, const struct slot_set *slo
 static void count_served(struct inspection *inspection, const struct node_view *primary, const struct slot_map *own)
 {
     const struct slot_map *map = inspection->cluster->map;
-    const struct map_move *move =
-        strcmp(primary->stage, "frozen") == 0 ? slot_map_move_of(own, (uint32_t)primary->number) : NULL;
+    const struct map_migration *move =
+        strcmp(primary->stage, "frozen") == 0 ? slot_map_migration_of(own, (uint32_t)primary->number) : NULL;
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         bool is_given = move && slot_set_has(&move->slots, slot) && map->owners[slot] != primary->number;
         inspection->servers[slot] += own->owners[slot] == primary->number && !is_given && inspection->servers[slot] < 2;
@@ -86,7 +86,7 @@ static void check_owners(struct inspection *inspection)
 /* --- shards ------------------------------------------------------------------------------------------------------- */
 
 /* `source`: NULL where it does not answer. */
-static void check_move(struct inspection *inspection, const struct map_move *move, const struct node_view *source)
+static void check_move(struct inspection *inspection, const struct map_migration *move, const struct node_view *source)
 {
     char name[24];
     snprintf(name, sizeof name, "%llu", (unsigned long long)move->number);
@@ -169,8 +169,8 @@ static void check_members(struct inspection *inspection, const struct map_shard 
 static void check_shard(struct inspection *inspection, const struct map_shard *shard)
 {
     struct cluster *cluster = inspection->cluster;
-    const struct map_move *move = slot_map_move_of(cluster->map, shard->number);
-    const struct roster *roster;
+    const struct map_migration *move = slot_map_migration_of(cluster->map, shard->number);
+    const struct membership *roster;
     struct slot_map *own = NULL;
     struct node_view view;
     struct slot_set slots;
@@ -197,12 +197,12 @@ static void check_shard(struct inspection *inspection, const struct map_shard *s
     if (view.trouble[0])
         find(inspection, "fault", "shard %u cannot end a rename to another shard: %s", shard->number, view.trouble);
     inspection->may_pass |= view.trouble[0] != '\0';
-    roster = &view.standing.roster;
+    roster = &view.standing.membership;
     if (!roster->shard)
         find(inspection, "warning",
              "shard %u is one node, whose loss would not be survived: `kv cluster add %s,REPLICA` gives it a replica",
              shard->number, view.address);
-    else if (!roster->home.registers_id)
+    else if (!roster->group.registers_id)
         find(inspection, "warning",
              "no sentinels watch shard %u, so it would not fail over: `kv sentinel status` says why", shard->number);
 }

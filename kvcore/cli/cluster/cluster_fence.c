@@ -19,7 +19,7 @@ struct fence {
     const struct map_shard *shard;
     const struct node_view *heir; /* the empty node */
     char name[REGISTER_NAME_BYTES];
-    struct roster former; /* zeroed: the register has held no other shard */
+    struct membership former; /* zeroed: the register has held no other shard */
 };
 
 /* A shard that sentinels watched before it joined the cluster has kept its name there. */
@@ -43,7 +43,7 @@ static int find_name(struct cluster *cluster, struct fence *fence)
 /* Is that the address of the empty node, or of a replica of it? */
 static bool is_taken_over(const struct fence *fence, const char *address)
 {
-    const struct roster *roster = &fence->heir->standing.roster;
+    const struct membership *roster = &fence->heir->standing.membership;
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (address_match(fence->loop, roster->addresses[i], address))
             return true;
@@ -56,7 +56,7 @@ static int refuse_if_running(struct cluster *cluster, const struct fence *fence,
     if (!address[0] || is_taken_over(fence, address) || cluster_look(cluster, address, &view) < 0)
         return 0;
     if ((view.cluster != cluster->map->cluster || view.number != fence->shard->number) &&
-        (!fence->former.shard || view.standing.roster.shard != fence->former.shard))
+        (!fence->former.shard || view.standing.membership.shard != fence->former.shard))
         return 0;
     return cluster_fail(cluster, -EEXIST,
                         "%s runs with the data of shard %u: to keep them, `kv cluster add %s,%s` once it is the "
@@ -94,7 +94,7 @@ static int check_none_away(struct cluster *cluster, const struct fence *fence)
 /* A primary needs no register while it has all members that are in sync. */
 static bool may_serve_on(const struct fence *fence)
 {
-    const struct roster *former = &fence->former;
+    const struct membership *former = &fence->former;
     for (uint32_t i = 0; i < former->config.count; i++)
         if (former->config.members[i].in_sync && is_taken_over(fence, former->addresses[i]))
             return false;
@@ -103,7 +103,7 @@ static bool may_serve_on(const struct fence *fence)
 
 static void tell(struct cluster *cluster, const struct fence *fence)
 {
-    const struct roster *former = &fence->former;
+    const struct membership *former = &fence->former;
     struct node_view view;
     for (uint32_t i = 0; i < former->config.count; i++)
         if (former->addresses[i][0] && !is_taken_over(fence, former->addresses[i]) &&
@@ -118,13 +118,13 @@ static void tell(struct cluster *cluster, const struct fence *fence)
 int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir)
 {
     struct fence fence = {.loop = cluster->tool->loop, .shard = slot_map_shard(cluster->map, shard), .heir = heir};
-    struct roster held = {0};
+    struct membership held = {0};
     int rc = find_name(cluster, &fence);
     if (rc == 0)
         rc = cluster_swap_roster(cluster, fence.name, NULL, &held);
-    while (rc == 0 && held.shard && held.shard != heir->standing.roster.shard) {
+    while (rc == 0 && held.shard && held.shard != heir->standing.membership.shard) {
         fence.former = held;
-        roster_vacate(&held);
+        membership_make_tombstone(&held);
         if ((rc = check_stopped(cluster, &fence)) == 0)
             rc = cluster_swap_roster(cluster, fence.name, &held, &held);
     }

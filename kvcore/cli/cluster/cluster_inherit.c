@@ -48,8 +48,8 @@ static int hand_down(struct cluster *cluster, uint32_t lost, uint32_t heir)
     if (!slot_map_shard(cluster->map, heir))
         return cluster_fail(cluster, -EBUSY, "another command has removed shard %u meanwhile: repeat this one", heir);
     struct slot_map *next = cluster_next(cluster);
-    if (slot_map_move_of(next, lost))
-        slot_map_end_move(next, lost, false);
+    if (slot_map_migration_of(next, lost))
+        slot_map_end_migration(next, lost, false);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         if (next->owners[slot] == lost)
             next->owners[slot] = (uint16_t)heir;
@@ -59,7 +59,7 @@ static int hand_down(struct cluster *cluster, uint32_t lost, uint32_t heir)
 
 int cluster_inherit(struct cluster *cluster, uint32_t lost, uint32_t heir)
 {
-    int rc = slot_map_move_of(cluster->map, lost) ? cluster_cancel(cluster, lost) : 0;
+    int rc = slot_map_migration_of(cluster->map, lost) ? cluster_cancel(cluster, lost) : 0;
     if (rc == 0)
         rc = align(cluster, lost, heir);
     while (rc == 0 && slot_map_shard(cluster->map, lost))

@@ -1,8 +1,8 @@
 /* Carries a plan out: begins its moves, as many side by side as the shards allow, and follows them to their end.
  *
- * A move's source drives it and ends it (replica/migrate/mover.h). The tool asks the source how it gets on, and reads the
- * register only when that has a newer map, so as not to get in the way of its swap. After a move that was cancelled the
- * plan is made anew, since a new hard link may have been the reason.
+ * A move's source drives it and ends it (replica/migrate/mover.h). The tool asks the source how it gets on, and reads
+ * the register only when that has a newer map, so as not to get in the way of its swap. After a move that was cancelled
+ * the plan is made anew, since a new hard link may have been the reason.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster.h"
@@ -123,14 +123,14 @@ static int make_plan(struct drive *drive)
 
 /* --- single moves ------------------------------------------------------------------------------------------------- */
 
-static int cancel_one(struct cluster *cluster, struct map_move move)
+static int cancel_one(struct cluster *cluster, struct map_migration move)
 {
-    const struct map_move *now;
+    const struct map_migration *now;
     unsigned first, last;
     int rc = 0;
-    while (rc == 0 && (now = slot_map_move_of(cluster->map, move.from)) && now->number == move.number) {
+    while (rc == 0 && (now = slot_map_migration_of(cluster->map, move.from)) && now->number == move.number) {
         struct slot_map *next = cluster_next(cluster);
-        slot_map_end_move(next, move.from, false);
+        slot_map_end_migration(next, move.from, false);
         rc = cluster_swap(cluster, next);
     }
     if (rc < 0)
@@ -147,14 +147,15 @@ int cluster_cancel(struct cluster *cluster, uint32_t shard)
 {
     struct slot_map *before = cluster_next(cluster);
     int rc = 0;
-    for (const struct map_move *move = before->moves; rc == 0 && move < before->moves + before->move_count; move++)
+    for (const struct map_migration *move = before->migrations;
+         rc == 0 && move < before->migrations + before->migration_count; move++)
         if (!shard || move->from == shard || move->to == shard)
             rc = cancel_one(cluster, *move);
     slot_map_free(before);
     return rc;
 }
 
-static void follow(struct drive *drive, const struct map_move *move, uint64_t number)
+static void follow(struct drive *drive, const struct map_migration *move, uint64_t number)
 {
     struct source *source = &drive->sources[move->from];
     unsigned last;
@@ -166,7 +167,7 @@ static void follow(struct drive *drive, const struct map_move *move, uint64_t nu
     drive->source_end = move->from < drive->source_end ? drive->source_end : move->from + 1;
 }
 
-static int begin_move(struct drive *drive, const struct map_move *move)
+static int begin_move(struct drive *drive, const struct map_migration *move)
 {
     struct cluster *cluster = drive->cluster;
     struct node_view view;
@@ -176,12 +177,12 @@ static int begin_move(struct drive *drive, const struct map_move *move)
     if (rc < 0)
         return rc;
     struct slot_map *next = cluster_next(cluster);
-    CHECK(slot_map_begin_move(next, move->from, move->to, &move->slots) == 0);
+    CHECK(slot_map_begin_migration(next, move->from, move->to, &move->slots) == 0);
     return cluster_swap(cluster, next);
 }
 
 /* Does the move have slots of the plan, or keep the shard of one busy? */
-static bool matters(const struct drive *drive, const struct map_move *move)
+static bool matters(const struct drive *drive, const struct map_migration *move)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         uint32_t from = drive->cluster->map->owners[slot], to = drive->plan.targets[slot];
@@ -195,7 +196,7 @@ static bool matters(const struct drive *drive, const struct map_move *move)
 static void follow_new_moves(struct drive *drive)
 {
     const struct slot_map *map = drive->cluster->map;
-    for (const struct map_move *move = map->moves; move < map->moves + map->move_count; move++) {
+    for (const struct map_migration *move = map->migrations; move < map->migrations + map->migration_count; move++) {
         if (drive->sources[move->from].move || !matters(drive, move))
             continue;
         follow(drive, move, move->number);
@@ -229,7 +230,7 @@ static int note_ended_moves(struct drive *drive)
     int rc = 0;
     for (uint32_t from = 1; rc == 0 && from < drive->source_end; from++) {
         struct source *source = &drive->sources[from];
-        const struct map_move *now = slot_map_move_of(drive->cluster->map, from);
+        const struct map_migration *now = slot_map_migration_of(drive->cluster->map, from);
         uint64_t move = source->move;
         if (!move || (now && now->number == move))
             continue;
@@ -284,7 +285,7 @@ static int await_change(struct drive *drive, unsigned done, unsigned total)
 static int carry_out(struct drive *drive)
 {
     struct cluster *cluster = drive->cluster;
-    struct map_move move;
+    struct map_migration move;
     unsigned total = 0, left;
     int rc = make_plan(drive);
     while (rc == 0 && (rc = note_ended_moves(drive)) == 0 && (left = plan_update(&drive->plan, cluster->map))) {

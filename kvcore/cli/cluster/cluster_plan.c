@@ -44,9 +44,9 @@ static unsigned place_of(const struct slot_map *map, uint32_t shard)
 }
 
 /* The move that carries the slot now; NULL: none does. */
-static const struct map_move *move_with(const struct slot_map *map, unsigned slot)
+static const struct map_migration *move_with(const struct slot_map *map, unsigned slot)
 {
-    const struct map_move *move = slot_map_move_of(map, map->owners[slot]);
+    const struct map_migration *move = slot_map_migration_of(map, map->owners[slot]);
     return move && slot_set_has(&move->slots, slot) ? move : NULL;
 }
 
@@ -54,7 +54,7 @@ static void draft_begin(struct draft *draft, const struct slot_map *map, struct 
 {
     *draft = (struct draft){.map = map, .ties = ties};
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        const struct map_move *move = move_with(map, slot);
+        const struct map_migration *move = move_with(map, slot);
         draft->places[slot] = (uint16_t)place_of(map, move ? move->to : map->owners[slot]);
         draft->counts[draft->places[slot]]++;
         draft->sizes[ties_group(ties, slot)]++;
@@ -218,15 +218,16 @@ unsigned plan_update(struct plan *plan, const struct slot_map *map)
     return left;
 }
 
-bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_move *ret_move)
+bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_migration *ret_move)
 {
     int slot = SLOTS - 1;
-    while (slot >= 0 && (!plan->targets[slot] || plan->targets[slot] == map->owners[slot] ||
-                         slot_map_move_of(map, map->owners[slot]) || slot_map_move_of(map, plan->targets[slot])))
+    while (slot >= 0 &&
+           (!plan->targets[slot] || plan->targets[slot] == map->owners[slot] ||
+            slot_map_migration_of(map, map->owners[slot]) || slot_map_migration_of(map, plan->targets[slot])))
         slot--;
     if (slot < 0)
         return false;
-    *ret_move = (struct map_move){.from = map->owners[slot], .to = plan->targets[slot]};
+    *ret_move = (struct map_migration){.from = map->owners[slot], .to = plan->targets[slot]};
     for (unsigned count = 0; slot >= 0 && count < PLAN_PIECE_SLOTS; slot--) {
         if (map->owners[slot] != ret_move->from || plan->targets[slot] != ret_move->to)
             continue;

@@ -32,7 +32,7 @@ void plan_move(const struct slot_map *map, struct ties *ties, const struct slot_
 /* Forgets the slots that have arrived, and returns how many are left. */
 unsigned plan_update(struct plan *plan, const struct slot_map *map);
 /* A move that can begin now, beside those of the map; its number is not set. False: there is none. */
-bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_move *ret_move);
+bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_migration *ret_move);
 
 /* A node that could run a sentinel. */
 struct plan_node {

@@ -100,7 +100,8 @@ int cluster_meet_sentinels(struct cluster *cluster)
     json_decref(rows);
     if (!id || !list.count)
         return cluster_fail(cluster, -EPROTO, "the sentinels are too old to keep a cluster: upgrade them");
-    cluster->home = (struct roster_home){.registers_id = id, .since = 1, .name = CLUSTER_REGISTER, .sentinels = list};
+    cluster->home =
+        (struct sentinel_group){.registers_id = id, .since = 1, .name = CLUSTER_REGISTER, .sentinels = list};
     return 0;
 }
 
@@ -187,12 +188,12 @@ static int end_duty(struct cluster *cluster, struct duty_view *duty)
 static int publish_list(struct cluster *cluster)
 {
     const struct sentinel_list list = cluster->home.sentinels;
-    if (!cluster->map || sentinel_list_is_same(&cluster->map->home.sentinels, &list))
+    if (!cluster->map || sentinel_list_equal(&cluster->map->group.sentinels, &list))
         return 0;
     int rc = 0;
-    while (rc == 0 && !sentinel_list_is_same(&cluster->map->home.sentinels, &list)) {
+    while (rc == 0 && !sentinel_list_equal(&cluster->map->group.sentinels, &list)) {
         struct slot_map *next = cluster_next(cluster);
-        next->home.sentinels = cluster->home.sentinels = list;
+        next->group.sentinels = cluster->home.sentinels = list;
         rc = cluster_swap(cluster, next);
     }
     for (uint32_t i = 0; rc == 0 && i < cluster->map->shard_count; i++)

@@ -22,8 +22,8 @@
 /* The addresses of a primary's shard, its own first. */
 static void list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES])
 {
-    const struct roster *roster = &primary->standing.roster;
-    const char *own = roster_address(roster, primary->standing.node);
+    const struct membership *roster = &primary->standing.membership;
+    const char *own = membership_address(roster, primary->standing.node);
     int len = snprintf(ret_addresses, CLUSTER_ADDRESSES_BYTES, "%s", own[0] ? own : primary->address);
     for (uint32_t i = 0; i < roster->config.count; i++)
         if (roster->config.members[i].node != primary->standing.node && roster->addresses[i][0])
@@ -90,7 +90,7 @@ static int count_node(struct cluster *cluster, struct census *census, const stru
 
 static int vet_primary(struct cluster *cluster, const struct node_view *view, bool may_have_data)
 {
-    const struct roster_home *home = &view->standing.roster.home;
+    const struct sentinel_group *home = &view->standing.membership.group;
     if (view->cluster && (!cluster->map || view->cluster != cluster->map->cluster))
         return cluster_fail(cluster, -EEXIST,
                             "%s belongs to another cluster; once it is removed from that, `kv -s kv://%s cluster "
@@ -114,14 +114,14 @@ static int vet_primary(struct cluster *cluster, const struct node_view *view, bo
 static bool is_member(const struct node_view *view, const struct node_view *primary)
 {
     return view->node_id == primary->node_id ||
-           (view->standing.roster.shard && view->standing.roster.shard == primary->standing.roster.shard);
+           (view->standing.membership.shard && view->standing.membership.shard == primary->standing.membership.shard);
 }
 
 static int vet_replica(struct cluster *cluster, const struct node_view *view, const struct node_view *primary)
 {
-    if (is_member(view, primary) || (!view->serves && !view->standing.roster.shard)) /* or it asks to be let in */
+    if (is_member(view, primary) || (!view->serves && !view->standing.membership.shard)) /* or it asks to be let in */
         return 0;
-    if (view->standing.roster.shard ||
+    if (view->standing.membership.shard ||
         (view->cluster && (view->cluster != primary->cluster || is_in_map(cluster, view))))
         return cluster_fail(cluster, -EEXIST,
                             "%s cannot follow %s, since it belongs to another shard: start it with an empty directory",
@@ -234,7 +234,7 @@ static int form_shard(struct cluster *cluster, const struct map_shard *shard)
             .op = KV_OP_REPLICAOF, .name = bytes_of(primary.address), .options = KV_OPT_FORCE};
         if ((rc = look_loaded(cluster, address, &view)) < 0 || view.node_id == primary.node_id)
             continue;
-        bool is_new = !view.standing.roster.shard;
+        bool is_new = !view.standing.membership.shard;
         if (is_new && view.serves && (rc = vet_replica(cluster, &view, &primary)) == 0)
             rc = cluster_call(cluster, address, &order, CLUSTER_ORDER_MS)->error;
         if (rc == 0)
@@ -248,7 +248,7 @@ static int form_shard(struct cluster *cluster, const struct map_shard *shard)
 /* --- the sentinels' watch ----------------------------------------------------------------------------------------- */
 
 /* Is this the name of a shard that was in the map? Sentinels that watch it by their settings answer for it still. */
-static bool is_forsaken(struct cluster *cluster, const struct roster_home *home)
+static bool is_forsaken(struct cluster *cluster, const struct sentinel_group *home)
 {
     const struct kv_request request = {.op = KV_OP_SHARDS, .name = bytes_of(home->name)};
     char name[REGISTER_NAME_BYTES];
@@ -271,7 +271,7 @@ int cluster_release(struct cluster *cluster, const char *addresses)
     int64_t deadline_ms = cluster_deadline(cluster);
     struct node_view view;
     int rc = cluster_find(cluster, addresses, deadline_ms, &view);
-    if (rc < 0 || !is_forsaken(cluster, &view.standing.roster.home))
+    if (rc < 0 || !is_forsaken(cluster, &view.standing.membership.group))
         return rc;
     while ((rc = cluster_call(cluster, view.address, &(struct kv_request){.op = KV_OP_UNMONITOR}, CLUSTER_ORDER_MS)
                      ->error) &&
@@ -290,12 +290,12 @@ static int await_watch(struct cluster *cluster, uint32_t shard)
     uint64_t version = 0;
     int rc;
     do {
-        const struct roster *roster = &view.standing.roster;
+        const struct membership *roster = &view.standing.membership;
         if ((rc = cluster_primary(cluster, shard, deadline_ms, &view)) < 0 || !roster->shard)
             return rc;
-        if (roster->home.registers_id && (rc = cluster_peek(cluster, roster->home.name, &version)) < 0)
+        if (roster->group.registers_id && (rc = cluster_peek(cluster, roster->group.name, &version)) < 0)
             return rc;
-        if (version && version >= roster->home.since)
+        if (version && version >= roster->group.since)
             return 0;
     } while (cluster_pause(cluster, CLUSTER_PAUSE_MS, deadline_ms));
     return cluster_fail(cluster, -ETIMEDOUT, "the sentinels do not watch shard %u yet; `kv sentinel status` says why",
@@ -330,7 +330,7 @@ static struct slot_map *first_map(const struct cluster *cluster)
     struct slot_map *map = slot_map_new(id);
     CHECK(map);
     map->version = cluster->version + 1;
-    map->home = cluster->home;
+    map->group = cluster->home;
     return map;
 }
 
@@ -415,7 +415,7 @@ static int admit(struct cluster *cluster, const struct map_shard *shard, bool is
         rc = readdress(cluster, number, &primary); /* the shard has moved */
     if (rc == 0)
         rc = join_shard(cluster, number, is_first && cluster->map->shard_count == 1);
-    if (rc == 0 && primary.standing.roster.shard) /* the primary would, but other shards would hear of it late */
+    if (rc == 0 && primary.standing.membership.shard) /* the primary would, but other shards would hear of it late */
         rc = readdress(cluster, number, &primary);
     if (rc == 0)
         rc = cluster_copy_root(cluster, number);
@@ -439,14 +439,14 @@ static int admit_all(struct cluster *cluster, const struct map_shard *shards, ui
 /* Sets home where the first shard has sentinels already, or the user names some; and the map, if there is one. */
 static int find_home(struct cluster *cluster, const struct node_view *first, const struct sentinel_list *sentinels)
 {
-    const struct roster_home *watch = &first->standing.roster.home;
+    const struct sentinel_group *watch = &first->standing.membership.group;
     int rc = first->cluster ? cluster_map_of(cluster, first->address, &cluster->map) : 0;
     if (rc < 0)
         return rc;
-    cluster->home = cluster->map ? cluster->map->home : *watch;
+    cluster->home = cluster->map ? cluster->map->group : *watch;
     uint64_t id = cluster->home.registers_id;
     if (sentinels->count)
-        cluster->home = (struct roster_home){.sentinels = *sentinels};
+        cluster->home = (struct sentinel_group){.sentinels = *sentinels};
     if (!cluster->home.sentinels.count || (rc = cluster_meet_sentinels(cluster)) < 0)
         return rc;
     if (id && id != cluster->home.registers_id)
@@ -644,7 +644,7 @@ static int empty_register(struct cluster *cluster, const struct node_view *view,
     int rc = cluster_map_of(cluster, view->address, &cluster->map);
     if (rc < 0 || !is_in_map(cluster, view))
         return rc;
-    cluster->home = cluster->map->home;
+    cluster->home = cluster->map->group;
     for (rc = cluster_read(cluster, cluster_deadline(cluster)); rc == 0 && is_in_map(cluster, view);) {
         if (cluster->map->shard_count > 1)
             return cluster_fail(cluster, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
@@ -783,7 +783,7 @@ int cluster_dissolve(struct cluster *cluster, const char *named, bool frees)
     list_members(&view, members);
     if (view.cluster && (rc = cluster_release(cluster, members)) == 0)
         rc = leave(cluster, members, &view);
-    if (rc == 0 && !view.standing.roster.home.registers_id)
+    if (rc == 0 && !view.standing.membership.group.registers_id)
         rc = cluster_end_sentinels(cluster, members);
     if (rc == 0 && cluster->map)
         say_freed(cluster, view.address);

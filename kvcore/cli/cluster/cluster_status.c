@@ -103,7 +103,7 @@ static void set_number(json_t *row, const char *name, uint64_t number)
 }
 
 /* `source`: NULL where it does not answer. */
-static json_t *move_json(const struct map_move *move, const struct node_view *source)
+static json_t *move_json(const struct map_migration *move, const struct node_view *source)
 {
     bool knows = source && source->move == move->number;
     json_t *row =
@@ -119,7 +119,7 @@ static json_t *move_json(const struct map_move *move, const struct node_view *so
 
 static void add_shard(struct cluster *cluster, const struct map_shard *shard, json_t *status)
 {
-    const struct map_move *move = slot_map_move_of(cluster->map, shard->number);
+    const struct map_migration *move = slot_map_migration_of(cluster->map, shard->number);
     struct node_view view;
     struct slot_set slots;
     json_t *members = json_array();

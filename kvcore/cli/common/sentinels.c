@@ -23,7 +23,7 @@ static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name
         if (list.data[i] != ' ')
             text[len++] = list.data[i];
     snprintf(text + len, sizeof text - len, "/%.*s", (int)name.len, name.data);
-    if (address_parse_nameless(text, &address, &errmsg) < 0) {
+    if (address_parse_optional_name(text, &address, &errmsg) < 0) {
         tool_complain(tool, "%s names its sentinels as %s: %s", tool->address.text, text, errmsg.text);
         return EXIT_FAILED;
     }
@@ -67,7 +67,7 @@ static int use_map(struct tool *tool)
         tool_complain(tool, "%s has a slot map of another version of kvfs", tool->address.text);
         return EXIT_FAILED;
     }
-    sentinel_list_text(&map->home.sentinels, list, sizeof list);
+    sentinel_list_format(&map->group.sentinels, list, sizeof list);
     slot_map_free(map);
     return use_sentinels(tool, bytes_of(list), bytes_of(""));
 }

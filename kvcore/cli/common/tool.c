@@ -23,7 +23,7 @@ int tool_locate(struct tool *tool, const char *store, const char *source)
     }
     const char *at = strrchr(store, '@'); /* the address may contain a password, which messages leave out */
     bool needs_name = strcmp(tool->command->name, "sentinel") != 0 && strcmp(tool->command->name, "cluster") != 0;
-    if ((needs_name ? address_parse : address_parse_nameless)(store, &tool->address, &errmsg) < 0) {
+    if ((needs_name ? address_parse : address_parse_optional_name)(store, &tool->address, &errmsg) < 0) {
         tool_complain(tool, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, errmsg.text);
         return EXIT_USAGE;
     }

@@ -14,7 +14,7 @@ int hello_encode(struct buf *out, const struct hello *hello)
         request.name = bytes_of(hello->name);
     }
     if (hello->login)
-        login_into_hello(hello->login, &request);
+        login_fill_hello(hello->login, &request);
     if (hello->monitor) {
         request.options |= KV_OPT_MONITOR;
         request.after = bytes_of(hello->monitor);

@@ -112,7 +112,7 @@ int watch_place_begin(struct watch_place *place, const struct slot_map *map, con
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++) {
         uint32_t shard = map->shards[i].number;
-        const struct map_move *move = slot_map_move_of(map, shard);
+        const struct map_migration *move = slot_map_migration_of(map, shard);
         struct watch_part part = {.shard = shard,
                                   .stage = shard_set_has(&concerned, shard) ? PLACE_STARTING : PLACE_UNREAD,
                                   .move = move ? move->number - 1 : map->version};

@@ -73,8 +73,8 @@ static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, boo
     if (!session->lasting)
         listing->hindrance = session;
     else if (listing->out)
-        listing->rc = PACKED_PUT(listing->out, session->lasting->key, id, claim->owner, claim->start, claim->last,
-                                 claim->kind, claim->shared, claim->pid);
+        listing->rc = PEER_CODEC_PUT(listing->out, session->lasting->key, id, claim->owner, claim->start, claim->last,
+                                     claim->kind, claim->shared, claim->pid);
     return listing->rc == 0;
 }
 
@@ -99,12 +99,12 @@ int companions_encode(struct buf *out, const struct store *store, const struct l
     uint64_t count = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         count += goes_along(session);
-    listing.rc = PACKED_PUT(out, count);
+    listing.rc = PEER_CODEC_PUT(out, count);
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         if (listing.rc == 0 && goes_along(session))
-            listing.rc = PACKED_PUT(out, session->lasting->key, session->lasting->lease_ms);
+            listing.rc = PEER_CODEC_PUT(out, session->lasting->key, session->lasting->lease_ms);
         if (listing.rc == 0 && goes_along(session))
-            listing.rc = packed_put_bytes(out, bytes_of(session->client));
+            listing.rc = peer_codec_put_bytes(out, bytes_of(session->client));
     }
     if (listing.rc == 0)
         locks_each(&store->locks, leaving->slots ? 0 : leaving->id, on_lock, &listing);
@@ -156,5 +156,5 @@ int companions_receive(struct store *store, struct bytes list)
     }
     while (rc == 0 && decode.at < decode.end)
         rc = receive_lock(store, &decode);
-    return rc < 0 ? rc : packed_end(&decode);
+    return rc < 0 ? rc : peer_codec_end(&decode);
 }

@@ -195,7 +195,7 @@ static int begin_import(struct exec *exec, const struct carry *carry, struct car
 
 static void receive_stream(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    const struct map_move *move = exec->store->state.placement.move;
+    const struct map_migration *move = exec->store->state.placement.move;
     const struct cluster *cluster = &exec->store->cluster;
     int rc = 0;
     if (!move || move->number != carry->number || move->from != carry->from)

@@ -67,8 +67,8 @@ const struct receipt *placement_receipt(const struct placement *placement, uint3
 
 int ref_encode(struct buf *out, const struct kv_ref *ref)
 {
-    int rc = PACKED_PUT(out, ref->kind, ref->id);
-    return rc < 0 ? rc : packed_put_bytes(out, ref->name);
+    int rc = PEER_CODEC_PUT(out, ref->kind, ref->id);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, ref->name);
 }
 
 struct kv_ref ref_decode(struct decode *decode)
@@ -81,44 +81,44 @@ struct kv_ref ref_decode(struct decode *decode)
 
 int placement_note_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map)
 {
-    int rc = PACKED_PUT(out, NOTE_MAP, number, version);
-    return rc < 0 ? rc : packed_put_bytes(out, map);
+    int rc = PEER_CODEC_PUT(out, NOTE_MAP, number, version);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, map);
 }
 
 int placement_note_stage(struct buf *out, enum stage stage, uint64_t lead)
 {
-    return PACKED_PUT(out, NOTE_STAGE, stage, lead);
+    return PEER_CODEC_PUT(out, NOTE_STAGE, stage, lead);
 }
 
 int placement_note_intent(struct buf *out, const struct intent *intent)
 {
     unsigned flags = (intent->links ? FLAG_LINKS : 0) | (intent->noreplace ? FLAG_NOREPLACE : 0) |
                      (intent->tells_touched ? FLAG_TOUCHED : 0) | (intent->user[0] ? FLAG_USER : 0);
-    int rc = PACKED_PUT(out, NOTE_INTENT, intent->number, intent->floor, intent->id, intent->to, flags, intent->session,
-                        intent->message);
+    int rc = PEER_CODEC_PUT(out, NOTE_INTENT, intent->number, intent->floor, intent->id, intent->to, flags,
+                            intent->session, intent->message);
     if (rc == 0)
         rc = ref_encode(out, &intent->target);
-    return rc == 0 && intent->user[0] ? packed_put_bytes(out, bytes_of(intent->user)) : rc;
+    return rc == 0 && intent->user[0] ? peer_codec_put_bytes(out, bytes_of(intent->user)) : rc;
 }
 
-int placement_note_intent_end(struct buf *out, uint64_t number) { return PACKED_PUT(out, NOTE_INTENT_END, number); }
+int placement_note_intent_end(struct buf *out, uint64_t number) { return PEER_CODEC_PUT(out, NOTE_INTENT_END, number); }
 
 int placement_note_incoming(struct buf *out, const struct incoming *incoming)
 {
-    return PACKED_PUT(out, NOTE_INCOMING, incoming->from, incoming->number, incoming->id);
+    return PEER_CODEC_PUT(out, NOTE_INCOMING, incoming->from, incoming->number, incoming->id);
 }
 
 int placement_note_receipt(struct buf *out, const struct receipt *receipt, uint64_t floor, uint64_t lead)
 {
-    int rc = PACKED_PUT(out, NOTE_RECEIPT, receipt->from, receipt->number, floor, lead);
-    return rc < 0 ? rc : packed_put_bytes(out, bytes_of(receipt->error ? error_name(receipt->error) : ""));
+    int rc = PEER_CODEC_PUT(out, NOTE_RECEIPT, receipt->from, receipt->number, floor, lead);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(receipt->error ? error_name(receipt->error) : ""));
 }
 
 /* --- applying notes --- */
 
 static void derive(struct placement *placement)
 {
-    const struct map_move *move = placement->move;
+    const struct map_migration *move = placement->move;
     bool waits = move && (placement->stage == STAGE_FROZEN || placement->stage == STAGE_ARRIVED);
     placement->waiting = waits ? move->slots : (struct slot_set){0};
     for (size_t i = 0; i < sizeof placement->open.words / sizeof placement->open.words[0]; i++)
@@ -155,7 +155,7 @@ static int apply_map(struct placement *placement, struct decode *decode)
     int rc = slot_map_decode(bytes, &map);
     if (rc < 0)
         return rc == -ENOMEM ? rc : -EBADMSG;
-    const struct map_move *move = slot_map_move_of(map, number);
+    const struct map_migration *move = slot_map_migration_of(map, number);
     slot_map_slots_of(map, number, &owned);
     if (number != placement->number) {
         placement->born = version;
@@ -200,7 +200,7 @@ static int apply_intent(struct placement *placement, struct decode *decode)
     intent.message = decode_varint(decode);
     intent.target = ref_decode(decode);
     if (flags & FLAG_USER)
-        packed_get_text(decode, intent.user, sizeof intent.user);
+        peer_codec_get_text(decode, intent.user, sizeof intent.user);
     if (decode->bad || !placement->map || placement->intent_count == TRANSFERS_MAX)
         return -EBADMSG;
     if (!placement->intents && !(placement->intents = calloc(TRANSFERS_MAX, sizeof intent)))
@@ -334,7 +334,7 @@ static int note_all(const struct placement *placement, struct buf *out)
     }
     for (size_t i = 0; rc == 0 && i < placement->incoming_count; i++)
         rc = placement_note_incoming(out, &placement->incomings[i]);
-    return rc < 0 ? rc : PACKED_PUT(out, NOTE_COUNTERS, placement->since, placement->arrivals);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, NOTE_COUNTERS, placement->since, placement->arrivals);
 }
 
 int placement_to_notes(const struct placement *placement, struct buf *out)
@@ -344,11 +344,11 @@ int placement_to_notes(const struct placement *placement, struct buf *out)
         return 0;
     int rc = note_all(placement, &notes);
     if (rc == 0)
-        rc = PACKED_PUT(out, 0);
+        rc = PEER_CODEC_PUT(out, 0);
     if (rc == 0)
-        rc = packed_put_bytes(out, buf_bytes(&notes));
+        rc = peer_codec_put_bytes(out, buf_bytes(&notes));
     buf_close(&notes);
-    return rc < 0 ? rc : PACKED_PUT(out, 0);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, 0);
 }
 
 int placement_from_notes(struct placement *placement, struct bytes *notes)

@@ -1,7 +1,8 @@
 /* A shard's place in its cluster, as far as the log and the snapshots describe it. Pure.
  *
  * It changes only by notes, each the value of an EFFECT_PLACE, so the primary, its replicas and a restart agree on it.
- * The placement_note functions write notes, and placement_apply carries one out. docs/reference/formats.md has the bytes.
+ * The placement_note functions write notes, and placement_apply carries one out. docs/reference/formats.md has the
+ * bytes.
  *
  * WHICH SLOTS ARE SERVED follows from the map and from the shard's stage in its move:
  *
@@ -72,7 +73,7 @@ struct placement {
     struct incoming *incomings;
     size_t incoming_count;
     /* These follow from the rest. */
-    const struct map_move *move; /* in which the shard takes part; NULL: none */
+    const struct map_migration *move; /* in which the shard takes part; NULL: none */
     struct slot_set owned;
     struct slot_set open;    /* owned, and not frozen */
     struct slot_set waiting; /* frozen or arrived */

@@ -154,7 +154,7 @@ void checks_copy(const struct primary *primary)
     if (primary->is_deposed || universe.is_measuring || (!is_source && state->placement.stage != STAGE_ARRIVED))
         return;
     for (unsigned i = 0; i < SIM_TOPS; i++) {
-        const struct map_move *move = state->placement.move;
+        const struct map_migration *move = state->placement.move;
         if (!slot_set_has(&move->slots, key_slot(bytes_of(sim_tops[i]))) || move->number < universe.frozen[i].move)
             continue;
         uint32_t digest =

@@ -7,8 +7,8 @@ enum { CUT_MS = 800, CUT_PAUSE_MS = 1500 };
 /* Mostly one that is in a move. */
 static struct sim_shard *victim(void)
 {
-    if (universe.map->move_count && sim_below(3)) {
-        const struct map_move *move = &universe.map->moves[sim_below(universe.map->move_count)];
+    if (universe.map->migration_count && sim_below(3)) {
+        const struct map_migration *move = &universe.map->migrations[sim_below(universe.map->migration_count)];
         return universe.shards[sim_below(2) ? move->from : move->to];
     }
     return universe.shards[universe.map->shards[sim_below(universe.map->shard_count)].number];

@@ -13,8 +13,8 @@ static void tell_map(const char *who)
         at += (size_t)snprintf(owners + at, sizeof owners - at, " %s:%u", sim_tops[i],
                                universe.map->owners[key_slot(bytes_of(sim_tops[i]))]);
     universe_say("map %" PRIu64 " by %s, %u shards;%s", universe.map->version, who, universe.map->shard_count, owners);
-    for (const struct map_move *move = universe.map->moves; move < universe.map->moves + universe.map->move_count;
-         move++)
+    for (const struct map_migration *move = universe.map->migrations;
+         move < universe.map->migrations + universe.map->migration_count; move++)
         universe_say("  with move %" PRIu64 " from %u to %u", move->number, move->from, move->to);
 }
 
@@ -155,7 +155,7 @@ void operator_found(unsigned shards)
 bool operator_begin_move(uint32_t from, uint32_t to, const struct slot_set *slots)
 {
     struct slot_map *map = next_map();
-    if (!universe.shards[to]->has_joined || slot_map_begin_move(map, from, to, slots) < 0) {
+    if (!universe.shards[to]->has_joined || slot_map_begin_migration(map, from, to, slots) < 0) {
         slot_map_free(map);
         return false;
     }
@@ -186,9 +186,9 @@ static void begin_move(void)
 
 static void cancel_move(void)
 {
-    struct map_move move = universe.map->moves[sim_below(universe.map->move_count)];
+    struct map_migration move = universe.map->migrations[sim_below(universe.map->migration_count)];
     struct slot_map *map = next_map();
-    slot_map_end_move(map, move.from, false);
+    slot_map_end_migration(map, move.from, false);
     swap(map);
     if (sim_below(3) == 0 && operator_begin_move(move.from, move.to, &move.slots))
         return;
@@ -248,7 +248,7 @@ bool operator_is_done(void)
     for (uint32_t i = 0; i < universe.map->shard_count; i++)
         if (!is_settled(universe.shards[universe.map->shards[i].number]))
             return false;
-    return !universe.map->move_count && have_joined();
+    return !universe.map->migration_count && have_joined();
 }
 
 static void act(void)
@@ -259,7 +259,7 @@ static void act(void)
         add_shard();
     else if (choice < 7 && universe.map->shard_count > 2 && remove_shard())
         return;
-    else if (choice >= 16 && universe.map->move_count)
+    else if (choice >= 16 && universe.map->migration_count)
         cancel_move();
     else
         begin_move();
@@ -271,7 +271,7 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
     for (uint32_t i = 0; i < universe.map->shard_count; i++) {
         struct sim_shard *shard = universe.shards[universe.map->shards[i].number];
         if (!shard->has_joined ||
-            (!universe.is_stormy && universe.hurries && !universe.map->move_count && !is_settled(shard)))
+            (!universe.is_stormy && universe.hurries && !universe.map->migration_count && !is_settled(shard)))
             tell(shard);
     }
     if (universe.is_stormy && universe.now_ms >= universe.register_silent_until_ms)

@@ -443,10 +443,10 @@ static bool is_any_move_known(void)
 {
     for (unsigned number = 1; universe.shards[number]; number++) {
         const struct primary *primary = universe.shards[number]->primary;
-        if (!primary || (primary->store.state.placement.map && primary->store.state.placement.map->move_count))
+        if (!primary || (primary->store.state.placement.map && primary->store.state.placement.map->migration_count))
             return true;
     }
-    return universe.map->move_count;
+    return universe.map->migration_count;
 }
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)

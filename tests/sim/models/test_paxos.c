@@ -568,7 +568,7 @@ static struct buf overheard;
 static void overhear(struct paxos_world *in, struct bytes request)
 {
     (void)in;
-    assert_int_equal(packed_put_bytes(&overheard, request), 0);
+    assert_int_equal(peer_codec_put_bytes(&overheard, request), 0);
 }
 
 /* Hands the bytes to a sentinel of its own as a request and as an answer, in a block that ends where they do. */
@@ -595,7 +595,7 @@ static void short_messages_are_refused_and_damaged_ones_survived(void **state)
     add(A, "a:1");
     world.on_request = NULL;
     struct decode messages = {overheard.data, overheard.data + overheard.len, false};
-    while (packed_has_more(&messages)) {
+    while (peer_codec_has_more(&messages)) {
         struct bytes message = decode_bytes(&messages);
         for (size_t bit = 0; bit < 8 * message.len; bit++) {
             stop(E);

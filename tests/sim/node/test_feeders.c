@@ -46,7 +46,7 @@ static void write_snapshot(struct disk *disk)
 static void a_copy_is_sent_in_short_pieces(void **state)
 {
     static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
-    static const struct roster roster;
+    static const struct membership roster;
     struct disk *disk = disk_sim_new(1);
     struct feeders feeders;
     struct conn_hub hub;

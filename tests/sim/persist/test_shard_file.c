@@ -10,9 +10,9 @@
 
 static struct shard_file some_file(uint64_t promised)
 {
-    struct shard_file file = {.node = 1, .incarnation = 2, .promised = promised, .roster = {.shard = 7}};
+    struct shard_file file = {.node = 1, .incarnation = 2, .promised = promised, .membership = {.shard = 7}};
     for (uint64_t node = 1; node <= 1 + promised % SHARD_MEMBERS_MAX; node++)
-        roster_name(&file.roster, node, 1, "a-host-with-a-long-name.example.org:7400");
+        membership_set_address(&file.membership, node, 1, "a-host-with-a-long-name.example.org:7400");
     return file;
 }
 
@@ -50,7 +50,7 @@ static void what_was_saved_is_there_after_every_power_loss(void **state)
         disk_sim_power_on(disk);
         assert_int_equal(shard_file_load(disk, &found), 0);
         assert_true(found.promised == promised || found.promised == promised + 1);
-        assert_int_equal(found.roster.config.count, 1 + found.promised % SHARD_MEMBERS_MAX);
+        assert_int_equal(found.membership.config.count, 1 + found.promised % SHARD_MEMBERS_MAX);
         disk_free(disk);
     }
 }
@@ -65,13 +65,13 @@ static void the_commit_position_survives_a_kill_and_counts_until_the_next_save(v
     file.state = DISK_OUTDATED;
     file.forced_epoch = 5;
     assert_int_equal(shard_file_save(disk, &file), 0);
-    file.committed = (struct shard_place){6, 7};
+    file.committed = (struct log_position){6, 7};
     assert_int_equal(shard_file_save_committed(disk, &file), 0);
     assert_int_equal(shard_file_load(disk, &found), 0);
     assert_true(found.committed.epoch == 6 && found.committed.index == 7);
     assert_true(found.next_incarnation == 4 && found.unlisted_count == 1 && found.unlisted[0] == 3);
     assert_true(found.state == DISK_OUTDATED && found.forced_epoch == 5);
-    file.committed = (struct shard_place){0};
+    file.committed = (struct log_position){0};
     assert_int_equal(shard_file_save(disk, &file), 0);
     assert_int_equal(shard_file_load(disk, &found), 0);
     assert_int_equal(found.committed.index, 0);

@@ -154,7 +154,7 @@ static void check_salvage(const struct shard_config *before, const struct shard_
     unsigned in_sync = 0;
     for (const struct shard_member *member = before->members; member < before->members + before->count; member++) {
         in_sync += member->in_sync;
-        if (is_whole(member) && before->cause != SHARD_SALVAGED)
+        if (is_whole(member) && before->cause != CAUSE_UNCLEAN_FAILOVER)
             sim_fail("epoch %" PRIu64 " is salvaged, although n%d has everything", config->epoch,
                      sim_node_of(member->node));
     }
@@ -178,17 +178,17 @@ static void check_epoch(const struct shard_config *before, const struct shard_co
     if (config->epoch == before->epoch)
         return;
     sim.result->counts.primaries += is_another;
-    if (is_another && config->cause != SHARD_HANDED && is_stored && !sim.was_promoted &&
+    if (is_another && config->cause != CAUSE_SWITCHOVER && is_stored && !sim.was_promoted &&
         !sim.nodes[sim_node_of(config->primary)].priority)
         sim_fail("n%d is named, although its priority is 0", sim_node_of(config->primary));
-    if (config->cause == SHARD_SALVAGED)
+    if (config->cause == CAUSE_UNCLEAN_FAILOVER)
         check_salvage(before, config);
 }
 
-void sim_check_roster(const struct roster *roster, bool is_stored)
+void sim_check_roster(const struct membership *roster, bool is_stored)
 {
     const struct shard_config *before = &sim.roster->config;
-    if (!roster_is_later(&roster->config, before) && !(is_stored && roster->config.version > before->version))
+    if (!shard_config_is_newer(&roster->config, before) && !(is_stored && roster->config.version > before->version))
         return;
     if (sim.tells)
         say_roster(&roster->config);

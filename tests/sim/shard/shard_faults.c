@@ -182,7 +182,7 @@ static void hand_over(void) { sim_switch_over(sim_primary(), any_node()); }
 /* Without sentinels and with min-in-sync 1 it would always need --force. */
 static void promote(void)
 {
-    if (sim.roster->home.registers_id || sim.min_in_sync > 1)
+    if (sim.roster->group.registers_id || sim.min_in_sync > 1)
         sim_promote(any_node(), false);
 }
 

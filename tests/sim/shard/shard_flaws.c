@@ -49,7 +49,7 @@ bool __wrap_shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, 
     uint64_t begun = shard->begun, committed = shard->committed;
     bool hands_over = __real_shard_hand_over(shard, node, now_ms, todo);
     if (hands_over && sim_flawed(SHARD_SERVES_HANDING_OVER)) {
-        shard->role = SHARD_LEADS;
+        shard->role = ROLE_PRIMARY;
         shard->begun = begun;
         shard->committed = committed;
         todo->step_down = false;
@@ -67,13 +67,13 @@ void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_todo *t
 void __wrap_shard_configured(struct shard *shard, const struct shard_config *config, int64_t now_ms,
                              struct shard_todo *todo)
 {
-    if (sim_flawed(SHARD_RESUMES_EPOCH) && shard->role == SHARD_WAITS && shard->tail.epoch == config->epoch &&
+    if (sim_flawed(SHARD_RESUMES_EPOCH) && shard->role == ROLE_NONE && shard->tail.epoch == config->epoch &&
         config->primary == shard->node)
         shard->tail.epoch--;
     __real_shard_configured(shard, config, now_ms, todo);
 }
 
-void __wrap_register_client_swap(struct register_client *client, const struct roster *own, uint64_t version,
+void __wrap_register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,
                                  bool leaves_alone, int64_t now_ms, struct register_actions *actions)
 {
     __real_register_client_swap(client, own, version, leaves_alone && !sim_flawed(SHARD_ALONE_AT_ONCE), now_ms,

@@ -1,5 +1,5 @@
-/* A model of the replication connections, replica/sync/upstream.c and replica/sync/feeders.c. Unlike TCP, it loses, repeats and
- * reorders messages; each carries the id of its connection. */
+/* A model of the replication connections, replica/sync/upstream.c and replica/sync/feeders.c. Unlike TCP, it loses,
+ * repeats and reorders messages; each carries the id of its connection. */
 #include "tests/sim/shard/shard_parts.h"
 
 #include <stdio.h>
@@ -59,7 +59,7 @@ static void on_follow(int at, const struct message *message)
                           .committed = message->place};
     snprintf(who.address, sizeof who.address, "%s", message->address);
     if (sim_flawed(SHARD_DISCARDS_COMMITTED) || sim_flawed(SHARD_OUTDATED_PRIMARY_STAYS))
-        who.committed = (struct shard_place){0};
+        who.committed = (struct log_position){0};
     if (!sim_node_has_begun(at) || who.node == node->member.file.node ||
         (link->run == message->reply_run && message->op < link->id))
         return;
@@ -116,11 +116,11 @@ static void seek_primary(int at)
         *upstream = (struct upstream_model){
             .id = ++node->last_id, .incarnation = file->incarnation, .heard_ms = sim_clock_ms(at)};
     upstream->asked_ms = sim_clock_ms(at);
-    for (uint32_t i = 0; i < file->roster.config.count; i++)
-        if (file->roster.config.members[i].node != file->node)
+    for (uint32_t i = 0; i < file->membership.config.count; i++)
+        if (file->membership.config.members[i].node != file->node)
             sim_send((struct message){.kind = FOLLOW,
                                       .from = at,
-                                      .to = sim_place_at(file->roster.addresses[i]),
+                                      .to = sim_place_at(file->membership.addresses[i]),
                                       .op = upstream->id,
                                       .reply_run = sim.processes[at].run,
                                       .node = file->node,
@@ -153,7 +153,7 @@ static void on_welcome(int at, const struct message *message)
                                                     : WELCOME_GOES_ON,
                               .common = sim_place_of(common),
                               .epoch = message->epoch,
-                              .roster = *message->roster,
+                              .membership = *message->roster,
                               .forced_epoch = message->number,
                               .has_forced_epoch = !sim_flawed(SHARD_DISCARDS_COMMITTED)};
     memcpy(&welcome.lineage, message->bytes.data, sizeof welcome.lineage);
@@ -264,7 +264,7 @@ void sim_links_settle(int at)
         return;
     close_replicas(at);
     if (upstream->id && (!member_may_follow(member, upstream->incarnation) ||
-                         (upstream->is_welcomed && upstream->primary != member->file.roster.config.primary))) {
+                         (upstream->is_welcomed && upstream->primary != member->file.membership.config.primary))) {
         sim_links_leave_primary(at);
         sim_links_tick(at);
     }
@@ -276,8 +276,8 @@ void sim_links_tick(int at)
     const struct member *member = &node->member;
     if (node->upstream.is_welcomed && sim_clock_ms(at) - node->upstream.heard_ms > SILENCE_MS)
         sim_links_leave_primary(at);
-    if (!node->upstream.is_welcomed && member->shard.role == SHARD_FOLLOWS &&
-        member->file.roster.config.primary != member->file.node &&
+    if (!node->upstream.is_welcomed && member->shard.role == ROLE_REPLICA &&
+        member->file.membership.config.primary != member->file.node &&
         sim_clock_ms(at) - node->upstream.asked_ms >= RECONNECT_MS)
         seek_primary(at);
 }

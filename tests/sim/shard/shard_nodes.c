@@ -1,4 +1,5 @@
-/* The nodes. Each runs the product's replica/member/member.h; this is its host, with a simulated log, disk and network. */
+/* The nodes. Each runs the product's replica/member/member.h; this is its host, with a simulated log, disk and
+ * network. */
 #include "kvcore/base/check.h"
 #include "tests/sim/shard/shard_parts.h"
 
@@ -36,8 +37,8 @@ static int save(struct member_host *host)
     node->disk.is_cut = false;
     if (sim_flawed(SHARD_FORGETS_PROMISE))
         node->disk.file.promised = promised;
-    const struct roster *roster = &node->disk.file.roster;
-    if (!roster->home.registers_id || roster->config.version == roster->home.since)
+    const struct membership *roster = &node->disk.file.membership;
+    if (!roster->group.registers_id || roster->config.version == roster->group.since)
         sim_check_roster(sim_keep(roster), false);
     return 0;
 }
@@ -103,7 +104,7 @@ static void step_down(struct member_host *host)
 static void roster_changed(struct member_host *host)
 {
     struct node *node = (struct node *)host;
-    node->roster = sim_keep(&node->member.file.roster);
+    node->roster = sim_keep(&node->member.file.membership);
 }
 
 static void pause_clients(struct member_host *host, bool paused) { ((struct node *)host)->is_paused = paused; }
@@ -141,10 +142,10 @@ static uint32_t begin_call(int at, struct call call, uint32_t timeout_ms)
     return 0;
 }
 
-static bool send_question(int at, const char *address, const struct question *question, uint32_t timeout_ms,
+static bool send_question(int at, const char *address, const struct status_request *question, uint32_t timeout_ms,
                           struct call call)
 {
-    bool is_own_check = !question->roster.shard && call.on_status;
+    bool is_own_check = !question->membership.shard && call.on_status;
     uint32_t id = begin_call(at, call, timeout_ms);
     if (id && !(is_own_check && sim_flawed(SHARD_SKIPS_ADDRESS_CHECK) && at == CLONE))
         sim_send((struct message){.kind = QUESTION,
@@ -154,12 +155,12 @@ static bool send_question(int at, const char *address, const struct question *qu
                                   .reply_run = sim.processes[at].run,
                                   .epoch = question->epoch,
                                   .address = call.probed ? sim_address_of(at) : NULL,
-                                  .roster = sim_keep(&question->roster)});
+                                  .roster = sim_keep(&question->membership)});
     return id;
 }
 
-static bool query(struct member_host *host, const char *address, const struct question *question, uint32_t timeout_ms,
-                  member_on_status *on_status)
+static bool query(struct member_host *host, const char *address, const struct status_request *question,
+                  uint32_t timeout_ms, member_on_status *on_status)
 {
     return send_question(place_of(host), address, question, timeout_ms, (struct call){.on_status = on_status});
 }
@@ -171,11 +172,12 @@ static void search_for_members(int at)
         return;
     member_find_moved(&node->member, &node->search, sim_clock_ms(at));
     for (const char *address; (address = peer_search_next_probe(&node->search, sim_clock_ms(at)));)
-        send_question(at, address, &(struct question){0}, LOCATOR_PROBE_MS,
+        send_question(at, address, &(struct status_request){0}, LOCATOR_PROBE_MS,
                       (struct call){.probed = sim_intern_address(address)});
 }
 
-static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected, const struct roster *value)
+static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
+                          const struct membership *value)
 {
     int at = place_of(host);
     const struct node *node = &sim.nodes[at];
@@ -186,7 +188,7 @@ static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t 
     if (id)
         sim_send((struct message){.kind = value ? SWAP : GET,
                                   .from = at,
-                                  .to = sim_place_at(node->member.file.roster.home.sentinels.addresses[sentinel]),
+                                  .to = sim_place_at(node->member.file.membership.group.sentinels.addresses[sentinel]),
                                   .op = id,
                                   .reply_run = sim.processes[at].run,
                                   .number = expected,
@@ -208,7 +210,7 @@ static void end_call(int at, struct call *slot, const struct message *reply)
                               &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
                               sim_clock_ms(at));
     else if (call.probed)
-        peer_search_report(&sim.nodes[at].search, member->file.roster.shard, call.probed,
+        peer_search_report(&sim.nodes[at].search, member->file.membership.shard, call.probed,
                            reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
     else if (call.on_status)
         call.on_status(member, reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
@@ -224,11 +226,11 @@ static void on_reply(int at, const struct message *message)
 static void on_question(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
-    struct question question = {.epoch = message->epoch, .roster = *message->roster};
-    struct standing status;
+    struct status_request question = {.epoch = message->epoch, .membership = *message->roster};
+    struct member_status status;
     uint64_t promised = node->member.shard.promised;
     if (message->offer)
-        question.offer = message->offer->home;
+        question.invitation = message->offer->group;
     member_status_request(&node->member, &question, sim_clock_ms(at), &status);
     if (message->address)
         peer_search_hint(&node->search, message->address, sim_clock_ms(at));
@@ -248,30 +250,30 @@ static void on_question(int at, const struct message *message)
                               .yes = status.granted,
                               .node = status.node,
                               .number = status.process,
-                              .serves = status.serves,
-                              .misses_register = status.misses_register,
+                              .serves = status.is_serving,
+                              .misses_register = status.register_unreachable,
                               .role = status.role,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
                               .place = sim_flawed(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
-                              .roster = sim_keep(&status.roster)});
+                              .roster = sim_keep(&status.membership)});
 }
 
-const struct standing *sim_status_in(const struct message *message)
+const struct member_status *sim_status_in(const struct message *message)
 {
     if (!message->roster)
         return NULL;
-    struct standing *status = sim_standing_of(message->roster);
+    struct member_status *status = sim_standing_of(message->roster);
     status->node = message->node;
     status->process = message->number;
     status->incarnation = message->incarnation;
     status->role = message->role;
-    status->serves = message->serves;
+    status->is_serving = message->serves;
     status->granted = message->yes;
     status->promised = message->promised;
     status->tail = message->place;
     status->priority = sim.nodes[message->from].member.options.priority;
-    status->misses_register = message->misses_register;
+    status->register_unreachable = message->misses_register;
     snprintf(status->address, sizeof status->address, "%s", message->address ? message->address : "");
     return status;
 }

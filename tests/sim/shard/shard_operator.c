@@ -84,9 +84,9 @@ void sim_start_clone(enum image_kind kind)
 
 void sim_use_image(bool clones)
 {
-    if (image.of >= 0 && !image.disk.file.roster.home.registers_id)
+    if (image.of >= 0 && !image.disk.file.membership.group.registers_id)
         image.of = -1; /* it knows no sentinel, and may start without noticing that it is outdated */
-    if (image.of < 0 || sim.has_clone || !sim.roster->home.registers_id)
+    if (image.of < 0 || sim.has_clone || !sim.roster->group.registers_id)
         return;
     enum image_kind kind = (enum image_kind)sim_below(IMAGE_KINDS);
     if (!member_has_run_since()) {

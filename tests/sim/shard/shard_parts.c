@@ -24,7 +24,7 @@ static char addresses[ADDRESSES][3];
 static int owners[ADDRESSES]; /* a node's place, NOWHERE or ANOTHER_STORE */
 
 static struct record records[RECORDS_MAX];
-static struct standing standings[ROSTERS_MAX];
+static struct member_status standings[ROSTERS_MAX];
 static char kept_bytes[BYTES_MAX];
 static uint32_t record_count, standing_count;
 static size_t kept_len;
@@ -101,7 +101,7 @@ bool sim_next(struct message *ret_message)
 
 static void reply_as_another_store(const struct message *question)
 {
-    static const struct roster roster = {
+    static const struct membership roster = {
         .shard = 2,
         .config = {.version = 1 << 30, .epoch = 1000, .primary = 99, .count = 1, .members = {{99, 1, true}}},
         .addresses = {"other"}};
@@ -114,7 +114,7 @@ static void reply_as_another_store(const struct message *question)
                               .target = question->target,
                               .node = roster.config.primary,
                               .incarnation = 1,
-                              .role = SHARD_LEADS,
+                              .role = ROLE_PRIMARY,
                               .serves = true,
                               .place = {roster.config.epoch, 1},
                               .roster = sim_keep(&roster)});
@@ -143,32 +143,32 @@ void sim_send(struct message message)
 
 /* --- what messages point to --- */
 
-static bool are_equal(const struct roster *a, const struct roster *b)
+static bool are_equal(const struct membership *a, const struct membership *b)
 {
     const struct shard_config *x = &a->config, *y = &b->config;
     bool equal = x->version == y->version && x->epoch == y->epoch && x->primary == y->primary && x->count == y->count &&
-                 x->cause == y->cause && x->former == y->former && a->shard == b->shard &&
-                 a->home.registers_id == b->home.registers_id && a->home.since == b->home.since &&
-                 a->home.sentinels.count == b->home.sentinels.count;
+                 x->cause == y->cause && x->old_primary == y->old_primary && a->shard == b->shard &&
+                 a->group.registers_id == b->group.registers_id && a->group.since == b->group.since &&
+                 a->group.sentinels.count == b->group.sentinels.count;
     for (uint32_t i = 0; equal && i < x->count; i++)
         equal = x->members[i].node == y->members[i].node && x->members[i].in_sync == y->members[i].in_sync &&
                 x->members[i].incarnation == y->members[i].incarnation && strcmp(a->addresses[i], b->addresses[i]) == 0;
-    for (uint32_t i = 0; equal && i < a->home.sentinels.count; i++)
-        equal = strcmp(a->home.sentinels.addresses[i], b->home.sentinels.addresses[i]) == 0;
+    for (uint32_t i = 0; equal && i < a->group.sentinels.count; i++)
+        equal = strcmp(a->group.sentinels.addresses[i], b->group.sentinels.addresses[i]) == 0;
     return equal;
 }
 
-const struct roster *sim_keep(const struct roster *roster)
+const struct membership *sim_keep(const struct membership *roster)
 {
     for (uint32_t i = standing_count; i-- > 0;)
-        if (are_equal(&standings[i].roster, roster))
-            return &standings[i].roster;
+        if (are_equal(&standings[i].membership, roster))
+            return &standings[i].membership;
     CHECK(standing_count < ROSTERS_MAX);
-    standings[standing_count].roster = *roster;
-    return &standings[standing_count++].roster;
+    standings[standing_count].membership = *roster;
+    return &standings[standing_count++].membership;
 }
 
-struct standing *sim_standing_of(const struct roster *kept)
+struct member_status *sim_standing_of(const struct membership *kept)
 {
     return &standings[(size_t)((const char *)kept - (const char *)standings) / sizeof *standings];
 }
@@ -275,7 +275,7 @@ uint32_t sim_common(uint32_t a, uint32_t b)
 
 bool sim_holds(uint32_t tail, uint32_t record) { return sim_up_to(tail, records[record].index) == record; }
 
-struct shard_place sim_place_of(uint32_t record)
+struct log_position sim_place_of(uint32_t record)
 {
-    return (struct shard_place){records[record].epoch, records[record].index};
+    return (struct log_position){records[record].epoch, records[record].index};
 }

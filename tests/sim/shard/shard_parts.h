@@ -99,17 +99,17 @@ struct message {
     /* SWAP: the expected version. OPINION: the sentinel's id. STANDING: the process. WELCOME: the forced epoch. APPEND:
      * the commit index. ACKNOWLEDGE: the partial bytes. */
     uint64_t number;
-    struct shard_place place; /* STANDING: the end of the log. FOLLOW: the commit position */
-    const char *address;      /* of the sender; static */
-    const char *target;       /* QUESTION and STANDING: the address that a sentinel has asked at; static */
-    int64_t sent_ms;          /* of a heartbeat or a request, by its sender's clock; an answer repeats it */
-    bool yes;                 /* STANDING: it promises; REQUEST: it reads; ANSWER: with a lease; STEP: a failover;
+    struct log_position place; /* STANDING: the end of the log. FOLLOW: the commit position */
+    const char *address;       /* of the sender; static */
+    const char *target;        /* QUESTION and STANDING: the address that a sentinel has asked at; static */
+    int64_t sent_ms;           /* of a heartbeat or a request, by its sender's clock; an answer repeats it */
+    bool yes;                  /* STANDING: it promises; REQUEST: it reads; ANSWER: with a lease; STEP: a failover;
  * PARTED: from the primary; USE_IMAGE: as a clone */
     bool serves, misses_register;
     enum shard_role role;
-    const struct roster *roster; /* from sim_keep; in VALUE and STANDING NULL is a failure */
-    const struct roster *offer;  /* QUESTION: its home is the sentinel's */
-    struct bytes bytes;          /* from sim_keep_bytes */
+    const struct membership *roster; /* from sim_keep; in VALUE and STANDING NULL is a failure */
+    const struct membership *offer;  /* QUESTION: its home is the sentinel's */
+    struct bytes bytes;              /* from sim_keep_bytes */
 };
 
 /* What nodes and sentinels have in common. */
@@ -180,7 +180,7 @@ struct node {
     struct disk_image disk;
     uint32_t priority;
     /* A start resets the fields below. */
-    const struct roster *roster; /* member.file.roster, from sim_keep */
+    const struct membership *roster; /* member.file.roster, from sim_keep */
     bool is_paused, is_syncing, must_stop;
     int64_t old_clock_ms;
     uint64_t last_committed, last_epoch, last_write;
@@ -229,14 +229,14 @@ extern struct sim {
     double clock_rate[PLACES];
     unsigned loss, repeats, slow, slowest_ms; /* per mille of the messages; the longest delay */
     /* What the checks go by: */
-    const struct roster *roster;  /* the latest that anybody has been told */
-    uint64_t stored;              /* the latest version that the register has told */
-    uint64_t salvaged_epoch;      /* the last one with that cause */
-    bool may_lose;                /* since a salvage, until its primary commits */
-    bool was_promoted, is_forced; /* an operator has run `kv promote`; with --force */
-    uint32_t top;                 /* the furthest record that was committed or answered */
-    uint32_t seen, written;       /* the last write that a client has seen, and that its author was told of */
-    int64_t written_ms;           /* when the latest write that has an answer began */
+    const struct membership *roster; /* the latest that anybody has been told */
+    uint64_t stored;                 /* the latest version that the register has told */
+    uint64_t salvaged_epoch;         /* the last one with that cause */
+    bool may_lose;                   /* since a salvage, until its primary commits */
+    bool was_promoted, is_forced;    /* an operator has run `kv promote`; with --force */
+    uint32_t top;                    /* the furthest record that was committed or answered */
+    uint32_t seen, written;          /* the last write that a client has seen, and that its author was told of */
+    int64_t written_ms;              /* when the latest write that has an answer began */
     struct shard_result *result;
 } sim;
 
@@ -263,10 +263,10 @@ static inline int64_t sim_clock_ms(int place)
 static inline bool sim_is_full(int place) { return sim.processes[place].full_until_ms > sim.now_ms; }
 
 /* Each returns a copy that lasts as long as the world. Equal rosters share one. */
-const struct roster *sim_keep(const struct roster *roster);
+const struct membership *sim_keep(const struct membership *roster);
 struct bytes sim_keep_bytes(struct bytes bytes);
 /* The standing that a kept roster is a part of; its other fields are the caller's to set. */
-struct standing *sim_standing_of(const struct roster *kept);
+struct member_status *sim_standing_of(const struct membership *kept);
 
 static inline uint64_t sim_id_of(int node) { return (uint64_t)node + 1; }
 static inline int sim_node_of(uint64_t id) { return (int)id - 1; }
@@ -293,14 +293,14 @@ uint32_t sim_up_to(uint32_t tail, uint64_t index);
 /* The last record that both logs have. */
 uint32_t sim_common(uint32_t a, uint32_t b);
 bool sim_holds(uint32_t tail, uint32_t record);
-struct shard_place sim_place_of(uint32_t record);
+struct log_position sim_place_of(uint32_t record);
 
 /* --- shard_checks.c --- */
 
 /* This record is committed, or somebody is told of it: from now on it may not be lost. */
 void sim_expose(uint32_t record, const char *how);
 /* The register has returned this roster (`is_stored`), or a member of a shard without sentinels has made it. */
-void sim_check_roster(const struct roster *roster, bool is_stored);
+void sim_check_roster(const struct membership *roster, bool is_stored);
 /* The node is about to write its epoch's first record. */
 void sim_check_primary(int at);
 /* Does each member of the set that has kept its incarnation have all that is committed? */
@@ -326,7 +326,7 @@ uint64_t sim_synced_index(int at);
 /* The primary writes a record. */
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions);
 /* The content of a STANDING, valid until the next call; NULL: the connection was refused. */
-const struct standing *sim_status_in(const struct message *message);
+const struct member_status *sim_status_in(const struct message *message);
 
 /* --- shard_requests.c --- */
 

@@ -41,7 +41,7 @@ struct pending {
 static struct sentinel sentinels[SENTINELS];
 static struct sentinel_list configured;
 static struct buf scratch;
-static const struct roster *last_stored; /* of the version sim.stored */
+static const struct membership *last_stored; /* of the version sim.stored */
 static struct {
     int place; /* 0: no disk is lost */
     bool is_under_way;
@@ -97,17 +97,17 @@ static void on_change(void *user)
 }
 
 /* A value that a sentinel has made has its id, which is above those of the nodes. */
-static const struct roster *check_value(const struct pending *pending, const struct register_value *value)
+static const struct membership *check_value(const struct pending *pending, const struct register_value *value)
 {
-    struct roster decoded;
-    CHECK(roster_from_value(value, &decoded) == 0);
-    const struct roster *roster = sim_keep(&decoded);
+    struct membership decoded;
+    CHECK(membership_from_value(value, &decoded) == 0);
+    const struct membership *roster = sim_keep(&decoded);
     if (value->version < pending->floor)
         sim_fail("the register tells version %" PRIu64 " after version %" PRIu64, value->version, pending->floor);
     if (value->version > sim.roster->config.version && value->request > NODES &&
         roster->config.epoch > sim.roster->config.epoch) {
         sim.result->counts.failovers++;
-        sim.result->counts.salvages += roster->config.cause == SHARD_SALVAGED;
+        sim.result->counts.salvages += roster->config.cause == CAUSE_UNCLEAN_FAILOVER;
     }
     if (value->version && value->version == sim.stored && roster != last_stored)
         sim_fail("there are two rosters of version %" PRIu64, value->version);
@@ -122,9 +122,9 @@ static const struct roster *check_value(const struct pending *pending, const str
 static void call_register(struct sentinel *sentinel, const struct message *request);
 
 /* SHARD_ANY_VERSION: a failover whose swap has lost is made again, on the version that was found. */
-static void insist(struct sentinel *sentinel, const struct roster *lost, const struct shard_config *found)
+static void insist(struct sentinel *sentinel, const struct membership *lost, const struct shard_config *found)
 {
-    struct roster roster = *lost;
+    struct membership roster = *lost;
     roster.config.version = found->version + 1;
     roster.config.epoch = found->epoch + 1;
     call_register(sentinel, &(struct message){.kind = STEP, .number = found->version, .roster = sim_keep(&roster)});
@@ -135,7 +135,7 @@ static void on_value(void *user, int rc, const struct register_value *value, con
     struct pending *pending = user;
     struct sentinel *sentinel = pending->sentinel;
     const struct message *request = &pending->request;
-    const struct roster *roster = rc < 0 ? NULL : check_value(pending, value);
+    const struct membership *roster = rc < 0 ? NULL : check_value(pending, value);
     if (sim_flawed(SHARD_ANY_VERSION) && request->yes && roster && roster != request->roster)
         insist(sentinel, request->roster, &roster->config);
     else if (request->kind != STEP)
@@ -161,12 +161,12 @@ static void call_register(struct sentinel *sentinel, const struct message *reque
     struct register_value value;
     CHECK(pending);
     *pending = (struct pending){sentinel, *request, sim.stored};
-    if (request->offer && request->offer->home.registers_id != registers->id) {
+    if (request->offer && request->offer->group.registers_id != registers->id) {
         on_value(pending, -EBUSY, NULL, "");
     } else if (request->roster) {
         scratch.len = 0;
-        CHECK(roster_to_value(request->roster, request->kind == STEP ? sentinel->id : request->node, &scratch,
-                              &value) == 0);
+        CHECK(membership_to_value(request->roster, request->kind == STEP ? sentinel->id : request->node, &scratch,
+                                  &value) == 0);
         CHECK(registers->ops->swap(registers, SIM_NAME, request->number, &value, on_value, pending) == 0);
     } else if (vote && sim_flawed(SHARD_GETS_LOCALLY)) {
         on_value(pending, 0, &vote->value, "");
@@ -191,7 +191,7 @@ static void on_paxos_request(struct sentinel *sentinel, const struct message *me
 
 static void ask_node(struct sentinel *sentinel, uint32_t i)
 {
-    struct question question;
+    struct status_request question;
     const char *address = sim_intern_address(sentinel->monitor.nodes[i].address);
     int64_t now_ms = sim_clock_ms(sentinel->place);
     int slot = -1;
@@ -202,8 +202,8 @@ static void ask_node(struct sentinel *sentinel, uint32_t i)
                                          .reply_run = sim.processes[sentinel->place].run,
                                          .sent_ms = now_ms,
                                          .epoch = question.epoch,
-                                         .roster = sim_keep(&question.roster),
-                                         .offer = sim_keep(&(struct roster){.home = question.offer})});
+                                         .roster = sim_keep(&question.membership),
+                                         .offer = sim_keep(&(struct membership){.group = question.invitation})});
     for (int at = 0; at < MONITOR_NODES_MAX; at++) {
         if (sentinel->unanswered[at].address == address)
             return;
@@ -230,11 +230,11 @@ static void on_standing(struct sentinel *sentinel, const struct message *message
 }
 
 /* The flaws that change the roster of a failover. */
-static void spoil(const struct monitor *monitor, struct roster *roster)
+static void spoil(const struct monitor *monitor, struct membership *roster)
 {
     struct shard_config *config = &roster->config;
-    if (sim_flawed(SHARD_SALVAGES_SILENTLY) && config->cause == SHARD_SALVAGED)
-        config->cause = SHARD_FAILED;
+    if (sim_flawed(SHARD_SALVAGES_SILENTLY) && config->cause == CAUSE_UNCLEAN_FAILOVER)
+        config->cause = CAUSE_FAILOVER;
     for (uint32_t i = 0; sim_flawed(SHARD_ANY_MEMBER) && i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
         if (config->members[i].in_sync || !node->promise.is_given || !node->last.priority)
@@ -246,7 +246,7 @@ static void spoil(const struct monitor *monitor, struct roster *roster)
 
 static void swap_register(struct sentinel *sentinel, const struct monitor_todo *todo)
 {
-    struct roster roster = *todo->swap;
+    struct membership roster = *todo->swap;
     struct message request = {.kind = STEP, .number = todo->expected, .yes = sentinel->monitor.phase == MONITOR_NAMES};
     if (request.yes)
         spoil(&sentinel->monitor, &roster);
@@ -428,7 +428,7 @@ bool sim_sentinels_agree(void)
     for (int i = 0; i < sim.sentinel_count; i++)
         if (!sentinels[i].paxos || strcmp(monitor_primary(&sentinels[i].monitor), primary) != 0)
             return false;
-    return sim.roster->home.sentinels.count == configured.count;
+    return sim.roster->group.sentinels.count == configured.count;
 }
 
 /* --- lost disks --- */

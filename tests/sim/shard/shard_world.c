@@ -141,10 +141,10 @@ static void choose_network(void)
 /* A shard without a home, whose members have one record of epoch 1. Node 0 is to lead epoch 2. */
 static void found_shard(void)
 {
-    struct roster roster = {.shard = 1, .config = {.version = 1, .epoch = 2, .primary = sim_id_of(0)}};
+    struct membership roster = {.shard = 1, .config = {.version = 1, .epoch = 2, .primary = sim_id_of(0)}};
     bool ranks = sim_maybe(500);
     for (int i = 0; i < sim.node_count; i++) {
-        CHECK(roster_name(&roster, sim_id_of(i), 1, sim_address_of(i)));
+        CHECK(membership_set_address(&roster, sim_id_of(i), 1, sim_address_of(i)));
         roster.config.members[i].in_sync = true;
     }
     sim.roster = sim_keep(&roster);
@@ -152,7 +152,7 @@ static void found_shard(void)
     for (int i = 0; i < sim.node_count; i++) {
         uint32_t priority = ranks ? 50 * (1 + sim_below(3)) : SHARD_PRIORITY_DEFAULT;
         sim.nodes[i].disk = (struct disk_image){
-            .tail = sim.top, .synced = sim.top, .file = {.node = sim_id_of(i), .incarnation = 1, .roster = roster}};
+            .tail = sim.top, .synced = sim.top, .file = {.node = sim_id_of(i), .incarnation = 1, .membership = roster}};
         sim.nodes[i].priority = ranks && i == 2 && sim_maybe(300) ? 0 : priority;
     }
 }
@@ -193,7 +193,7 @@ static const char *find_ailment(void)
         if (!member || !member->in_sync || member->incarnation != sim.nodes[i].member.file.incarnation ||
             !sim.processes[i].alive)
             return "a node is not in sync";
-        if (strcmp(roster_address(sim.nodes[sim_primary()].roster, member->node), sim_address_of(i)) != 0)
+        if (strcmp(membership_address(sim.nodes[sim_primary()].roster, member->node), sim_address_of(i)) != 0)
             return "the roster has an old address";
     }
     for (int i = 0; i < CLIENTS; i++)

@@ -12,9 +12,9 @@
  *
  * CHECKED after each step (shard_checks.c): an epoch has one primary, which begins when no other has a lease; every
  * member of the in-sync set has all that is committed; no answer and no mount's cache is older than what was answered
- * before; the register is linearizable. Committed changes may be lost only where the roster says SHARD_SALVAGED, and it
- * may say so only when each machine of the set has restarted or been restored. No node truncates a record that it knows
- * is committed, and no old disk image is elected.
+ * before; the register is linearizable. Committed changes may be lost only where the roster says
+ * CAUSE_UNCLEAN_FAILOVER, and it may say so only when each machine of the set has restarted or been restored. No node
+ * truncates a record that it knows is committed, and no old disk image is elected.
  */
 #ifndef KV_TESTS_SIM_SHARD_SHARD_WORLD_H
 #define KV_TESTS_SIM_SHARD_SHARD_WORLD_H

@@ -53,7 +53,7 @@ static void start_primary(struct shard *shard)
     const struct shard_config config = {
         .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
     struct shard_todo todo = {0};
-    shard_init(shard, &times, SELF, 1, 0, (struct shard_place){0, FIRST_INDEX - 1}, FIRST_INDEX - 1, START_MS);
+    shard_init(shard, &times, SELF, 1, 0, (struct log_position){0, FIRST_INDEX - 1}, FIRST_INDEX - 1, START_MS);
     shard_configured(shard, &config, START_MS, &todo);
     assert_true(todo.lead);
 }
@@ -100,7 +100,7 @@ static void an_epoch_that_no_count_reaches_is_not_promised(void **state)
     assert_false(shard_heeds(&shard, UINT64_MAX, late_ms, late_ms, &todo));
     assert_false(shard_promise(&shard, UINT64_MAX, late_ms, &todo));
     assert_int_equal(shard.promised, 1);
-    assert_int_equal(shard.role, SHARD_LEADS);
+    assert_int_equal(shard.role, ROLE_PRIMARY);
     assert_true(shard_promise(&shard, 2, late_ms, &todo));
 }
 
@@ -260,8 +260,8 @@ static void a_failed_primary_is_not_waited_for_again(void **state)
     struct shard_config config = shard.config;
     config.version++;
     config.epoch++;
-    config.cause = SHARD_FAILED;
-    config.former = OTHER;
+    config.cause = CAUSE_FAILOVER;
+    config.old_primary = OTHER;
     shard_configured(&shard, &config, START_MS, &todo);
     shard_begun(&shard, FIRST_INDEX + 1, START_MS, &todo);
     shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, START_MS, &todo);
@@ -537,7 +537,7 @@ static void start_replica(struct shard *shard, int64_t lease_ms, int64_t saved_l
     const struct shard_config config = {
         .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
     struct shard_todo todo = {0};
-    shard_init(shard, &(struct shard_times){lease_ms, lease_ms}, OTHER, 1, 1, (struct shard_place){1, 1}, 1, START_MS);
+    shard_init(shard, &(struct shard_times){lease_ms, lease_ms}, OTHER, 1, 1, (struct log_position){1, 1}, 1, START_MS);
     shard_restore_promise(shard, saved_lease_ms, START_MS);
     shard_configured(shard, &config, START_MS, &todo);
 }

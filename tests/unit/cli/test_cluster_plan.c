@@ -59,19 +59,20 @@ struct outcome {
 static struct outcome carry_out(void)
 {
     struct outcome outcome = {0};
-    struct map_move move;
+    struct map_migration move;
     while (plan_update(&plan, map)) {
         while (plan_next(&plan, map, &ties, &move)) {
             unsigned count = slot_set_count(&move.slots);
-            assert_int_equal(slot_map_begin_move(map, move.from, move.to, &move.slots), 0);
+            assert_int_equal(slot_map_begin_migration(map, move.from, move.to, &move.slots), 0);
             for (unsigned slot = 0; slot < SLOTS; slot++)
                 assert_true(slot_set_has(&move.slots, slot) == slot_set_has(&move.slots, ties_group(&ties, slot)));
             outcome.moved += count;
             outcome.longest = count > outcome.longest ? count : outcome.longest;
         }
-        assert_true(map->move_count);
-        outcome.most_at_once = map->move_count > outcome.most_at_once ? map->move_count : outcome.most_at_once;
-        slot_map_end_move(map, map->moves[0].from, true);
+        assert_true(map->migration_count);
+        outcome.most_at_once =
+            map->migration_count > outcome.most_at_once ? map->migration_count : outcome.most_at_once;
+        slot_map_end_migration(map, map->migrations[0].from, true);
     }
     return outcome;
 }
@@ -121,7 +122,7 @@ static void a_move_under_way_counts_as_done(void **state)
     (void)state;
     add_shards(2);
     assert_true(slots_parse("0-99", &slots));
-    assert_int_equal(slot_map_begin_move(map, 1, 2, &slots), 0);
+    assert_int_equal(slot_map_begin_migration(map, 1, 2, &slots), 0);
     assert_int_equal(rebalance().moved, SLOTS / 2 - 100);
     assert_slots(2, "0-99,8292-16383");
 }
@@ -132,7 +133,7 @@ static void a_shard_is_drained_of_what_is_still_on_its_way_to_it(void **state)
     (void)state;
     add_shards(2);
     slot_set_add(&slots, 5);
-    assert_int_equal(slot_map_begin_move(map, 1, 2, &slots), 0);
+    assert_int_equal(slot_map_begin_migration(map, 1, 2, &slots), 0);
     plan_drain(map, &ties, 2, &plan);
     assert_int_equal(carry_out().moved, 1);
     assert_slots(2, "");

@@ -87,7 +87,7 @@ static void begin_move(struct world *world, int key, uint32_t to, bool all)
     if (all)
         slot_map_slots_of(world->map, from, &slots);
     world->map->version++;
-    if (slot_map_begin_move(world->map, from, to, &slots) < 0)
+    if (slot_map_begin_migration(world->map, from, to, &slots) < 0)
         return;
     learn(world, from);
     learn(world, to);
@@ -95,13 +95,13 @@ static void begin_move(struct world *world, int key, uint32_t to, bool all)
 
 static void end_move(struct world *world, uint32_t number, bool done)
 {
-    const struct map_move *move = slot_map_move_of(world->map, number);
+    const struct map_migration *move = slot_map_migration_of(world->map, number);
     struct slot_set left;
     if (!move)
         return;
     struct row mark = {.key = -1, .move = move->number, .from = move->from, .to = move->to};
     world->map->version++;
-    slot_map_end_move(world->map, number, done);
+    slot_map_end_migration(world->map, number, done);
     if (!done)
         return;
     world->shards[mark.to].unlearned = mark;

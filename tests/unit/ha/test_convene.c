@@ -10,40 +10,40 @@
 enum { A = 1, B, C, FIRST = 1, SECOND = 2 /* incarnations */ };
 
 /* A shard whose primary is A, and of which the first `in_sync` members are in sync. */
-static struct roster shard_of(uint32_t count, uint32_t in_sync)
+static struct membership shard_of(uint32_t count, uint32_t in_sync)
 {
     static const char *const addresses[] = {"a:1", "b:1", "c:1"};
-    struct roster roster = {.shard = 7, .config = {.version = 5, .epoch = 3, .primary = A}};
+    struct membership roster = {.shard = 7, .config = {.version = 5, .epoch = 3, .primary = A}};
     for (uint32_t i = 0; i < count; i++) {
-        assert_true(roster_name(&roster, i + 1, FIRST, addresses[i]));
+        assert_true(membership_set_address(&roster, i + 1, FIRST, addresses[i]));
         roster.config.members[i].in_sync = i < in_sync;
     }
     return roster;
 }
 
-static struct standing who(uint64_t node, uint64_t incarnation, uint64_t index, struct roster roster)
+static struct member_status who(uint64_t node, uint64_t incarnation, uint64_t index, struct membership roster)
 {
-    return (struct standing){.node = node,
-                             .incarnation = incarnation,
-                             .role = SHARD_WAITS,
-                             .promised = 3,
-                             .tail = {3, index},
-                             .roster = roster};
+    return (struct member_status){.node = node,
+                                  .incarnation = incarnation,
+                                  .role = ROLE_NONE,
+                                  .promised = 3,
+                                  .tail = {3, index},
+                                  .membership = roster};
 }
 
 static void a_primary_that_is_back_waits_for_those_in_sync(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(A, FIRST, 9, shard_of(3, 2)), who(B, FIRST, 9, shard_of(3, 2))};
+    struct member_status members[] = {who(A, FIRST, 9, shard_of(3, 2)), who(B, FIRST, 9, shard_of(3, 2))};
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
     assert_non_null(strstr(convened.errmsg.text, "b:1 may have"));
     assert_null(strstr(convened.errmsg.text, "c:1"));
     convene_start(members, 2, 0, &convened);
     assert_int_equal(convened.what, CONVENED_FOLLOWS); /* the configuration names A */
-    assert_int_equal(convened.roster.config.primary, A);
-    members[0].roster = shard_of(3, 1);
+    assert_int_equal(convened.membership.config.primary, A);
+    members[0].membership = shard_of(3, 1);
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_FOLLOWS); /* nobody else has what it has */
 }
@@ -52,28 +52,28 @@ static void who_was_promoted_meanwhile_is_followed(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(A, FIRST, 99, shard_of(2, 2)), who(B, FIRST, 9, shard_of(2, 2))};
-    struct shard_config *config = &members[1].roster.config;
-    *config = (struct shard_config){2, 4, B, 2, {{A, FIRST, false}, {B, FIRST, true}}, SHARD_FAILED,
+    struct member_status members[] = {who(A, FIRST, 99, shard_of(2, 2)), who(B, FIRST, 9, shard_of(2, 2))};
+    struct shard_config *config = &members[1].membership.config;
+    *config = (struct shard_config){2, 4, B, 2, {{A, FIRST, false}, {B, FIRST, true}}, CAUSE_FAILOVER,
                                     A}; /* with a lower version */
     convene_start(members, 2, 0, &convened);
     assert_int_equal(convened.what, CONVENED_FOLLOWS);
-    assert_int_equal(convened.roster.config.primary, B);
+    assert_int_equal(convened.membership.config.primary, B);
 }
 
 static void a_primary_that_may_have_lost_its_end_names_one_that_has_not(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(A, SECOND, 9, shard_of(3, 3)), who(B, FIRST, 8, shard_of(3, 3)),
-                                 who(C, SECOND, 9, shard_of(3, 3))};
+    struct member_status members[] = {who(A, SECOND, 9, shard_of(3, 3)), who(B, FIRST, 8, shard_of(3, 3)),
+                                      who(C, SECOND, 9, shard_of(3, 3))};
     convene_start(members, 3, 41, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_false(convened.lost);
-    const struct shard_config *config = &convened.roster.config;
+    const struct shard_config *config = &convened.membership.config;
     assert_int_equal(config->primary, B);
     assert_int_equal(config->epoch, 3 + 1 + 41);
-    assert_true(roster_is_later(config, &members[0].roster.config));
+    assert_true(shard_config_is_newer(config, &members[0].membership.config));
     assert_true(config->version > 5);
     assert_false(config->members[0].in_sync || config->members[2].in_sync);
     assert_true(config->members[1].in_sync);
@@ -83,24 +83,24 @@ static void where_all_may_have_lost_their_ends_the_furthest_leads(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(A, SECOND, 7, shard_of(3, 2)), who(B, SECOND, 8, shard_of(3, 2)),
-                                 who(C, SECOND, 9, shard_of(3, 2))};
+    struct member_status members[] = {who(A, SECOND, 7, shard_of(3, 2)), who(B, SECOND, 8, shard_of(3, 2)),
+                                      who(C, SECOND, 9, shard_of(3, 2))};
     convene_start(members, 3, 0, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_true(convened.lost);
-    assert_int_equal(convened.roster.config.primary, C); /* although it was not in sync */
-    assert_int_equal(convened.roster.config.members[2].incarnation, SECOND);
+    assert_int_equal(convened.membership.config.primary, C); /* although it was not in sync */
+    assert_int_equal(convened.membership.config.members[2].incarnation, SECOND);
     members[0] = who(A, SECOND, 7, shard_of(1, 1));
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
-    assert_int_equal(convened.roster.config.primary, A);
+    assert_int_equal(convened.membership.config.primary, A);
 }
 
 static void a_start_elects_no_primary_while_a_silent_member_may_have_been_promoted(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(A, SECOND, 7, shard_of(3, 1)), who(B, SECOND, 7, shard_of(3, 1))};
+    struct member_status members[] = {who(A, SECOND, 7, shard_of(3, 1)), who(B, SECOND, 7, shard_of(3, 1))};
     members[0].min_in_sync = 2;
     convene_start(members, 1, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
@@ -115,21 +115,21 @@ static void a_promotion_is_refused_where_it_might_lose_something(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(B, FIRST, 9, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3)),
-                                 who(A, FIRST, 9, shard_of(3, 3))};
+    struct member_status members[] = {who(B, FIRST, 9, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3)),
+                                      who(A, FIRST, 9, shard_of(3, 3))};
     convene_promotion(members, 2, 1, false, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
     assert_non_null(strstr(convened.errmsg.text, "1 of 3 members are missing"));
     convene_promotion(members, 2, 2, false, 0, &convened); /* each change is with two of the three */
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_false(convened.lost);
-    assert_int_equal(convened.roster.config.primary, B);
-    assert_true(convened.roster.config.members[2].in_sync);
-    assert_false(convened.roster.config.members[0].in_sync);
+    assert_int_equal(convened.membership.config.primary, B);
+    assert_true(convened.membership.config.members[2].in_sync);
+    assert_false(convened.membership.config.members[0].in_sync);
     convene_promotion(members, 1, 2, true, 0, &convened);
     assert_int_equal(convened.what, CONVENED_NAMES);
     assert_true(convened.lost);
-    members[2].serves = true;
+    members[2].is_serving = true;
     convene_promotion(members, 3, 2, true, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
     assert_non_null(strstr(convened.errmsg.text, "a:1 is the primary, and answers"));
@@ -139,7 +139,7 @@ static void a_promotion_is_refused_where_another_has_more(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
+    struct member_status members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
     convene_promotion(members, 2, 2, true, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
     assert_non_null(strstr(convened.errmsg.text, "c:1 has more"));
@@ -153,11 +153,11 @@ static void a_promotion_is_refused_where_another_was_just_promoted(void **state)
 {
     (void)state;
     struct convened convened;
-    struct standing members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
-    members[1].roster.config.epoch++;
-    members[1].roster.config.version++;
-    members[1].roster.config.primary = C;
-    members[1].role = SHARD_LEADS; /* it serves only when a replica follows it */
+    struct member_status members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
+    members[1].membership.config.epoch++;
+    members[1].membership.config.version++;
+    members[1].membership.config.primary = C;
+    members[1].role = ROLE_PRIMARY; /* it serves only when a replica follows it */
     convene_promotion(members, 2, 2, false, 0, &convened);
     assert_int_equal(convened.what, CONVENED_WAITS);
     assert_non_null(strstr(convened.errmsg.text, "c:1 is the primary already"));

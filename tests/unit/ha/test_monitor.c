@@ -19,8 +19,8 @@ static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
 static struct {
     struct monitor monitor;
     struct monitor_todo todo;
-    struct roster roster;
-    struct standing nodes[NODES];
+    struct membership roster;
+    struct member_status nodes[NODES];
     struct fellowship all;
     int64_t now_ms;
 } w;
@@ -47,10 +47,10 @@ static int set_up(void **state)
     (void)state;
     memset(&w, 0, sizeof w);
     w.now_ms = START_MS;
-    w.roster = (struct roster){.shard = SHARD,
-                               .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
-                               .addresses = {"a:1", "b:1", "c:1"},
-                               .home = {REGISTERS, 1, "cache", sentinels}};
+    w.roster = (struct membership){.shard = SHARD,
+                                   .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
+                                   .addresses = {"a:1", "b:1", "c:1"},
+                                   .group = {REGISTERS, 1, "cache", sentinels}};
     w.all = (struct fellowship){.count = NODES, .keeps_registers = true};
     for (int i = 0; i < NODES; i++) {
         w.roster.config.members[i] = (struct shard_member){(uint64_t)i + 1, 1, true};
@@ -62,15 +62,15 @@ static int set_up(void **state)
     step();
     monitor_answered(&w.monitor, &w.roster, w.now_ms);
     for (int i = 0; i < NODES; i++) {
-        w.nodes[i] = (struct standing){.node = (uint64_t)i + 1,
-                                       .incarnation = 1,
-                                       .serves = i == A,
-                                       .promised = EPOCH,
-                                       .tail = {EPOCH, 100},
-                                       .roster = w.roster,
-                                       .priority = SHARD_PRIORITY_DEFAULT,
-                                       .min_in_sync = 1,
-                                       .host = (uint64_t)i + 1};
+        w.nodes[i] = (struct member_status){.node = (uint64_t)i + 1,
+                                            .incarnation = 1,
+                                            .is_serving = i == A,
+                                            .promised = EPOCH,
+                                            .tail = {EPOCH, 100},
+                                            .membership = w.roster,
+                                            .priority = SHARD_PRIORITY_DEFAULT,
+                                            .min_in_sync = 1,
+                                            .host = (uint64_t)i + 1};
         hear(i, 0);
     }
     return 0;
@@ -79,7 +79,7 @@ static int set_up(void **state)
 /* The primary falls silent, until the members are asked to promise. */
 static void fail_primary(void)
 {
-    w.nodes[A].serves = false;
+    w.nodes[A].is_serving = false;
     pass(settings.down_after_ms);
     monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     step();
@@ -89,7 +89,7 @@ static void fail_primary(void)
     assert_int_equal(w.monitor.phase, MONITOR_GATHERS);
 }
 
-static void assert_names(int node, enum shard_cause cause)
+static void assert_names(int node, enum epoch_cause cause)
 {
     assert_non_null(w.todo.swap);
     assert_int_equal(w.todo.expected, VERSION);
@@ -102,25 +102,25 @@ static void assert_names(int node, enum shard_cause cause)
 static void a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_monitor(void **state)
 {
     static const struct monitor_settings of_map = {"shard-1", {"a:1"}, 1, 0, 500, true};
-    const struct roster watched = w.roster;
+    const struct membership watched = w.roster;
     (void)state;
     monitor_init(&w.monitor, &of_map, NULL, NULL, w.now_ms);
     step();
-    monitor_answered(&w.monitor, &(struct roster){0}, w.now_ms);
+    monitor_answered(&w.monitor, &(struct membership){0}, w.now_ms);
     for (int is_watched = 0; is_watched <= 1; is_watched++) {
-        w.nodes[A].roster = is_watched ? watched : (struct roster){0};
+        w.nodes[A].membership = is_watched ? watched : (struct membership){0};
         hear(A, 0);
         pass(5000);
         assert_true(monitor_is_dormant(&w.monitor));
         assert_string_equal(w.monitor.note, "");
         assert_string_equal(monitor_entrance(&w.monitor), "a:1");
     }
-    w.nodes[A].roster.home = (struct roster_home){0};
+    w.nodes[A].membership.group = (struct sentinel_group){0};
     hear(A, 0);
-    struct question question;
+    struct status_request question;
     monitor_question(&w.monitor, A, &question);
     assert_false(monitor_is_dormant(&w.monitor));
-    assert_true(question.offer.since);
+    assert_true(question.invitation.since);
     assert_string_equal(w.monitor.note, "");
 }
 
@@ -149,7 +149,7 @@ static void a_sentinel_that_stood_still_does_not_blame_the_primary(void **state)
 static void a_primary_that_serves_another_epoch_is_missed(void **state)
 {
     (void)state;
-    w.nodes[A].roster.config.epoch--;
+    w.nodes[A].membership.config.epoch--;
     pass(settings.down_after_ms - 1);
     hear(A, 0);
     pass(1);
@@ -159,7 +159,7 @@ static void a_primary_that_serves_another_epoch_is_missed(void **state)
 static void members_that_have_swapped_addresses_are_corrected_in_one_swap(void **state)
 {
     (void)state;
-    w.nodes[A].serves = false;
+    w.nodes[A].is_serving = false;
     monitor_heard(&w.monitor, "a:1", 0, &w.nodes[B], w.now_ms);
     monitor_heard(&w.monitor, "b:1", 0, &w.nodes[A], w.now_ms);
     pass(settings.down_after_ms);
@@ -172,17 +172,17 @@ static void members_that_have_swapped_addresses_are_corrected_in_one_swap(void *
 
 static void a_reported_address_counts_only_if_the_member_replies_there(void **state)
 {
-    struct question question;
+    struct status_request question;
     (void)state;
-    w.nodes[A].serves = false;
+    w.nodes[A].is_serving = false;
     monitor_missed(&w.monitor, "a:1", "connection refused");
     pass(settings.down_after_ms);
     monitor_located(&w.monitor, A + 1, "wrong:1", w.now_ms);
     monitor_located(&w.monitor, A + 1, "right:1", w.now_ms);
     monitor_question(&w.monitor, NODES, &question);
-    assert_true(strcmp(question.target_address, "wrong:1") == 0 && !question.roster.shard);
+    assert_true(strcmp(question.target_address, "wrong:1") == 0 && !question.membership.shard);
     for (int i = 0; i < 10 && !w.todo.swap; i++) {
-        monitor_heard(&w.monitor, "wrong:1", 0, &(struct standing){.node = A + 1}, w.now_ms);
+        monitor_heard(&w.monitor, "wrong:1", 0, &(struct member_status){.node = A + 1}, w.now_ms);
         monitor_heard(&w.monitor, "right:1", 0, &w.nodes[A], w.now_ms);
         if (w.monitor.calls)
             monitor_answered(&w.monitor, &w.roster, w.now_ms);
@@ -197,12 +197,12 @@ static void another_primary_at_the_same_address_is_not_named_to_clients(void **s
 {
     (void)state;
     w.nodes[A].node = 99;
-    w.nodes[A].roster.shard = SHARD + 1;
+    w.nodes[A].membership.shard = SHARD + 1;
     hear(A, 0);
     assert_string_equal(monitor_primary(&w.monitor), "");
     w.nodes[A].node = B + 1; /* of this shard, and deposed */
-    w.nodes[A].roster.shard = SHARD;
-    w.nodes[A].roster.config.epoch--;
+    w.nodes[A].membership.shard = SHARD;
+    w.nodes[A].membership.config.epoch--;
     hear(A, 0);
     assert_string_equal(monitor_primary(&w.monitor), "");
 }
@@ -220,7 +220,7 @@ static void only_fresh_votes_about_this_epoch_make_a_quorum(void **state)
 
 static void nobody_is_asked_to_promise_without_the_register(void **state)
 {
-    struct question question;
+    struct status_request question;
     (void)state;
     pass(settings.down_after_ms);
     monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
@@ -240,7 +240,7 @@ static void the_longest_log_is_named_and_the_set_stays(void **state)
     hear(B, EPOCH + 1);
     assert_null(w.todo.swap);
     hear(C, EPOCH + 1);
-    assert_names(C, SHARD_FAILED);
+    assert_names(C, CAUSE_FAILOVER);
     assert_true(w.todo.swap->config.members[A].in_sync);
 }
 
@@ -250,7 +250,7 @@ static void one_promise_is_enough_after_a_moment(void **state)
     fail_primary();
     hear(B, EPOCH + 1);
     pass(150);
-    assert_names(B, SHARD_FAILED);
+    assert_names(B, CAUSE_FAILOVER);
 }
 
 static void a_slow_register_is_not_blamed_on_the_members(void **state)
@@ -260,7 +260,7 @@ static void a_slow_register_is_not_blamed_on_the_members(void **state)
     w.nodes[B].promised = EPOCH + 1;
     hear(B, EPOCH + 1);
     pass(150);
-    assert_names(B, SHARD_FAILED);
+    assert_names(B, CAUSE_FAILOVER);
     for (int i = 0; i < 12; i++) {
         w.now_ms += 100;
         monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
@@ -278,12 +278,12 @@ static void the_old_primary_is_the_last_choice(void **state)
     pass(400); /* the others are still bound by its lease */
     hear(B, EPOCH + 1);
     pass(1);
-    assert_names(B, SHARD_FAILED);
+    assert_names(B, CAUSE_FAILOVER);
 }
 
 static void an_epoch_that_another_sentinel_gathers_is_joined(void **state)
 {
-    struct question question;
+    struct status_request question;
     (void)state;
     w.nodes[B].promised = EPOCH + 3;
     hear(B, 0);
@@ -307,7 +307,7 @@ static void restarted_machines_are_named_only_when_the_whole_set_is_back(void **
     pass(1000);
     assert_null(w.todo.swap);
     hear(A, EPOCH + 1);
-    assert_names(B, SHARD_SALVAGED);
+    assert_names(B, CAUSE_UNCLEAN_FAILOVER);
     assert_false(w.todo.swap->config.members[C].in_sync);
     assert_int_equal(w.todo.swap->config.members[B].incarnation, 2);
 }
@@ -318,7 +318,7 @@ static void an_empty_log_is_never_named(void **state)
     fail_primary();
     for (int i = 0; i < NODES; i++) {
         w.nodes[i].incarnation++;
-        w.nodes[i].tail = (struct shard_place){0};
+        w.nodes[i].tail = (struct log_position){0};
         hear(i, EPOCH + 1);
     }
     pass(1000);
@@ -328,11 +328,11 @@ static void an_empty_log_is_never_named(void **state)
 static void a_roster_of_other_sentinels_is_not_believed(void **state)
 {
     (void)state;
-    w.nodes[B].roster.config.version++;
-    w.nodes[B].roster.home.registers_id++;
+    w.nodes[B].membership.config.version++;
+    w.nodes[B].membership.group.registers_id++;
     hear(B, 0);
     assert_int_equal(w.monitor.roster.config.version, VERSION);
-    w.nodes[B].roster.home.registers_id--;
+    w.nodes[B].membership.group.registers_id--;
     hear(B, 0);
     assert_int_equal(w.monitor.roster.config.version, VERSION + 1);
 }
@@ -343,7 +343,7 @@ static void a_register_that_has_lost_the_roster_is_not_written(void **state)
     pass(settings.down_after_ms);
     monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     step();
-    monitor_answered(&w.monitor, &(struct roster){0}, w.now_ms);
+    monitor_answered(&w.monitor, &(struct membership){0}, w.now_ms);
     hear(B, EPOCH + 1);
     pass(1000);
     assert_null(w.todo.swap);
@@ -396,8 +396,8 @@ static void a_missing_sentinel_leaves_none_to_spare(void **state)
 static void replicas_that_cannot_take_over_are_named(void **state)
 {
     (void)state;
-    w.nodes[B].roster.config.version++;
-    w.nodes[B].roster.config.members[B].in_sync = false;
+    w.nodes[B].membership.config.version++;
+    w.nodes[B].membership.config.members[B].in_sync = false;
     w.nodes[B].tail.index = 40;
     hear(B, 0);
     assert_true(advises("warning", "b:1 is not in sync, 60 records behind") && advises("warning", "only one replica"));

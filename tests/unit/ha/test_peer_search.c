@@ -16,7 +16,7 @@ enum { SHARD = 77, TICK_MS = 20 };
 /* A node listens on "ipN:1", where N is `ip`. Its name, "a:1" and so on, always leads to it. */
 struct node {
     struct peer_search search;
-    struct roster roster;
+    struct membership roster;
     int ip; /* 0: stopped */
     bool is_loading;
 };
@@ -45,7 +45,7 @@ static int set_up(void **state)
     now_ms = 10000;
     for (int i = 0; i < NODES; i++) {
         start(i, i + 1, "");
-        nodes[i].roster = (struct roster){
+        nodes[i].roster = (struct membership){
             .shard = SHARD,
             .config = {.version = 5, .primary = 1, .count = NODES, .members = {{.node = 1}, {.node = 2}, {.node = 3}}},
             .addresses = {"ip1:1", "ip2:1", "ip3:1"}};
@@ -55,15 +55,15 @@ static int set_up(void **state)
 
 static void probe(int from, const char *address)
 {
-    struct standing reply = {0};
+    struct member_status reply = {0};
     probes++;
     for (int to = 0; to < NODES; to++) {
         if (!nodes[to].ip || (strcmp(address, address_of(to)) != 0 && address[0] != 'a' + to))
             continue;
-        reply = (struct standing){.node = (uint64_t)to + 1,
-                                  .roster = nodes[to].roster,
-                                  .process = (uint64_t)to + 100,
-                                  .is_loading = nodes[to].is_loading};
+        reply = (struct member_status){.node = (uint64_t)to + 1,
+                                       .membership = nodes[to].roster,
+                                       .process = (uint64_t)to + 100,
+                                       .is_loading = nodes[to].is_loading};
         strcpy(reply.address, address_of(to));
         if (nodes[from].roster.shard)
             peer_search_hint(&nodes[to].search, address_of(from), now_ms);
@@ -194,7 +194,7 @@ static enum join_action join_for(int node, int64_t ms)
 static void start_empty(void)
 {
     for (int i = 0; i < NODES; i++) {
-        nodes[i].roster = (struct roster){0};
+        nodes[i].roster = (struct membership){0};
         start(i, i + 1, "a:1,b:1,c:1");
     }
 }

@@ -10,15 +10,15 @@
 
 #include <cmocka.h>
 
-static struct roster some_roster(void)
+static struct membership some_roster(void)
 {
-    struct roster roster = {.shard = 77, .config = {.version = 5, .epoch = 3, .primary = 1}};
-    assert_true(roster_name(&roster, 1, 10, "a:7400"));
-    assert_true(roster_name(&roster, UINT64_MAX, 11, "[::1]:7401"));
+    struct membership roster = {.shard = 77, .config = {.version = 5, .epoch = 3, .primary = 1}};
+    assert_true(membership_set_address(&roster, 1, 10, "a:7400"));
+    assert_true(membership_set_address(&roster, UINT64_MAX, 11, "[::1]:7401"));
     roster.config.members[0].in_sync = true;
-    roster.config.cause = SHARD_FAILED;
-    roster.config.former = UINT64_MAX;
-    roster.home = (struct roster_home){31, 4, "cache", {2, {"s:27400", "t:27400"}}};
+    roster.config.cause = CAUSE_FAILOVER;
+    roster.config.old_primary = UINT64_MAX;
+    roster.group = (struct sentinel_group){31, 4, "cache", {2, {"s:27400", "t:27400"}}};
     return roster;
 }
 
@@ -56,8 +56,8 @@ static void a_welcome_has_the_roster(void **state)
     assert_int_equal(welcome_decode(buf_bytes(&buf), &to), 0);
     assert_int_equal(to.start, WELCOME_CUTS);
     assert_int_equal(to.common.index, 5);
-    assert_string_equal(roster_address(&to.roster, UINT64_MAX), "[::1]:7401");
-    assert_memory_equal(&to.roster.config, &from.roster.config, sizeof to.roster.config);
+    assert_string_equal(membership_address(&to.membership, UINT64_MAX), "[::1]:7401");
+    assert_memory_equal(&to.membership.config, &from.membership.config, sizeof to.membership.config);
     assert_true(to.has_forced_epoch && to.forced_epoch == 3);
     assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2);
     ASSERT_ONLY_WHOLE(welcome_decode, buf, to, 2);
@@ -105,47 +105,47 @@ static void an_older_replica_promises_the_default_lease(void **state)
 static void questions_and_standings_come_back(void **state)
 {
     (void)state;
-    struct question question = {9, 8, some_roster(), some_roster().home, ":1", "t:2", true}, question_to;
-    struct standing standing = {1, 10, SHARD_LEADS, true, false, 4,  {2, 3}, some_roster(),
-                                7, 2,  true,        11,   12,    13, true,   "a:3"},
-                    standing_to;
+    struct status_request question = {9, 8, some_roster(), some_roster().group, ":1", "t:2", true}, question_to;
+    struct member_status standing = {1, 10, ROLE_PRIMARY, true, false, 4,  {2, 3}, some_roster(),
+                                     7, 2,  true,         11,   12,    13, true,   "a:3"},
+                         standing_to;
     struct buf buf = {0};
-    assert_int_equal(question_encode(&buf, &question), 0);
-    assert_int_equal(question_decode(buf_bytes(&buf), &question_to), 0);
+    assert_int_equal(status_request_encode(&buf, &question), 0);
+    assert_int_equal(status_request_decode(buf_bytes(&buf), &question_to), 0);
     assert_int_equal(question_to.epoch, 9);
-    assert_int_equal(question_to.leaves, 8);
-    assert_string_equal(question_to.offer.sentinels.addresses[1], "t:27400");
+    assert_int_equal(question_to.leaving_node, 8);
+    assert_string_equal(question_to.invitation.sentinels.addresses[1], "t:27400");
     assert_string_equal(question_to.sender_address, ":1");
     assert_string_equal(question_to.target_address, "t:2");
-    assert_true(question_to.sender_serves);
-    ASSERT_ONLY_WHOLE(question_decode, buf, question_to, 4);
-    assert_int_equal(standing_encode(&buf, &standing), 0);
-    assert_int_equal(standing_decode(buf_bytes(&buf), &standing_to), 0);
-    assert_true(standing_to.serves && !standing_to.granted && standing_to.role == SHARD_LEADS);
+    assert_true(question_to.sender_is_serving);
+    ASSERT_ONLY_WHOLE(status_request_decode, buf, question_to, 4);
+    assert_int_equal(member_status_encode(&buf, &standing), 0);
+    assert_int_equal(member_status_decode(buf_bytes(&buf), &standing_to), 0);
+    assert_true(standing_to.is_serving && !standing_to.granted && standing_to.role == ROLE_PRIMARY);
     assert_int_equal(standing_to.tail.index, 3);
-    assert_string_equal(standing_to.roster.home.name, "cache");
-    assert_true(standing_to.priority == 7 && standing_to.misses_register && standing_to.time_ms == 12);
+    assert_string_equal(standing_to.membership.group.name, "cache");
+    assert_true(standing_to.priority == 7 && standing_to.register_unreachable && standing_to.time_ms == 12);
     assert_true(standing_to.process == 13 && standing_to.is_loading);
     assert_string_equal(standing_to.address, "a:3");
-    ASSERT_ONLY_WHOLE(standing_decode, buf, standing_to, 3);
+    ASSERT_ONLY_WHOLE(member_status_decode, buf, standing_to, 3);
 }
 
 static void a_roster_that_cannot_be_is_refused(void **state)
 {
     (void)state;
-    struct roster roster = some_roster(), to;
+    struct membership roster = some_roster(), to;
     struct buf buf = {0};
     roster.config.members[1].node = 1; /* twice */
-    assert_int_equal(roster_encode(&buf, &roster), 0);
+    assert_int_equal(membership_encode(&buf, &roster), 0);
     struct decode decode = {buf.data, buf.data + buf.len, false};
-    roster_decode(&decode, &to);
+    membership_decode(&decode, &to);
     assert_true(decode.bad);
     buf.len = 0;
     roster = some_roster();
     roster.config.primary = UINT64_MAX; /* which is not in sync */
-    assert_int_equal(roster_encode(&buf, &roster), 0);
+    assert_int_equal(membership_encode(&buf, &roster), 0);
     decode = (struct decode){buf.data, buf.data + buf.len, false};
-    roster_decode(&decode, &to);
+    membership_decode(&decode, &to);
     assert_true(decode.bad);
     buf_close(&buf);
 }
@@ -153,22 +153,22 @@ static void a_roster_that_cannot_be_is_refused(void **state)
 static void addresses_go_with_their_members(void **state)
 {
     (void)state;
-    struct roster roster = some_roster();
+    struct membership roster = some_roster();
     struct shard_config config = roster.config;
     config.version++;
     config.members[0] = roster.config.members[1];
     config.members[1] = roster.config.members[0];
-    roster_configure(&roster, &config);
-    assert_string_equal(roster_address(&roster, 1), "a:7400");
-    assert_string_equal(roster_address(&roster, UINT64_MAX), "[::1]:7401");
-    roster_remove(&roster, UINT64_MAX);
-    assert_string_equal(roster_address(&roster, 1), "a:7400");
-    assert_string_equal(roster_address(&roster, UINT64_MAX), "");
+    membership_set_config(&roster, &config);
+    assert_string_equal(membership_address(&roster, 1), "a:7400");
+    assert_string_equal(membership_address(&roster, UINT64_MAX), "[::1]:7401");
+    membership_remove(&roster, UINT64_MAX);
+    assert_string_equal(membership_address(&roster, 1), "a:7400");
+    assert_string_equal(membership_address(&roster, UINT64_MAX), "");
     for (uint64_t node = 2; node <= SHARD_MEMBERS_MAX; node++)
-        assert_true(roster_name(&roster, node, 1, "x:1"));
-    assert_false(roster_name(&roster, 99, 1, "x:1"));
-    assert_true(roster_name(&roster, 2, 1, "y:1"));
-    assert_string_equal(roster_address(&roster, 2), "y:1");
+        assert_true(membership_set_address(&roster, node, 1, "x:1"));
+    assert_false(membership_set_address(&roster, 99, 1, "x:1"));
+    assert_true(membership_set_address(&roster, 2, 1, "y:1"));
+    assert_string_equal(membership_address(&roster, 2), "y:1");
 }
 
 int main(void)

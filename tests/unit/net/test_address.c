@@ -325,7 +325,7 @@ static void sentinels_are_named_with_a_shard(void **state)
     assert_false(address_overlap(&address, &other));
     assert_int_equal(address_parse("kv+sentinel://a/", &other, &errmsg), -EINVAL);
     assert_non_null(strstr(errmsg.text, "/NAME"));
-    assert_int_equal(address_parse_nameless("kv+sentinel://a/", &other, &errmsg), 0);
+    assert_int_equal(address_parse_optional_name("kv+sentinel://a/", &other, &errmsg), 0);
     assert_int_equal(address_parse("kv+sentinel://a/b,c", &other, &errmsg), -EINVAL);
     assert_int_equal(address_parse("kv+sentinel:a/b", &other, &errmsg), -EINVAL);
 }

@@ -184,7 +184,7 @@ static void send_hello(struct caller *caller, const char *user, const char *pass
     struct login login = {0};
     strcpy(login.user, user);
     strcpy(login.password, password);
-    login_into_hello(&login, &hello);
+    login_fill_hello(&login, &hello);
     send_request(caller, hello);
 }
 

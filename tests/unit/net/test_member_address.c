@@ -40,16 +40,16 @@ static void only_mapped_addresses_are_rewritten(void **state)
 static void a_roster_stored_with_mapped_addresses_is_read_with_ipv4_addresses(void **state)
 {
     (void)state;
-    static struct roster stored = {.shard = 1}, read;
+    static struct membership stored = {.shard = 1}, read;
     struct buf bytes = {0};
-    roster_name(&stored, 1, 1, "[::ffff:10.0.0.7]:7400");
-    roster_name(&stored, 2, 1, "[2001:db8::7]:7400");
-    assert_int_equal(roster_encode(&bytes, &stored), 0);
+    membership_set_address(&stored, 1, 1, "[::ffff:10.0.0.7]:7400");
+    membership_set_address(&stored, 2, 1, "[2001:db8::7]:7400");
+    assert_int_equal(membership_encode(&bytes, &stored), 0);
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
-    roster_decode(&decode, &read);
+    membership_decode(&decode, &read);
     assert_false(decode.bad);
-    assert_string_equal(roster_address(&read, 1), "10.0.0.7:7400");
-    assert_string_equal(roster_address(&read, 2), "[2001:db8::7]:7400");
+    assert_string_equal(membership_address(&read, 1), "10.0.0.7:7400");
+    assert_string_equal(membership_address(&read, 2), "[2001:db8::7]:7400");
     buf_close(&bytes);
 }
 

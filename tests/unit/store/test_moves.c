@@ -325,7 +325,7 @@ static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_mov
     pair_step(pair);
     pair->now_ms += 500;
     pair->sides->store.backing = &full;
-    for (int left = 1000; pair->map->move_count; pair_step(pair))
+    for (int left = 1000; pair->map->migration_count; pair_step(pair))
         assert_true(--left);
     pair->sides->store.backing = NULL;
     expect_cancelled(pair, "expired keys");
