@@ -5,8 +5,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/bench/bench.h"
 #include "kvcore/cli/common/args.h"
+#include "kvcore/cli/common/diagnose_connect.h"
 #include "kvcore/cli/common/output.h"
-#include "kvcore/cli/common/unreachable.h"
 
 #include <inttypes.h>
 #include <stdio.h>

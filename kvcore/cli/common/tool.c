@@ -2,9 +2,9 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/common/explain.h"
+#include "kvcore/cli/common/diagnose_connect.h"
+#include "kvcore/cli/common/diagnose_error.h"
 #include "kvcore/cli/common/output.h"
-#include "kvcore/cli/common/unreachable.h"
 
 #include <stdarg.h>
 #include <stdio.h>

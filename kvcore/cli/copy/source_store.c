@@ -1,7 +1,7 @@
 /* Reads the tree below a key from a store.
  *
  * The order is depth first. Of each page of a directory all other nodes come first, then the directories one after the
- * other. So the values and xattr names of a whole page are requested at once (calls.h), and memory is bounded by one
+ * other. So the values and xattr names of a whole page are requested at once (batch.h), and memory is bounded by one
  * page of short values at each level. Nodes are read by id: one that others rename meanwhile is copied once or not at
  * all, never partly.
  */
@@ -9,7 +9,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/common/calls.h"
+#include "kvcore/cli/common/batch.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/copy/id_paths.h"
 #include "kvcore/cli/copy/own_mount.h"

@@ -8,7 +8,7 @@
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/common/calls.h"
+#include "kvcore/cli/common/batch.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/copy/copy.h"
 #include "kvcore/containers/key.h"

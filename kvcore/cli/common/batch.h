@@ -1,6 +1,6 @@
 /* Sends several requests at once and waits for all replies: one round trip for a page of nodes. */
-#ifndef KV_CLI_COMMON_CALLS_H
-#define KV_CLI_COMMON_CALLS_H
+#ifndef KV_CLI_COMMON_BATCH_H
+#define KV_CLI_COMMON_BATCH_H
 
 #include "kvcore/cli/common/tool.h"
 #include "kvcore/rpc/reply_copy.h"

@@ -1,4 +1,4 @@
-#include "kvcore/cli/common/explain.h"
+#include "kvcore/cli/common/diagnose_error.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -4,8 +4,8 @@
  * to be moved to. So after an error the store is asked again, by stat. If the state has changed meanwhile, the code
  * stays unexplained; that never causes another error.
  */
-#ifndef KV_CLI_COMMON_EXPLAIN_H
-#define KV_CLI_COMMON_EXPLAIN_H
+#ifndef KV_CLI_COMMON_DIAGNOSE_ERROR_H
+#define KV_CLI_COMMON_DIAGNOSE_ERROR_H
 
 #include "kvcore/cli/common/tool.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/cli/common/unreachable.h"
+#include "kvcore/cli/common/diagnose_connect.h"
 
 #include "kvcore/cli/common/attr_text.h"
 #include "kvcore/cli/common/datadir.h"
@@ -50,8 +50,8 @@ static void say_forbidden(const char *directory, const char *path)
         fprintf(stderr, "kv: you may not use this store: a directory on the way to it is closed to you\n");
 }
 
-/* The directory is a mount of a store, and the mount names that store (fsd/request/own.h). The usual advice, to start a store
- * in the directory, would put a store's files into a store. */
+/* The directory is a mount of a store, and the mount names that store (fsd/request/own.h). The usual advice, to start a
+ * store in the directory, would put a store's files into a store. */
 static bool say_mounted(const char *directory)
 {
     char path[PATH_MAX], store[PATH_MAX];

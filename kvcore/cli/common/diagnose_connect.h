@@ -4,8 +4,8 @@
  * where the store should be. So this module looks there: at the directory, at the socket in it, and whether anybody
  * answers.
  */
-#ifndef KV_CLI_COMMON_UNREACHABLE_H
-#define KV_CLI_COMMON_UNREACHABLE_H
+#ifndef KV_CLI_COMMON_DIAGNOSE_CONNECT_H
+#define KV_CLI_COMMON_DIAGNOSE_CONNECT_H
 
 #include "kvcore/cli/common/tool.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/cli/common/calls.h"
+#include "kvcore/cli/common/batch.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
