@@ -306,14 +306,14 @@ static void print_help(FILE *out)
 static int run_help(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, tool, argc, argv, 0, 1);
     if (args.count == 0) {
         print_help(stdout);
         return EXIT_OK;
     }
-    const struct command *command = command_find(args.words[0]);
+    const struct command *command = command_find(args.operands[0]);
     if (!command)
-        args_fail(&args, "there is no command '%s'", args.words[0]);
+        args_fail(&args, "there is no command '%s'", args.operands[0]);
     command_print_help(command, stdout);
     return EXIT_OK;
 }

@@ -187,7 +187,7 @@ static int run_failed(struct tool *tool, int code, const char *why)
     bool unreachable = code == -ECONNREFUSED || code == -ECONNRESET || code == -ETIMEDOUT;
     fflush(stdout);
     if (code == -ECONNREFUSED)
-        unreachable_complain(tool, why);
+        diagnose_connect_failure(tool, why);
     else
         tool_complain(tool, "%s (%s)", why, error_name(code));
     return unreachable ? EXIT_UNREACHABLE : EXIT_FAILED;

@@ -356,18 +356,18 @@ static const struct verb *parse_verb(struct line *line)
     struct args *args = &line->args;
     const struct verb *verb = verbs, *end = verbs + sizeof verbs / sizeof verbs[0];
     if (args->count) {
-        while (verb < end && strcmp(verb->name, args->words[0]) != 0)
+        while (verb < end && strcmp(verb->name, args->operands[0]) != 0)
             verb++;
         if (verb == end)
-            refuse_verb(args, args->words[0]);
-        args->words++;
+            refuse_verb(args, args->operands[0]);
+        args->operands++;
         args->count--;
     }
     args_expect(args, verb->min, verb->max);
     for (const struct option *option = options; option->val != ARGS_JSON; option++)
         if (line->given & ~verb->takes & (unsigned)(option->val - OPTION_FIRST))
             args_fail(args, "%s takes no --%s", verb->name, option->name);
-    line->words = args->words;
+    line->words = args->operands;
     line->count = args->count;
     return verb;
 }

@@ -193,10 +193,10 @@ int run_info(struct tool *tool, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         only_node = true;
     args_expect(&args, 0, 1);
-    bool only_lines = args.count && strcmp(args.words[0], SHARDS_SECTION) == 0;
+    bool only_lines = args.count && strcmp(args.operands[0], SHARDS_SECTION) == 0;
     struct kv_request request = {.op = KV_OP_INFO};
     if (args.count)
-        request.name = bytes_of(args.words[0]);
+        request.name = bytes_of(args.operands[0]);
     const struct kv_reply *reply = tool_call(tool, &request);
     bool several = !only_node && tool->client && (tool->address.by_hash || client_in_cluster(tool->client));
     if (several && only_lines)

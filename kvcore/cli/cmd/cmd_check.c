@@ -377,7 +377,7 @@ int run_check(struct tool *tool, int argc, char **argv)
     args_expect(&args, 1, 1);
     check.progress.on_progress = on_progress;
     check.tool = tool;
-    check.path = args.words[0];
+    check.path = args.operands[0];
     if (stat(check.path, &stat_buf) < 0) {
         tool_complain(tool, "%s: %s", check.path, error_text(-errno));
         return EXIT_FAILED;
@@ -385,7 +385,7 @@ int run_check(struct tool *tool, int argc, char **argv)
     check.files = tool->json ? json_array() : NULL;
     progress_begin(&check.line, "check", quiet);
     int exit_code =
-        S_ISDIR(stat_buf.st_mode) ? check_path_directory(&check, out) : check_path_file(&check, args.words[0], out);
+        S_ISDIR(stat_buf.st_mode) ? check_path_directory(&check, out) : check_path_file(&check, args.operands[0], out);
     progress_clear(&check.line);
     disk_free(check.disk);
     return exit_code;

@@ -113,7 +113,7 @@ int run_snapshot(struct tool *tool, int argc, char **argv)
 int run_sync(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 0);
+    args_parse_operands(&args, tool, argc, argv, 0, 0);
     struct kv_request request = {.op = KV_OP_SYNC};
     int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
     if (exit_code == EXIT_OK)

@@ -11,12 +11,12 @@
 /* Sends a request with all words as keys, and prints the number in the answer. For 0 the exit code is EXIT_NO. */
 static int count_keys(struct tool *tool, const struct args *args, struct kv_request *request)
 {
-    struct kv_ref *refs = tool_refs_new(args->words, args->count, 1);
+    struct kv_ref *refs = tool_refs_new(args->operands, args->count, 1);
     request->nodes = refs;
     request->node_count = (size_t)args->count;
     const struct kv_reply *reply = tool_call(tool, request);
     free(refs);
-    int exit_code = tool_check(tool, args->count == 1 ? args->words[0] : NULL, reply);
+    int exit_code = tool_check(tool, args->count == 1 ? args->operands[0] : NULL, reply);
     if (exit_code)
         return exit_code;
     printf("%" PRIu64 "\n", reply->uint);
@@ -43,19 +43,19 @@ int run_exists(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_EXISTS};
-    args_words(&args, tool, argc, argv, 1, REFS_MAX);
+    args_parse_operands(&args, tool, argc, argv, 1, REFS_MAX);
     return count_keys(tool, &args, &request);
 }
 
 static int add(struct tool *tool, int argc, char **argv, int sign)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, 2);
+    args_parse_operands(&args, tool, argc, argv, 1, 2);
     /* The smallest integer is excluded, since it has no negative. */
-    int64_t delta = args.count > 1 ? args_integer(&args, "DELTA", args.words[1], -INT64_MAX, INT64_MAX) : 1;
-    struct kv_request request = {.op = KV_OP_INCR, .node = tool_ref(args.words[0]), .delta = sign * delta};
+    int64_t delta = args.count > 1 ? args_integer(&args, "DELTA", args.operands[1], -INT64_MAX, INT64_MAX) : 1;
+    struct kv_request request = {.op = KV_OP_INCR, .node = tool_ref(args.operands[0]), .delta = sign * delta};
     const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.words[0], reply);
+    int exit_code = tool_check(tool, args.operands[0], reply);
     if (exit_code == EXIT_OK)
         printf("%" PRId64 "\n", reply->integer);
     return exit_code;
@@ -82,18 +82,18 @@ static int answer_yes_no(struct tool *tool, const char *key, const struct kv_req
 int run_expire(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 2, 2);
-    struct kv_request request = {.op = KV_OP_EXPIRE, .node = tool_ref(args.words[0])};
-    request.ttl_ms = args_duration_ms(&args, args.words[1]);
-    return answer_yes_no(tool, args.words[0], &request);
+    args_parse_operands(&args, tool, argc, argv, 2, 2);
+    struct kv_request request = {.op = KV_OP_EXPIRE, .node = tool_ref(args.operands[0])};
+    request.ttl_ms = args_duration_ms(&args, args.operands[1]);
+    return answer_yes_no(tool, args.operands[0], &request);
 }
 
 int run_persist(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_PERSIST, .node = tool_ref(args.words[0])};
-    return answer_yes_no(tool, args.words[0], &request);
+    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    struct kv_request request = {.op = KV_OP_PERSIST, .node = tool_ref(args.operands[0])};
+    return answer_yes_no(tool, args.operands[0], &request);
 }
 
 int run_ttl(struct tool *tool, int argc, char **argv)
@@ -105,9 +105,9 @@ int run_ttl(struct tool *tool, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         in_ms = true;
     args_expect(&args, 1, 1);
-    struct kv_request request = {.op = KV_OP_TTL, .node = tool_ref(args.words[0])};
+    struct kv_request request = {.op = KV_OP_TTL, .node = tool_ref(args.operands[0])};
     const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.words[0], reply);
+    int exit_code = tool_check(tool, args.operands[0], reply);
     if (exit_code)
         return exit_code;
     int64_t left_ms = reply->integer;

@@ -27,9 +27,9 @@ int run_mv(struct tool *tool, int argc, char **argv)
     args_expect(&args, 2, 2);
     if ((request.options & KV_OPT_NOREPLACE) && (request.options & KV_OPT_EXCHANGE))
         args_fail(&args, "--no-replace and --exchange exclude each other");
-    request.node = tool_ref(args_directory(args.words[0]));
-    request.target = tool_ref(args_directory(args.words[1]));
-    return run_change(tool, args.words, &request);
+    request.node = tool_ref(args_directory(args.operands[0]));
+    request.target = tool_ref(args_directory(args.operands[1]));
+    return run_change(tool, args.operands, &request);
 }
 
 int run_ln(struct tool *tool, int argc, char **argv)
@@ -41,20 +41,21 @@ int run_ln(struct tool *tool, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         symbolic = true;
     args_expect(&args, 2, 2);
-    struct kv_request request = {.op = KV_OP_LINK, .node = tool_ref(args.words[0]), .target = tool_ref(args.words[1])};
+    struct kv_request request = {
+        .op = KV_OP_LINK, .node = tool_ref(args.operands[0]), .target = tool_ref(args.operands[1])};
     if (symbolic)
-        request =
-            (struct kv_request){.op = KV_OP_SYMLINK, .node = tool_ref(args.words[1]), .value = bytes_of(args.words[0])};
-    return run_change(tool, args.words, &request);
+        request = (struct kv_request){
+            .op = KV_OP_SYMLINK, .node = tool_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
+    return run_change(tool, args.operands, &request);
 }
 
 int run_readlink(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_READLINK, .node = tool_ref(args.words[0])};
+    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    struct kv_request request = {.op = KV_OP_READLINK, .node = tool_ref(args.operands[0])};
     const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.words[0], reply);
+    int exit_code = tool_check(tool, args.operands[0], reply);
     if (exit_code)
         return exit_code;
     if (tool->json) {

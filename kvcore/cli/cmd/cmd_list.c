@@ -179,7 +179,7 @@ int run_ls(struct tool *tool, int argc, char **argv)
         }
     args_expect(&args, 0, 1);
     ls.quoted = (output_is_terminal() || ls.long_form) && ls.terminator == '\n';
-    return ls_directory(&ls, args.count ? args_directory(args.words[0]) : "");
+    return ls_directory(&ls, args.count ? args_directory(args.operands[0]) : "");
 }
 
 /* --- tree ------------------------------------------------------------------------------------------------------- */
@@ -269,7 +269,7 @@ int run_tree(struct tool *tool, int argc, char **argv)
     args_expect(&args, 0, 1);
     if (tool->json)
         args_fail(&args, "there is no JSON form; use kv ls --json -l");
-    int exit_code = tree_whole(&tree, args.count ? args_directory(args.words[0]) : "");
+    int exit_code = tree_whole(&tree, args.count ? args_directory(args.operands[0]) : "");
     buf_close(&tree.indent);
     return exit_code;
 }

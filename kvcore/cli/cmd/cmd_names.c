@@ -57,7 +57,7 @@ int run_stat(struct tool *tool, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         request.options |= KV_OPT_FOLLOW;
     args_expect(&args, 1, 1);
-    const char *key = args_directory(args.words[0]);
+    const char *key = args_directory(args.operands[0]);
     request.node = tool_ref(key);
     const struct kv_reply *reply = tool_call(tool, &request);
     int exit_code = tool_check(tool, key, reply);
@@ -78,7 +78,7 @@ static int for_each_word(struct tool *tool, const struct args *args, struct kv_r
 {
     int worst = EXIT_OK;
     for (int i = 0; i < args->count; i++) {
-        const char *key = args_directory(args->words[i]);
+        const char *key = args_directory(args->operands[i]);
         request->node = tool_ref(key);
         int exit_code = tool_check(tool, key, tool_call(tool, request));
         if (exit_code == EXIT_UNREACHABLE)
@@ -120,7 +120,7 @@ int run_mkdir(struct tool *tool, int argc, char **argv)
 int run_rmdir(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, -1);
+    args_parse_operands(&args, tool, argc, argv, 1, -1);
     struct kv_request request = {.op = KV_OP_RMDIR};
     return for_each_word(tool, &args, &request);
 }

@@ -97,7 +97,7 @@ int run_policy(struct tool *tool, int argc, char **argv)
                       i ? "a duration from 1ms to 100 years, such as 30m" : "never, unit");
     }
     args_expect(&args, 1, 1);
-    const char *key = args_directory(args.words[0]);
+    const char *key = args_directory(args.operands[0]);
     if (!values[0] && !values[1])
         return show_settings(tool, key);
     int exit_code = EXIT_OK;

@@ -167,7 +167,7 @@ int run_rm(struct tool *tool, int argc, char **argv)
     args_expect(&args, 1, -1);
     int exit_code = EXIT_OK;
     for (int i = 0; i < args.count && exit_code != EXIT_UNREACHABLE; i++) {
-        char *key = args_directory(args.words[i]);
+        char *key = args_directory(args.operands[i]);
         if (!*key)
             args_fail(&args, "the root stays; name what is in it");
         exit_code = worse(exit_code, remove_key(&remover, key));

@@ -74,11 +74,11 @@ static int run_status(struct tool *tool, int argc, char **argv)
 {
     static const enum kv_op ops[] = {KV_OP_SHARDS, KV_OP_NODES, KV_OP_SENTINELS};
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, tool, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     json_t *status = json_object(), *rows;
     for (size_t i = 0; exit_code == EXIT_OK && i < sizeof ops / sizeof ops[0]; i++)
-        if ((exit_code = sentinels_ask(tool, ops[i], &rows)) == EXIT_OK)
+        if ((exit_code = sentinels_query(tool, ops[i], &rows)) == EXIT_OK)
             json_object_set_new(status, kv_op_info(ops[i])->name, rows);
     if (exit_code == EXIT_OK && tool->json)
         output_json(json_incref(status));
@@ -95,10 +95,10 @@ static int run_advice(struct tool *tool, int argc, char **argv)
     struct args args;
     json_t *rows;
     bool is_safe = true;
-    args_words(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, tool, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code == EXIT_OK)
-        exit_code = sentinels_ask(tool, KV_OP_ADVICE, &rows);
+        exit_code = sentinels_query(tool, KV_OP_ADVICE, &rows);
     if (exit_code != EXIT_OK)
         return exit_code;
     for (size_t i = 0; i < json_array_size(rows); i++) {
@@ -119,14 +119,14 @@ static int run_advice(struct tool *tool, int argc, char **argv)
 static int run_hand_over(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 2);
-    int exit_code = sentinels_find_named(&args, SENTINELS_ITS_SHARD);
+    args_parse_operands(&args, tool, argc, argv, 0, 2);
+    int exit_code = sentinels_find_named(&args, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     if (!tool->address.monitor[0])
         args_fail(&args, "name the shard; `kv sentinel status` shows the names");
     tool_disconnect(tool);
-    char *words[] = {argv[0], args.count == 2 ? args.words[1] : NULL, NULL};
+    char *words[] = {argv[0], args.count == 2 ? args.operands[1] : NULL, NULL};
     return run_failover(tool, words[1] ? 2 : 1, words);
 }
 
@@ -158,10 +158,10 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     struct address_node node;
     char address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
-    args_words(&args, tool, argc, argv, 1, 1);
-    if (member_address_with_port(args.words[0], KV_SENTINEL_PORT_DEFAULT, address, &errmsg) < 0)
-        args_fail(&args, "%s: %s", args.words[0], errmsg.text);
-    int exit_code = sentinels_find(tool, NULL, SENTINELS_ITS_SHARD);
+    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    if (member_address_with_port(args.operands[0], KV_SENTINEL_PORT_DEFAULT, address, &errmsg) < 0)
+        args_fail(&args, "%s: %s", args.operands[0], errmsg.text);
+    int exit_code = sentinels_find(tool, NULL, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     if (op == KV_OP_DISMISS)
@@ -169,7 +169,7 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     CHECK(address_parse_host_port(address, &parsed, &errmsg) == 0);
     memcpy(node.host, parsed.host, sizeof node.host);
     node.port = parsed.port;
-    sentinels_leave_out(tool, &node);
+    sentinels_exclude(tool, &node);
     if (tool->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel tries for 30 s, and then says what is missing */
         tool->timeout_ms += 30000;
     return shard_order(tool, &(struct kv_request){.op = op, .name = bytes_of(address)});

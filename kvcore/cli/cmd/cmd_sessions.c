@@ -100,8 +100,8 @@ int run_clients(struct tool *tool, int argc, char **argv)
 int run_locks(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 1);
-    const char *key = args.count ? args.words[0] : NULL;
+    args_parse_operands(&args, tool, argc, argv, 0, 1);
+    const char *key = args.count ? args.operands[0] : NULL;
     struct kv_request request = {.op = KV_OP_LOCKS, .options = KV_OPT_LIMIT, .limit = LISTING_MAX};
     struct rows rows = {0};
     if (key)

@@ -49,7 +49,7 @@ static void print_notes(const struct kv_reply *reply)
 int run_replicas(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 0, 0);
+    args_parse_operands(&args, tool, argc, argv, 0, 0);
     const struct kv_request request = {.op = KV_OP_REPLICAS};
     const struct kv_reply *reply = tool_call(tool, &request);
     int exit_code = tool_check(tool, NULL, reply);
@@ -122,14 +122,14 @@ int run_replicaof(struct tool *tool, int argc, char **argv)
     static const struct option longs[] = {
         {"force", no_argument, NULL, 'f'}, {"sub", no_argument, NULL, 's'}, ARGS_COMMON};
     uint64_t options = read_options(&args, tool, argc, argv, longs);
-    if (args.count == 2 && strcasecmp(args.words[0], "no") == 0 && strcasecmp(args.words[1], "one") == 0)
+    if (args.count == 2 && strcasecmp(args.operands[0], "no") == 0 && strcasecmp(args.operands[1], "one") == 0)
         args_fail(&args, "write `none`");
     if (args.count == 2)
-        args_fail(&args, "write host and port as one word, %s:%s", args.words[0], args.words[1]);
+        args_fail(&args, "write host and port as one word, %s:%s", args.operands[0], args.operands[1]);
     args_expect(&args, 1, 1);
     expect_one_node(&args);
-    if (strcmp(args.words[0], "none") != 0)
-        read_address(&args, args.words[0], address);
+    if (strcmp(args.operands[0], "none") != 0)
+        read_address(&args, args.operands[0], address);
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of(address), .options = options};
     return shard_order(tool, &request);
 }
@@ -149,11 +149,11 @@ static int order_about(struct tool *tool, int argc, char **argv, enum kv_op op, 
     struct args args;
     char address[MEMBER_ADDRESS_BYTES];
     struct kv_request request = {.op = op};
-    args_words(&args, tool, argc, argv, least, 1);
-    if (args.count && is_node_number(args.words[0])) {
-        request.name = bytes_of(args.words[0]);
+    args_parse_operands(&args, tool, argc, argv, least, 1);
+    if (args.count && is_node_number(args.operands[0])) {
+        request.name = bytes_of(args.operands[0]);
     } else if (args.count) {
-        read_address(&args, args.words[0], address);
+        read_address(&args, args.operands[0], address);
         request.name = bytes_of(address);
     }
     return shard_order(tool, &request);

@@ -21,7 +21,7 @@ int run_whoami(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     struct rows rows = {0};
-    args_words(&args, tool, argc, argv, 0, 0);
+    args_parse_operands(&args, tool, argc, argv, 0, 0);
     const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_WHOAMI});
     if (reply->error)
         return tool_check(tool, NULL, reply);
@@ -69,7 +69,7 @@ static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BY
 static void add_rights(struct buf *text, const struct args *args)
 {
     for (int i = 1; i < args->count; i++)
-        CHECK(buf_printf(text, " %s", args->words[i]) == 0);
+        CHECK(buf_printf(text, " %s", args->operands[i]) == 0);
 }
 
 /* Ends the program unless the words make one valid line. */
@@ -79,13 +79,13 @@ static void check_words(const struct args *args)
     struct buf line = {0};
     struct users *users;
     struct errmsg errmsg;
-    if (!user_name_is_valid(bytes_of(args->words[0])))
+    if (!user_name_is_valid(bytes_of(args->operands[0])))
         args_fail(args, "'%s' is no name for a user: write 1 to %d letters, digits, '.', '_', '-' and '@'",
-                  args->words[0], USER_NAME_BYTES - 1);
+                  args->operands[0], USER_NAME_BYTES - 1);
     for (int i = 1; i < args->count; i++)
-        if (strpbrk(args->words[i], " \t\r\n"))
-            args_fail(args, "'%s': each right is one word; a space in a prefix is written %%20", args->words[i]);
-    CHECK(buf_printf(&line, "%s %s", args->words[0], some_hash) == 0);
+        if (strpbrk(args->operands[i], " \t\r\n"))
+            args_fail(args, "'%s': each right is one word; a space in a prefix is written %%20", args->operands[i]);
+    CHECK(buf_printf(&line, "%s %s", args->operands[0], some_hash) == 0);
     add_rights(&line, args);
     if (users_parse(buf_bytes(&line), &users, &errmsg) < 0)
         args_fail(args, "%s", errmsg.text + (strncmp(errmsg.text, "line 1: ", 8) == 0 ? 8 : 0));
@@ -124,7 +124,7 @@ static const char *find_line(struct bytes text, const char *name)
 /* Makes the new text, and returns what was done. NULL: that takes a user who is there. */
 static const char *rewrite(struct bytes old, const struct edit *edit, struct buf *text)
 {
-    const char *name = edit->args->words[0], *end = old.data + old.len, *line = find_line(old, name);
+    const char *name = edit->args->operands[0], *end = old.data + old.len, *line = find_line(old, name);
     const char *hash = skip(skip(skip(line, end, " \t", true), end, " \t\r\n", false), end, " \t", true);
     const char *rest = skip(hash, end, " \t\r\n", false);
     struct bytes new_hash = edit->hash ? bytes_of(edit->hash) : bytes_make(hash, (size_t)(rest - hash));
@@ -187,7 +187,7 @@ static int edit_file(const struct tool *tool, const char *file, const struct edi
 {
     char path[PATH_MAX];
     struct errmsg errmsg = {0};
-    const char *name = edit->args->words[0], *done = NULL;
+    const char *name = edit->args->operands[0], *done = NULL;
     struct buf old = {0}, text = {0};
     struct users *users = NULL;
     struct stat found;
@@ -216,7 +216,7 @@ static int edit_file(const struct tool *tool, const char *file, const struct edi
 static int print_line(const struct tool *tool, const struct args *args, const char *hash)
 {
     struct buf line = {0};
-    CHECK(buf_printf(&line, "%s%s%s", args->count ? args->words[0] : "", args->count ? " " : "", hash) == 0);
+    CHECK(buf_printf(&line, "%s%s%s", args->count ? args->operands[0] : "", args->count ? " " : "", hash) == 0);
     add_rights(&line, args);
     if (tool->json)
         output_json(json_stringn(line.data, line.len));

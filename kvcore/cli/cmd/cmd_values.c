@@ -127,8 +127,8 @@ static int get_in_pieces(struct tool *tool, const char *key)
 int run_get(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, 1);
-    const char *key = args.words[0];
+    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    const char *key = args.operands[0];
     struct kv_request request = {.op = KV_OP_GET, .node = tool_ref(key)};
     const struct kv_reply *reply = tool_call(tool, &request);
     if (reply->error == -EFBIG)
@@ -204,24 +204,24 @@ int run_set(struct tool *tool, int argc, char **argv)
     struct args args;
     struct kv_request request = {.op = KV_OP_SET};
     set_parse(&args, tool, argc, argv, &request);
-    return send_value(tool, args.words[0], args_value(&args, 1), &request, version_print);
+    return send_value(tool, args.operands[0], args_value(&args, 1), &request, version_print);
 }
 
 int run_append(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_APPEND};
-    args_words(&args, tool, argc, argv, 1, 2);
-    return send_value(tool, args.words[0], args_value(&args, 1), &request, count_print);
+    args_parse_operands(&args, tool, argc, argv, 1, 2);
+    return send_value(tool, args.operands[0], args_value(&args, 1), &request, count_print);
 }
 
 int run_setrange(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_SETRANGE};
-    args_words(&args, tool, argc, argv, 2, 3);
-    request.offset = (uint64_t)args_integer(&args, "OFFSET", args.words[1], 0, (int64_t)VALUE_BYTES_MAX);
-    return send_value(tool, args.words[0], args_value(&args, 2), &request, count_print);
+    args_parse_operands(&args, tool, argc, argv, 2, 3);
+    request.offset = (uint64_t)args_integer(&args, "OFFSET", args.operands[1], 0, (int64_t)VALUE_BYTES_MAX);
+    return send_value(tool, args.operands[0], args_value(&args, 2), &request, count_print);
 }
 
 /* --- parts, and several --------------------------------------------------------------------------------------- */
@@ -239,12 +239,12 @@ static struct bytes *values_new(char **words, int count)
 int run_getrange(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 3, 3);
-    struct kv_request request = {.op = KV_OP_GETRANGE, .node = tool_ref(args.words[0])};
-    request.first = args_integer(&args, "START", args.words[1], INT64_MIN, INT64_MAX);
-    request.last = args_integer(&args, "END", args.words[2], INT64_MIN, INT64_MAX);
+    args_parse_operands(&args, tool, argc, argv, 3, 3);
+    struct kv_request request = {.op = KV_OP_GETRANGE, .node = tool_ref(args.operands[0])};
+    request.first = args_integer(&args, "START", args.operands[1], INT64_MIN, INT64_MAX);
+    request.last = args_integer(&args, "END", args.operands[2], INT64_MIN, INT64_MAX);
     const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.words[0], reply);
+    int exit_code = tool_check(tool, args.operands[0], reply);
     if (exit_code == EXIT_OK)
         value_print(tool, kv_reply_bytes(reply));
     return exit_code;
@@ -270,8 +270,8 @@ static void values_print(const struct kv_reply *reply)
 int run_mget(struct tool *tool, int argc, char **argv)
 {
     struct args args;
-    args_words(&args, tool, argc, argv, 1, REFS_MAX);
-    struct kv_ref *refs = tool_refs_new(args.words, args.count, 1);
+    args_parse_operands(&args, tool, argc, argv, 1, REFS_MAX);
+    struct kv_ref *refs = tool_refs_new(args.operands, args.count, 1);
     struct kv_request request = {.op = KV_OP_MGET, .nodes = refs, .node_count = (size_t)args.count};
     const struct kv_reply *reply = tool_call(tool, &request);
     free(refs);
@@ -317,15 +317,15 @@ int run_mset(struct tool *tool, int argc, char **argv)
     if (args.count % 2)
         args_fail(&args, "the last key has no value");
     size_t count = (size_t)args.count / 2;
-    struct kv_ref *refs = tool_refs_new(args.words, args.count, 2);
-    struct bytes *values = values_new(args.words, args.count);
+    struct kv_ref *refs = tool_refs_new(args.operands, args.count, 2);
+    struct bytes *values = values_new(args.operands, args.count);
     struct kv_request request = {
         .op = KV_OP_MSET, .options = split, .nodes = refs, .values = values, .node_count = count};
     const struct kv_reply *reply = tool_call(tool, &request);
     free(values);
     free(refs);
     struct kv_reply answer = *reply; /* a copy, since looking for the key takes further requests */
-    const char *key = answer.error ? mset_culprit(tool, args.words, args.count, answer.error) : NULL;
+    const char *key = answer.error ? mset_culprit(tool, args.operands, args.count, answer.error) : NULL;
     int exit_code = tool_check(tool, key, &answer);
     if (exit_code == EXIT_OK)
         puts(tool->json ? "true" : "OK");

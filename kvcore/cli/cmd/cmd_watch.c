@@ -222,8 +222,8 @@ int run_watch(struct tool *tool, int argc, char **argv)
     if (only_index)
         return print_index(&watch);
     for (int i = 0; i < args.count; i++)
-        args_directory(args.words[i]);
-    struct kv_ref *prefixes = args.count ? tool_refs_new(args.words, args.count, 1) : NULL;
+        args_directory(args.operands[i]);
+    struct kv_ref *prefixes = args.count ? tool_refs_new(args.operands, args.count, 1) : NULL;
     watch.request.nodes = prefixes;
     watch.request.node_count = (size_t)args.count;
     int exit_code = connect_to(&watch, timeout_ms);

@@ -8,42 +8,42 @@
 
 enum { TIMEOUT_MS = 2000 };
 
-struct lookup {
+struct resolve_wait {
     uv_timer_t timer;
     struct resolver_request *request;
     struct resolver_result *result;
     bool is_closed;
 };
 
-static void on_closed(uv_handle_t *timer) { ((struct lookup *)timer->data)->is_closed = true; }
+static void on_closed(uv_handle_t *timer) { ((struct resolve_wait *)timer->data)->is_closed = true; }
 
 static void on_timeout(uv_timer_t *timer)
 {
-    resolver_cancel(((struct lookup *)timer->data)->request);
+    resolver_cancel(((struct resolve_wait *)timer->data)->request);
     uv_close((uv_handle_t *)timer, on_closed);
 }
 
 static void on_result(void *user, const struct resolver_result *result)
 {
-    struct lookup *lookup = user;
-    *lookup->result = *result;
-    uv_close((uv_handle_t *)&lookup->timer, on_closed);
+    struct resolve_wait *wait = user;
+    *wait->result = *result;
+    uv_close((uv_handle_t *)&wait->timer, on_closed);
 }
 
-/* False: the host has no address. */
+/* Returns false if the host does not resolve to any address. */
 static bool resolve(uv_loop_t *loop, const struct address *address, struct resolver_result *result)
 {
-    struct lookup lookup = {.result = result};
+    struct resolve_wait wait = {.result = result};
     result->count = 0;
     if (resolver_parse_numeric(address->host, address->port, result))
         return true;
-    if (resolver_start(loop, address->host, address->port, on_result, &lookup, &lookup.request) < 0)
+    if (resolver_start(loop, address->host, address->port, on_result, &wait, &wait.request) < 0)
         return false;
-    uv_timer_init(loop, &lookup.timer);
-    lookup.timer.data = &lookup;
+    uv_timer_init(loop, &wait.timer);
+    wait.timer.data = &wait;
     uv_update_time(loop);
-    uv_timer_start(&lookup.timer, on_timeout, TIMEOUT_MS, 0);
-    while (!lookup.is_closed)
+    uv_timer_start(&wait.timer, on_timeout, TIMEOUT_MS, 0);
+    while (!wait.is_closed)
         uv_run(loop, UV_RUN_ONCE);
     return result->count;
 }
@@ -51,16 +51,16 @@ static bool resolve(uv_loop_t *loop, const struct address *address, struct resol
 bool address_match(uv_loop_t *loop, const char *a, const char *b)
 {
     struct address first, second;
-    struct resolver_result of_first, of_second;
+    struct resolver_result first_ips, second_ips;
     struct errmsg errmsg;
     if (strcmp(a, b) == 0)
         return true;
     if (!a[0] || !b[0] || address_parse_host_port(a, &first, &errmsg) < 0 ||
         address_parse_host_port(b, &second, &errmsg) < 0 || first.port != second.port ||
-        !resolve(loop, &first, &of_first) || !resolve(loop, &second, &of_second))
+        !resolve(loop, &first, &first_ips) || !resolve(loop, &second, &second_ips))
         return false;
-    for (unsigned i = 0; i < of_first.count; i++)
-        if (resolver_result_contains(&of_second, &of_first.addresses[i]))
+    for (unsigned i = 0; i < first_ips.count; i++)
+        if (resolver_result_contains(&second_ips, &first_ips.addresses[i]))
             return true;
     return false;
 }

@@ -5,8 +5,8 @@
 #include <stdbool.h>
 #include <uv.h>
 
-/* Do these two, each HOST:PORT, have the same port and an IP address in common? Runs the loop while it resolves names.
- * A name that cannot be resolved within 2 s matches only itself. */
+/* Returns whether two HOST:PORT addresses have the same port and share an IP address. Runs the loop while it resolves
+ * names. A name that cannot be resolved within 2 s matches only itself. */
 bool address_match(uv_loop_t *loop, const char *a, const char *b);
 
 #endif

@@ -31,47 +31,48 @@ void args_fail(const struct args *args, const char *format, ...)
 void args_begin(struct args *args, struct tool *tool, int argc, char **argv, const char *shorts,
                 const struct option *longs)
 {
-    *args = (struct args){.tool = tool, .argc = argc, .argv = argv, .longs = longs, .words = argv + 1};
-    /* '-': getopt returns words one by one, as option 1, in their order; ':': getopt prints no messages. */
+    *args = (struct args){.tool = tool, .argc = argc, .argv = argv, .longs = longs, .operands = argv + 1};
+    /* With '-', getopt returns operands in order as option 1. With ':', it prints no messages. */
     int len = snprintf(args->shorts, sizeof args->shorts, "-:h%s", shorts);
     CHECK((size_t)len < sizeof args->shorts);
-    /* Reset getopt without reading a word yet (glibc: optind 0 makes it read the flags before `shorts` again). */
+    /* Reset getopt without consuming an argument. In glibc, optind 0 makes it re-read the flags at the start of
+     * `shorts`. */
     optind = 0;
     opterr = 0;
     CHECK(getopt_long(1, argv, args->shorts, longs, NULL) == -1);
 }
 
-/* Words are stored in argv itself, which is always read ahead of where it is written. */
-static void word_add(struct args *args, char *word) { args->words[args->count++] = word; }
+/* Stores operands in argv itself. This is safe because the read position is always ahead of the write position. */
+static void add_operand(struct args *args, char *word) { args->operands[args->count++] = word; }
 
-/* Is this a negative number, and not an option such as -0 of ls? */
+/* Returns whether `text` is a negative number rather than an option such as ls's -0. */
 static bool is_negative_number(const struct args *args, const char *text)
 {
     return text[0] == '-' && isdigit((unsigned char)text[1]) && !strchr(args->shorts, text[1]);
 }
 
-static void option_fail(const struct args *args, int what, const char *given)
+static void option_fail(const struct args *args, int code, const char *arg)
 {
-    if (what == ':')
-        args_fail(args, "%s needs a value", given);
+    if (code == ':')
+        args_fail(args, "%s needs a value", arg);
     args_fail(args,
-              "unknown option %s (those of all commands, as -s, go before the command; what begins with '-' and is no "
-              "option goes behind --)",
-              given);
+              "unknown option %s (global options such as -s go before the command; put -- before an argument that "
+              "starts with '-')",
+              arg);
 }
 
 int args_next(struct args *args)
 {
     for (;;) {
         if (optind < args->argc && is_negative_number(args, args->argv[optind])) {
-            word_add(args, args->argv[optind++]);
+            add_operand(args, args->argv[optind++]);
             continue;
         }
-        const char *given = args->argv[optind]; /* getopt stays at this argument until all its letters are read */
+        const char *arg = args->argv[optind]; /* getopt stays on this argument until it has read all its letters */
         int option = getopt_long(args->argc, args->argv, args->shorts, args->longs, NULL);
         switch (option) {
         case 1:
-            word_add(args, optarg);
+            add_operand(args, optarg);
             break;
         case ARGS_JSON:
             args->tool->json = true;
@@ -81,12 +82,12 @@ int args_next(struct args *args)
             exit(fflush(stdout) == 0 ? EXIT_OK : EXIT_FAILED);
         case '?':
         case ':':
-            option_fail(args, option, given);
+            option_fail(args, option, arg);
             break;
         case -1:
-            args->plain = args->count;
+            args->first_literal = args->count;
             while (optind < args->argc)
-                word_add(args, args->argv[optind++]);
+                add_operand(args, args->argv[optind++]);
             return ARGS_END;
         default:
             return option;
@@ -94,7 +95,7 @@ int args_next(struct args *args)
     }
 }
 
-void args_words(struct args *args, struct tool *tool, int argc, char **argv, int min, int max)
+void args_parse_operands(struct args *args, struct tool *tool, int argc, char **argv, int min, int max)
 {
     static const struct option options[] = {ARGS_COMMON};
     args_begin(args, tool, argc, argv, "", options);
@@ -107,24 +108,24 @@ void args_expect(const struct args *args, int min, int max)
     if (args->count < min)
         args_fail(args, "too few arguments");
     if (max >= 0 && args->count > max)
-        args_fail(args, "too many arguments, from '%s' on", args->words[max]);
+        args_fail(args, "too many arguments, starting at '%s'", args->operands[max]);
 }
 
-const char *args_value(const struct args *args, int at)
+const char *args_value(const struct args *args, int index)
 {
-    bool missing = at >= args->count || (at < args->plain && strcmp(args->words[at], "-") == 0);
-    return missing ? NULL : args->words[at];
+    bool missing = index >= args->count || (index < args->first_literal && strcmp(args->operands[index], "-") == 0);
+    return missing ? NULL : args->operands[index];
 }
 
-int64_t args_integer(const struct args *args, const char *what, const char *text, int64_t min, int64_t max)
+int64_t args_integer(const struct args *args, const char *name, const char *text, int64_t min, int64_t max)
 {
     char *end;
     errno = 0;
     long long number = strtoll(text, &end, 10);
     if (!*text || isspace((unsigned char)*text) || *end)
-        args_fail(args, "%s: '%s' is no whole number", what, text);
+        args_fail(args, "%s: '%s' is not an integer", name, text);
     if (errno || number < min || number > max)
-        args_fail(args, "%s: %s is out of range, %lld to %lld", what, text, (long long)min, (long long)max);
+        args_fail(args, "%s: %s is out of range, %lld to %lld", name, text, (long long)min, (long long)max);
     return number;
 }
 
@@ -132,7 +133,7 @@ int64_t args_duration_ms(const struct args *args, const char *text)
 {
     int64_t ms;
     if (duration_parse(text, &ms) < 0)
-        args_fail(args, "'%s' is not a duration: write 10, 10s, 500ms, 5m, 2h or 1d", text);
+        args_fail(args, "'%s' is not a duration: use 10, 10s, 500ms, 5m, 2h or 1d", text);
     return ms;
 }
 

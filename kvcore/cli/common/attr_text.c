@@ -48,7 +48,7 @@ struct mode_text attr_mode(uint32_t mode)
 
 const char *attr_type(uint32_t mode) { return types[type_of(mode)].name; }
 
-/* Splits ns into seconds and the rest, rounding down also for times before 1970. */
+/* Splits `ns` into seconds and nanoseconds, rounding down even for times before 1970. */
 static int64_t seconds_of(int64_t ns, int64_t *ret_rest)
 {
     int64_t seconds = ns / 1000000000, rest = ns % 1000000000;
@@ -88,20 +88,20 @@ struct time_text attr_time_short(int64_t ns, int64_t now_s)
     return time_format(seconds, recent ? "%b %e %H:%M" : "%b %e  %Y");
 }
 
-/* The name looked up last, since neighbours in a listing usually have the same owner. */
+/* Caches the last name looked up, because adjacent entries of a listing usually have the same owner. */
 struct owner_name {
-    bool known;
+    bool is_valid;
     uint32_t id;
     char text[64];
 };
 
-static const char *owner_keep(struct owner_name *owner, uint32_t id, const char *name)
+static const char *owner_cache(struct owner_name *owner, uint32_t id, const char *name)
 {
     if (name)
         snprintf(owner->text, sizeof owner->text, "%s", name);
     else
         snprintf(owner->text, sizeof owner->text, "%u", id);
-    owner->known = true;
+    owner->is_valid = true;
     owner->id = id;
     return owner->text;
 }
@@ -109,22 +109,22 @@ static const char *owner_keep(struct owner_name *owner, uint32_t id, const char 
 const char *attr_user(uint32_t uid)
 {
     static struct owner_name owner;
-    if (owner.known && owner.id == uid)
+    if (owner.is_valid && owner.id == uid)
         return owner.text;
     const struct passwd *entry = getpwuid(uid);
-    return owner_keep(&owner, uid, entry ? entry->pw_name : NULL);
+    return owner_cache(&owner, uid, entry ? entry->pw_name : NULL);
 }
 
 const char *attr_group(uint32_t gid)
 {
     static struct owner_name owner;
-    if (owner.known && owner.id == gid)
+    if (owner.is_valid && owner.id == gid)
         return owner.text;
     const struct group *entry = getgrgid(gid);
-    return owner_keep(&owner, gid, entry ? entry->gr_name : NULL);
+    return owner_cache(&owner, gid, entry ? entry->gr_name : NULL);
 }
 
-/* The id is a string, since ids have 64 bits, but integers in JSON only 63 (jansson) or 53 (JavaScript). */
+/* The id is a string because ids have 64 bits, while JSON integers have only 63 (jansson) or 53 (JavaScript). */
 json_t *attr_json(const struct kv_attr *attr, const char *member, const struct bytes *name)
 {
     char id[24], mode[8];

@@ -1,4 +1,4 @@
-/* A node's attributes for people (as ls(1) and stat(1) show them) and as JSON. */
+/* Formats an inode's attributes as text, in the style of ls(1) and stat(1), and as JSON. */
 #ifndef KV_CLI_COMMON_ATTR_TEXT_H
 #define KV_CLI_COMMON_ATTR_TEXT_H
 
@@ -12,7 +12,7 @@ struct mode_text {
 };
 struct mode_text attr_mode(uint32_t mode);
 
-/* "regular file", "directory", ... Static. */
+/* Returns a static string such as "regular file" or "directory". */
 const char *attr_type(uint32_t mode);
 
 /* "2024-11-23 04:30:00.123456789 +0100" */
@@ -21,14 +21,16 @@ struct time_text {
 };
 struct time_text attr_time_full(int64_t ns);
 
-/* "Nov 23 04:30", or with the year if the time is more than half a year from `now_s`. */
+/* Returns a time such as "Nov 23 04:30". Shows the year instead of the time of day unless the time is within the half
+ * year before `now_s`. */
 struct time_text attr_time_short(int64_t ns, int64_t now_s);
 
-/* The name of a user or group, or the number if there is no name. Static until the next call for another id. */
+/* Return the name of a user or group, or its number if it has no name. The static buffer is valid until the next call
+ * with another id. */
 const char *attr_user(uint32_t uid);
 const char *attr_group(uint32_t gid);
 
-/* A JSON object of all attributes. If `name` is not NULL, the name comes first, as `member`. */
+/* Returns all attributes as a JSON object. If `name` is not NULL, it is stored first, under the key `member`. */
 json_t *attr_json(const struct kv_attr *attr, const char *member, const struct bytes *name);
 
 #endif

@@ -7,48 +7,48 @@
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct calls_slot *slot = (struct calls_slot *)call;
-    reply_copy_set(&slot->copy, reply);
-    slot->calls->under_way--;
-    tool_wake(slot->calls->tool);
+    struct batch_entry *entry = (struct batch_entry *)call;
+    reply_copy_set(&entry->copy, reply);
+    entry->batch->in_flight--;
+    tool_wake(entry->batch->tool);
 }
 
-int calls_init(struct calls *calls, struct tool *tool, size_t count)
+int batch_init(struct batch *batch, struct tool *tool, size_t count)
 {
-    *calls = (struct calls){.tool = tool, .count = count, .slots = calloc(count, sizeof *calls->slots)};
-    if (!calls->slots)
+    *batch = (struct batch){.tool = tool, .count = count, .entries = calloc(count, sizeof *batch->entries)};
+    if (!batch->entries)
         return -ENOMEM;
     for (size_t i = 0; i < count; i++) {
-        calls->slots[i].calls = calls;
-        calls->slots[i].call.on_reply = on_reply;
+        batch->entries[i].batch = batch;
+        batch->entries[i].call.on_reply = on_reply;
     }
     return 0;
 }
 
-void calls_close(struct calls *calls)
+void batch_close(struct batch *batch)
 {
-    CHECK(calls->under_way == 0);
-    for (size_t i = 0; calls->slots && i < calls->count; i++)
-        reply_copy_close(&calls->slots[i].copy);
-    free(calls->slots);
-    *calls = (struct calls){0};
+    CHECK(batch->in_flight == 0);
+    for (size_t i = 0; batch->entries && i < batch->count; i++)
+        reply_copy_close(&batch->entries[i].copy);
+    free(batch->entries);
+    *batch = (struct batch){0};
 }
 
-void calls_submit(struct calls *calls, size_t slot, const struct kv_request *request)
+void batch_submit(struct batch *batch, size_t index, const struct kv_request *request)
 {
-    CHECK(slot < calls->count && calls->tool->client);
-    struct backend *backend = client_backend(calls->tool->client);
-    if (calls->under_way == 0) /* the loop may have stood still for long, and deadlines count from its time */
-        uv_update_time(calls->tool->loop);
-    calls->under_way++;
-    struct kv_request asked = tool_request(calls->tool, request);
-    const struct kv_reply *reply = backend_submit(backend, &asked, &calls->slots[slot].call);
+    CHECK(index < batch->count && batch->tool->client);
+    struct backend *backend = client_backend(batch->tool->client);
+    if (batch->in_flight == 0) /* deadlines use the loop's cached time, which may be stale */
+        uv_update_time(batch->tool->loop);
+    batch->in_flight++;
+    struct kv_request sent = tool_request(batch->tool, request);
+    const struct kv_reply *reply = backend_submit(backend, &sent, &batch->entries[index].call);
     if (reply)
-        on_reply(&calls->slots[slot].call, reply);
+        on_reply(&batch->entries[index].call, reply);
 }
 
-void calls_wait(struct calls *calls)
+void batch_wait(struct batch *batch)
 {
-    while (calls->under_way)
-        tool_wait(calls->tool);
+    while (batch->in_flight)
+        tool_wait(batch->tool);
 }

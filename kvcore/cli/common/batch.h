@@ -1,37 +1,38 @@
-/* Sends several requests at once and waits for all replies: one round trip for a page of nodes. */
+/* Pipelines a batch of requests and waits for all replies, so that a page of inodes costs one round trip. */
 #ifndef KV_CLI_COMMON_BATCH_H
 #define KV_CLI_COMMON_BATCH_H
 
 #include "kvcore/cli/common/tool.h"
 #include "kvcore/rpc/reply_copy.h"
 
-struct calls;
+struct batch;
 
-struct calls_slot {
-    struct kv_call call; /* first, so that the backend's pointer to it is one to the slot */
-    struct calls *calls;
-    struct reply_copy copy; /* the reply, until the slot's next request */
+struct batch_entry {
+    struct kv_call call; /* must be first: the callback casts it to the entry */
+    struct batch *batch;
+    struct reply_copy copy; /* the reply, valid until the entry's next request */
 };
 
-struct calls {
-    struct tool *tool; /* must be connected by an earlier tool_call */
+struct batch {
+    struct tool *tool; /* must already be connected by cli_call */
     size_t count;
-    size_t under_way;
-    struct calls_slot *slots;
+    size_t in_flight;
+    struct batch_entry *entries;
 };
 
-/* -ENOMEM. */
-int calls_init(struct calls *calls, struct tool *tool, size_t count);
-void calls_close(struct calls *calls);
+/* Allocates `count` entries. Returns -ENOMEM on failure. */
+int batch_init(struct batch *batch, struct tool *tool, size_t count);
+void batch_close(struct batch *batch);
 
-/* The request is borrowed for the call. The slot must not be waiting for a reply. */
-void calls_submit(struct calls *calls, size_t slot, const struct kv_request *request);
-/* Waits until all submitted requests are answered. */
-void calls_wait(struct calls *calls);
+/* Sends a request from the entry at `index`, which must not have a request in flight. Borrows `request` for the
+ * call. */
+void batch_submit(struct batch *batch, size_t index, const struct kv_request *request);
+/* Waits for the replies to all submitted requests. */
+void batch_wait(struct batch *batch);
 
-static inline const struct kv_reply *calls_reply(const struct calls *calls, size_t slot)
+static inline const struct kv_reply *batch_reply(const struct batch *batch, size_t index)
 {
-    return &calls->slots[slot].copy.reply;
+    return &batch->entries[index].copy.reply;
 }
 
 #endif

@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-/* Does a running store own this data directory? */
+/* Returns whether a running store holds the lock on this data directory. */
 bool datadir_is_in_use(const char *directory);
 
 #endif

@@ -8,17 +8,17 @@
 #include <stdio.h>
 #include <sys/stat.h>
 
-enum finding {
-    FOUND_NOTHING,       /* there is no such socket */
-    FOUND_NO_DIRECTORY,  /* not even the socket's directory exists */
-    FOUND_NOT_DIRECTORY, /* the directory is something else */
+enum socket_diagnosis {
+    FOUND_NO_SOCKET,     /* the socket does not exist */
+    FOUND_NO_DIRECTORY,  /* the data directory does not exist */
+    FOUND_NOT_DIRECTORY, /* the data directory's path is not a directory */
     FOUND_NOT_SOCKET,
     FOUND_FORBIDDEN,
-    FOUND_NOBODY, /* a socket that nobody listens on, since its owner has died */
-    FOUND_OTHER,  /* the cause has gone, or is unknown */
+    FOUND_STALE_SOCKET, /* no process listens on the socket: its owner has died */
+    FOUND_OTHER,        /* the cause is unknown or has disappeared */
 };
 
-static enum finding look(const char *directory, const char *path)
+static enum socket_diagnosis probe_socket(const char *directory, const char *path)
 {
     struct stat status;
     if (directory[0]) {
@@ -30,29 +30,29 @@ static enum finding look(const char *directory, const char *path)
     switch (socket_path_probe(path)) {
     case -ENOENT:
     case -ENOTDIR:
-        return FOUND_NOTHING;
+        return FOUND_NO_SOCKET;
     case -EACCES:
         return FOUND_FORBIDDEN;
     case -ECONNREFUSED:
-        return stat(path, &status) == 0 && !S_ISSOCK(status.st_mode) ? FOUND_NOT_SOCKET : FOUND_NOBODY;
+        return stat(path, &status) == 0 && !S_ISSOCK(status.st_mode) ? FOUND_NOT_SOCKET : FOUND_STALE_SOCKET;
     default:
         return FOUND_OTHER;
     }
 }
 
-/* Reports who owns the socket, as far as that is visible; if the directory hides it, who owns the directory. */
-static void say_forbidden(const char *directory, const char *path)
+/* Reports the owner of the socket, or of the directory if the socket cannot be inspected. */
+static void report_forbidden(const char *directory, const char *path)
 {
     struct stat status;
     if (stat(path, &status) == 0 || (directory[0] && stat(directory, &status) == 0))
-        fprintf(stderr, "kv: you may not use this store: it belongs to the user %s\n", attr_user(status.st_uid));
+        fprintf(stderr, "kv: permission denied: this store belongs to the user %s\n", attr_user(status.st_uid));
     else
-        fprintf(stderr, "kv: you may not use this store: a directory on the way to it is closed to you\n");
+        fprintf(stderr, "kv: permission denied: you cannot search a directory on the path to this store\n");
 }
 
-/* The directory is a mount of a store, and the mount names that store (fsd/request/own.h). The usual advice, to start a
- * store in the directory, would put a store's files into a store. */
-static bool say_mounted(const char *directory)
+/* Handles a directory that is a kvfs mount point, whose .kvfs/config names the real store. The usual advice, to start a
+ * store in the directory, would put one store's files inside another. */
+static bool report_mounted(const char *directory)
 {
     char path[PATH_MAX], store[PATH_MAX];
     int len = snprintf(path, sizeof path, "%s/.kvfs/config", directory);
@@ -61,55 +61,55 @@ static bool say_mounted(const char *directory)
     if (file)
         fclose(file);
     if (found)
-        fprintf(stderr, "kv: %s is where a store is mounted; name the store itself: -s %s\n", directory, store);
+        fprintf(stderr, "kv: %s is a mount point; name the store itself: -s %s\n", directory, store);
     return found;
 }
 
-/* The owner of the directory could not make a socket there, as on a file system without sockets. */
-static bool say_without_socket(const char *directory)
+/* Handles a locked directory without a socket, as on a file system that does not support sockets. */
+static bool report_without_socket(const char *directory)
 {
     bool in_use = datadir_is_in_use(directory);
     if (in_use)
         fprintf(stderr,
-                "kv: a process has %s, but no socket there: it is starting or stopping, so try again; or it could make "
-                "none, as its log says: then name the address that kvcored printed at its start, as "
-                "-s kv://127.0.0.1:7400, or use the mount\n",
+                "kv: a process has locked %s but has no socket there. If it is starting or stopping, try again. If its "
+                "log shows that it could not create the socket, use the mount or the address that kvcored printed at "
+                "startup, such as -s kv://127.0.0.1:7400\n",
                 directory);
     return in_use;
 }
 
-static void say_directory(const char *directory, const char *path)
+static void report_directory(const char *directory, const char *path)
 {
     struct stat status;
-    switch (look(directory, path)) {
+    switch (probe_socket(directory, path)) {
     case FOUND_NO_DIRECTORY:
-        fprintf(stderr, "kv: there is no directory %s\n", directory);
+        fprintf(stderr, "kv: no such directory: %s\n", directory);
         if (!strpbrk(directory, "/ "))
-            fprintf(stderr, "kv: a server of that name is written kv://%s\n", directory);
+            fprintf(stderr, "kv: if you mean a server, use kv://%s\n", directory);
         break;
     case FOUND_NOT_DIRECTORY:
         if (stat(directory, &status) == 0 && S_ISSOCK(status.st_mode))
-            fprintf(stderr, "kv: %s is a socket: say -s kv+unix://%s\n", directory, directory);
+            fprintf(stderr, "kv: %s is a socket: use -s kv+unix://%s\n", directory, directory);
         else
             fprintf(stderr, "kv: %s is not a directory\n", directory);
         break;
     case FOUND_NOT_SOCKET:
-        if (say_without_socket(directory))
+        if (report_without_socket(directory))
             break;
         fprintf(stderr, "kv: %s is not a socket: is %s a store's data directory?\n", path, directory);
         break;
     case FOUND_FORBIDDEN:
-        say_forbidden(directory, path);
+        report_forbidden(directory, path);
         break;
-    case FOUND_NOBODY:
+    case FOUND_STALE_SOCKET:
         fprintf(stderr,
                 "kv: the kvfs or kvcored that served %s has died; start it again: kvfs %s MOUNTPOINT, or kvcored "
                 "--dir %s\n",
                 directory, directory, directory);
         break;
-    case FOUND_NOTHING:
+    case FOUND_NO_SOCKET:
     case FOUND_OTHER:
-        if (say_mounted(directory) || say_without_socket(directory))
+        if (report_mounted(directory) || report_without_socket(directory))
             break;
         fprintf(stderr, "kv: no kvfs or kvcored serves %s; start one: kvfs %s MOUNTPOINT, or kvcored --dir %s\n",
                 directory, directory, directory);
@@ -117,16 +117,16 @@ static void say_directory(const char *directory, const char *path)
     }
 }
 
-static void say_socket(const char *path)
+static void report_socket(const char *path)
 {
-    switch (look("", path)) {
+    switch (probe_socket("", path)) {
     case FOUND_FORBIDDEN:
-        say_forbidden("", path);
+        report_forbidden("", path);
         break;
     case FOUND_NOT_SOCKET:
         fprintf(stderr, "kv: %s is not a socket\n", path);
         break;
-    case FOUND_NOBODY:
+    case FOUND_STALE_SOCKET:
         fprintf(stderr, "kv: the kvcored or kvfs that listened there has died; start it again\n");
         break;
     default:
@@ -135,19 +135,18 @@ static void say_socket(const char *path)
     }
 }
 
-void unreachable_complain(const struct tool *tool, const char *why)
+void diagnose_connect_failure(const struct tool *tool, const char *message)
 {
     const struct address *address = &tool->address;
-    fprintf(stderr, "kv: %s\n", why);
+    fprintf(stderr, "kv: %s\n", message);
     if (tool->directory[0])
-        say_directory(tool->directory, address->path);
+        report_directory(tool->directory, address->path);
     else if (address->kind == ADDRESS_UNIX)
-        say_socket(address->path);
+        report_socket(address->path);
     else if (address->by_sentinels)
-        fprintf(stderr, "kv: start the sentinels (kvsentinel); without them the store is reached at its nodes: -s "
-                        "kv://HOST,HOST\n");
+        fprintf(stderr, "kv: start the sentinels (kvsentinel), or connect to the nodes directly: -s kv://HOST,HOST\n");
     else if (address->by_hash)
-        fprintf(stderr, "kv: start that node: with kv+hash:// no other has its keys\n");
+        fprintf(stderr, "kv: start that node: with kv+hash:// no other node has its keys\n");
     else if (tool_in_cluster(tool))
         fprintf(stderr, "kv: " TOOL_SHARD_DOWN "\n");
     else

@@ -1,15 +1,14 @@
-/* Reports that the store cannot be reached, and what to do about it.
+/* Reports that the store is unreachable, with advice that fits the cause.
  *
- * "Connection refused" or "no such file" does not tell a person what to do next. That depends on what is in the place
- * where the store should be. So this module looks there: at the directory, at the socket in it, and whether anybody
- * answers.
+ * "Connection refused" or "no such file" does not tell the user what to do. For a local store, this module therefore
+ * inspects the data directory and the socket, and checks whether a process is listening.
  */
 #ifndef KV_CLI_COMMON_DIAGNOSE_CONNECT_H
 #define KV_CLI_COMMON_DIAGNOSE_CONNECT_H
 
 #include "kvcore/cli/common/tool.h"
 
-/* `why` begins with the address. */
-void unreachable_complain(const struct tool *tool, const char *why);
+/* Prints `message`, which starts with the address, and then the advice, to stderr. */
+void diagnose_connect_failure(const struct tool *tool, const char *message);
 
 #endif

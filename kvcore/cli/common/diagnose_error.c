@@ -8,76 +8,76 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
-static bool say(FILE *out, const char *before, struct bytes key, const char *behind)
+static bool print_key(FILE *out, const char *before, struct bytes key, const char *after)
 {
     fputs(before, out);
     output_quoted(out, key.len ? key : bytes_of("/"));
-    fputs(behind, out);
+    fputs(after, out);
     return true;
 }
 
-/* Finds the first directory on the way to a key that is missing, or is not a directory. */
-static bool explain_way(struct tool *tool, const char *key, FILE *out)
+/* Reports the first ancestor of `key` that is missing or is not a directory. Returns false if there is none. */
+static bool explain_ancestors(struct tool *tool, const char *key, FILE *out)
 {
-    char *above = strdup(key);
+    char *ancestor = strdup(key);
     bool explained = false;
-    CHECK(above);
-    for (char *slash = above; !explained && (slash = strchr(slash, '/')); slash++) {
+    CHECK(ancestor);
+    for (char *slash = ancestor; !explained && (slash = strchr(slash, '/')); slash++) {
         struct kv_attr attr;
         *slash = '\0';
-        int rc = tool_stat(tool, above, KV_OPT_FOLLOW, &attr);
+        int rc = tool_stat(tool, ancestor, KV_OPT_FOLLOW, &attr);
         if (rc == -ENOENT)
-            explained = say(out, "there is no directory ", bytes_of(above), "");
+            explained = print_key(out, "no such directory: ", bytes_of(ancestor), "");
         else if (rc == 0 && !S_ISDIR(attr.mode))
-            explained = say(out, "", bytes_of(above), " is not a directory");
+            explained = print_key(out, "", bytes_of(ancestor), " is not a directory");
         else if (rc < 0)
             break;
         *slash = '/';
     }
-    free(above);
+    free(ancestor);
     return explained;
 }
 
-bool explain_one(struct tool *tool, const char *key, int code, FILE *out)
+bool diagnose_error_key(struct tool *tool, const char *key, int code, FILE *out)
 {
     switch (code) {
     case -EISDIR:
-        return say(out, "", bytes_of(key), " is a directory");
+        return print_key(out, "", bytes_of(key), " is a directory");
     case -ENOTDIR:
-        return explain_way(tool, key, out) || say(out, "", bytes_of(key), " is not a directory");
+        return explain_ancestors(tool, key, out) || print_key(out, "", bytes_of(key), " is not a directory");
     case -EINVAL:
-        return tool->last_op == KV_OP_READLINK && say(out, "", bytes_of(key), " is not a symbolic link");
+        return tool->last_op == KV_OP_READLINK && print_key(out, "", bytes_of(key), " is not a symbolic link");
     default:
         return false;
     }
 }
 
-/* --- two names -------------------------------------------------------------------------------------------------- */
+/* --- two keys --- */
 
-/* Finds out which of the two names is missing. A symlink's target need not exist. */
+/* Reports which of the two keys is missing. A symlink's target need not exist. */
 static bool explain_missing(struct tool *tool, const char *from, const char *to, FILE *out)
 {
     struct kv_attr attr;
     bool symbolic = tool->last_op == KV_OP_SYMLINK;
     if (symbolic && !*from)
-        return fputs("a symbolic link cannot lead to an empty name", out) >= 0;
+        return fputs("the target of a symbolic link cannot be empty", out) >= 0;
     if (!symbolic && tool_stat(tool, from, 0, &attr) == -ENOENT)
-        return say(out, "there is no ", bytes_of(from), "");
-    if (explain_way(tool, to, out))
+        return print_key(out, "no such key: ", bytes_of(from), "");
+    if (explain_ancestors(tool, to, out))
         return true;
-    return tool_stat(tool, to, 0, &attr) == -ENOENT && say(out, "there is no ", bytes_of(to), "");
+    return tool_stat(tool, to, 0, &attr) == -ENOENT && print_key(out, "no such key: ", bytes_of(to), "");
 }
 
 static bool explain_not_directory(struct tool *tool, const char *from, const char *to, FILE *out)
 {
-    if (tool->last_op != KV_OP_SYMLINK && explain_way(tool, from, out))
+    if (tool->last_op != KV_OP_SYMLINK && explain_ancestors(tool, from, out))
         return true;
-    if (explain_way(tool, to, out))
+    if (explain_ancestors(tool, to, out))
         return true;
-    return say(out, "", bytes_of(from), " is a directory") && say(out, ", but ", bytes_of(to), " is not");
+    return print_key(out, "", bytes_of(from), " is a directory") && print_key(out, ", but ", bytes_of(to), " is not");
 }
 
-bool explain_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out)
+bool diagnose_error_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out)
 {
     bool rename = tool->last_op == KV_OP_RENAME, link = tool->last_op == KV_OP_LINK;
     switch (code) {
@@ -86,17 +86,17 @@ bool explain_pair(struct tool *tool, const char *from, const char *to, int code,
     case -ENOTDIR:
         return explain_not_directory(tool, from, to, out);
     case -EISDIR:
-        return say(out, "", bytes_of(to), " is a directory");
+        return print_key(out, "", bytes_of(to), " is a directory");
     case -EEXIST:
-        return say(out, "", bytes_of(to), " exists already");
+        return print_key(out, "", bytes_of(to), " already exists");
     case -ENOTEMPTY:
-        return say(out, "the directory ", bytes_of(to), " is not empty");
+        return print_key(out, "the directory ", bytes_of(to), " is not empty");
     case -EINVAL:
         return rename && fputs("cannot move a directory into itself", out) >= 0;
     case -EBUSY:
-        return rename && fputs("the root can be neither moved nor replaced", out) >= 0;
+        return rename && fputs("cannot move or replace the root", out) >= 0;
     case -EPERM:
-        return link && say(out, "", bytes_of(from), " is a directory, and there are no hard links to directories");
+        return link && print_key(out, "", bytes_of(from), " is a directory, and directories cannot have hard links");
     default:
         return false;
     }
@@ -104,7 +104,7 @@ bool explain_pair(struct tool *tool, const char *from, const char *to, int code,
 
 /* --- advice ------------------------------------------------------------------------------------------------------- */
 
-static const char *next_for_directory(enum kv_op op)
+static const char *advice_for_directory(enum kv_op op)
 {
     switch (op) {
     case KV_OP_GET:
@@ -112,46 +112,46 @@ static const char *next_for_directory(enum kv_op op)
     case KV_OP_SET:
     case KV_OP_APPEND:
     case KV_OP_SETRANGE:
-        return "kv ls shows it, kv rm -r removes it";
+        return "list it with kv ls, or remove it with kv rm -r";
     case KV_OP_UNLINK:
-        return "kv rm -r removes it with all that is in it";
+        return "kv rm -r removes it with its contents";
     case KV_OP_RENAME:
-        return "to move something into a directory, give its whole new name";
+        return "to move a key into a directory, give its full new name";
     default:
         return NULL;
     }
 }
 
-const char *explain_apart(enum kv_op op, uint64_t options, const char *from, const char *to)
+const char *diagnose_error_exdev(enum kv_op op, uint64_t options, const char *from, const char *to)
 {
     if (key_slot(bytes_of(from)) == key_slot(bytes_of(to)))
         return NULL;
     if (op == KV_OP_LINK)
-        return "kv ln -s makes a symbolic link, which may lead to any shard";
+        return "kv ln -s creates a symbolic link, which can point to any shard";
     if (options & KV_OPT_EXCHANGE)
-        return "only names of one shard can change places; the same {tag} in both keeps them together";
-    return "mv on a mount copies and removes; so do, for a directory, kv export FROM DIR, kv import DIR TO and kv rm "
-           "-r FROM";
+        return "only keys on the same shard can be exchanged; the same {tag} in both keeps them together";
+    return "use mv on a mount, which copies and removes; or, for a directory, kv export FROM DIR, kv import DIR TO and "
+           "kv rm -r FROM";
 }
 
-const char *explain_next(enum kv_op op, const char *key, int code)
+const char *diagnose_error_advice(enum kv_op op, const char *key, int code)
 {
     switch (code) {
     case KV_NOAUTH:
-        return "give the password with --password-file, $KV_PASSWORD or in the address; a user's name with --user";
+        return "give the password with --password-file, $KV_PASSWORD or in the address, and a user name with --user";
     case -EACCES:
-        return "kv whoami shows what this user may do";
+        return "kv whoami shows this user's permissions";
     case KV_READONLY:
-        return "only the primary takes changes: leave out --replica";
+        return "only the primary accepts writes: omit --replica";
     case KV_LOADING:
     case KV_BUSY:
         return "try again in a moment";
     case -EISDIR:
-        return key && !*key ? "an empty key is the root; kv ls shows what is in it" : next_for_directory(op);
+        return key && !*key ? "the empty key is the root directory; kv ls lists it" : advice_for_directory(op);
     case -ENOTEMPTY:
-        return op == KV_OP_RMDIR ? "kv rm -r removes a directory with all that is in it" : NULL;
+        return op == KV_OP_RMDIR ? "kv rm -r removes a directory with its contents" : NULL;
     case -ENOENT:
-        return op == KV_OP_MKDIR ? "kv mkdir -p makes the directories above it too" : NULL;
+        return op == KV_OP_MKDIR ? "kv mkdir -p also creates the parent directories" : NULL;
     default:
         return NULL;
     }

@@ -1,8 +1,8 @@
-/* Finds out what an error code leaves open: which of a command's keys has caused the error, and what is wrong with it.
+/* Turns a bare error code into a specific message: which of a command's keys caused the error, and why.
  *
- * The server often answers with only a code. ENOENT for a rename may mean the key itself, or the directory that it was
- * to be moved to. So after an error the store is asked again, by stat. If the state has changed meanwhile, the code
- * stays unexplained; that never causes another error.
+ * The server often replies with only a code. ENOENT from a rename, for example, may refer to the source or to the
+ * target's directory. This module sends stat requests to find out. If the store has changed in the meantime, the code
+ * stays unexplained; the diagnosis never causes a further error.
  */
 #ifndef KV_CLI_COMMON_DIAGNOSE_ERROR_H
 #define KV_CLI_COMMON_DIAGNOSE_ERROR_H
@@ -11,17 +11,18 @@
 
 #include <stdio.h>
 
-/* Writes a fragment of a sentence and returns true, or writes nothing and returns false. The operation is
- * tool->last_op. */
-bool explain_one(struct tool *tool, const char *key, int code, FILE *out);
+/* Writes the cause of error `code` from cli->last_op to `out`, without a newline. Returns false, and writes nothing, if
+ * the cause is unknown. */
+bool diagnose_error_key(struct tool *tool, const char *key, int code, FILE *out);
 
-/* The same for a command with two names. */
-bool explain_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out);
+/* Like diagnose_error_key, for a command with two keys. */
+bool diagnose_error_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out);
 
-/* Advice on what to do next, or NULL if there is none. `key` may be NULL. Static. */
-const char *explain_next(enum kv_op op, const char *key, int code);
+/* Returns static advice on what to do about an error, or NULL if there is none. `key` may be NULL. */
+const char *diagnose_error_advice(enum kv_op op, const char *key, int code);
 
-/* What to do about EXDEV from a rename or a link. NULL: the two keys cannot lie on different shards. */
-const char *explain_apart(enum kv_op op, uint64_t options, const char *from, const char *to);
+/* Returns advice for EXDEV from a rename or link. Returns NULL if both keys are in the same hash slot, in which case
+ * sharding is not the cause. */
+const char *diagnose_error_exdev(enum kv_op op, uint64_t options, const char *from, const char *to);
 
 #endif

@@ -18,7 +18,7 @@ void listing_limit(struct listing *listing, uint32_t limit)
     listing->one_page = true;
 }
 
-static int page_turn(struct listing *listing)
+static int fetch_page(struct listing *listing)
 {
     struct kv_request request = {
         .op = KV_OP_LS, .node = listing->dir, .options = KV_OPT_LIMIT, .limit = listing->limit};
@@ -30,16 +30,16 @@ static int page_turn(struct listing *listing)
         listing->after.len = 0;
         int rc = buf_append(&listing->after, last.data, last.len);
         if (rc < 0)
-            return kv_reply_fail(&listing->page.reply, rc, "no memory for a name");
+            return kv_reply_fail(&listing->page.reply, rc, "out of memory for a name");
     }
     if (listing->after.len) {
         request.options |= KV_OPT_AFTER;
         request.after = buf_bytes(&listing->after);
     }
-    listing->at = 0;
+    listing->index = 0;
     reply_copy_set(&listing->page, tool_call(listing->tool, &request));
-    /* Only an empty page is the end: expired entries are left out, so a page may be short. */
-    listing->last = page->error || listing->one_page || page->count == 0;
+    /* Only an empty page marks the end. A page may be short because the server omits expired entries. */
+    listing->is_last_page = page->error || listing->one_page || page->count == 0;
     return page->error;
 }
 
@@ -48,14 +48,14 @@ int listing_peek(struct listing *listing, const struct kv_entry **ret_entry)
     const struct kv_reply *page = &listing->page.reply;
     if (page->error)
         return page->error;
-    if (listing->at == page->count && !listing->last) {
-        int rc = page_turn(listing);
+    if (listing->index == page->count && !listing->is_last_page) {
+        int rc = fetch_page(listing);
         if (rc < 0)
             return rc;
     }
-    if (listing->at == page->count)
+    if (listing->index == page->count)
         return 0;
-    *ret_entry = &page->entries[listing->at];
+    *ret_entry = &page->entries[listing->index];
     return 1;
 }
 
@@ -63,11 +63,11 @@ int listing_next(struct listing *listing, const struct kv_entry **ret_entry)
 {
     int rc = listing_peek(listing, ret_entry);
     if (rc > 0)
-        listing->at++;
+        listing->index++;
     return rc;
 }
 
-void listing_skip_page(struct listing *listing) { listing->at = listing->page.reply.count; }
+void listing_skip_page(struct listing *listing) { listing->index = listing->page.reply.count; }
 
 void listing_end(struct listing *listing)
 {

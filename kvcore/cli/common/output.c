@@ -11,10 +11,10 @@
 
 bool output_is_terminal(void) { return isatty(STDOUT_FILENO); }
 
-/* errno of the first failed write, since stdio only remembers that one has failed. */
+/* The errno of the first failed write. stdio records only that a write has failed. */
 static int first_error;
 
-static void error_keep(void)
+static void record_error(void)
 {
     if (!first_error)
         first_error = errno ? errno : EIO;
@@ -23,13 +23,13 @@ static void error_keep(void)
 void output_bytes(struct bytes bytes)
 {
     if (bytes.len && fwrite(bytes.data, 1, bytes.len, stdout) < bytes.len)
-        error_keep();
+        record_error();
 }
 
 bool output_failed(void)
 {
     if (fflush(stdout) != 0 || ferror(stdout))
-        error_keep();
+        record_error();
     return first_error != 0;
 }
 
@@ -52,7 +52,7 @@ void output_name(FILE *out, struct bytes name, bool quoted)
     if (quoted && quote_needed(name))
         quote_name(out, name);
     else if (name.len && fwrite(name.data, 1, name.len, out) < name.len)
-        error_keep();
+        record_error();
 }
 
 void output_quoted(FILE *out, struct bytes name) { quote_name(out, name); }
@@ -75,7 +75,7 @@ void output_json(json_t *value)
     CHECK(value);
     size_t layout = output_is_terminal() ? JSON_INDENT(2) : 0;
     if (json_dumpf(value, stdout, layout | JSON_ENCODE_ANY | JSON_REAL_PRECISION(9)) < 0)
-        error_keep();
+        record_error();
     fputc('\n', stdout);
     json_decref(value);
 }

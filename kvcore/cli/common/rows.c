@@ -9,10 +9,10 @@
 
 struct cell {
     char *text;
-    bool number, begins; /* `begins`: the cell is the first of its row */
+    bool is_number, starts_row;
 };
 
-/* The text of a cell. The caller frees it. */
+/* Returns the text of a cell. The caller frees it. */
 static char *cell_text(const struct kv_field *field)
 {
     char *text = NULL;
@@ -29,7 +29,7 @@ static char *cell_text(const struct kv_field *field)
     return text;
 }
 
-/* The name of a field's column. The caller frees it. */
+/* Returns the column header for a field. The caller frees it. */
 static char *cell_name(const struct kv_field *field)
 {
     char *name = strdup(field->name);
@@ -41,37 +41,37 @@ static char *cell_name(const struct kv_field *field)
 
 static void add_cell(struct rows *rows, const struct kv_field *field, char *(*text)(const struct kv_field *field))
 {
-    struct cell cell = {.text = text(field), .number = !field->text.data, .begins = field->begins};
+    struct cell cell = {.text = text(field), .is_number = !field->text.data, .starts_row = field->begins};
     CHECK(buf_append(&rows->cells, &cell, sizeof cell) == 0);
 }
 
 static void print_cell(const struct cell *cell, int width, bool last)
 {
-    if (cell->number)
+    if (cell->is_number)
         printf("%*s", width, cell->text);
     else
         printf("%-*s", last ? 0 : width, cell->text);
     fputs(last ? "\n" : "  ", stdout);
 }
 
-/* Each column is as wide as its widest cell; numbers are aligned to the right. */
+/* Each column is as wide as its widest cell. Numbers are right-aligned. */
 static void print_table(const struct cell *cells, size_t count)
 {
     int *widths = calloc(count, sizeof *widths);
     CHECK(widths);
     for (size_t i = 0, column = 0; i < count; i++) {
         int width = (int)strlen(cells[i].text);
-        column = cells[i].begins ? 0 : column + 1;
+        column = cells[i].starts_row ? 0 : column + 1;
         widths[column] = width > widths[column] ? width : widths[column];
     }
     for (size_t i = 0, column = 0; i < count; i++) {
-        column = cells[i].begins ? 0 : column + 1;
-        print_cell(&cells[i], widths[column], i + 1 == count || cells[i + 1].begins);
+        column = cells[i].starts_row ? 0 : column + 1;
+        print_cell(&cells[i], widths[column], i + 1 == count || cells[i + 1].starts_row);
     }
     free(widths);
 }
 
-/* A node's id has 64 bits, which is too much for a number in JSON. */
+/* An id has 64 bits, too many for a JSON number, so it becomes a string. */
 static json_t *cell_json(const struct kv_field *field)
 {
     if (field->text.data)
@@ -145,7 +145,8 @@ void rows_format_yes_no(struct buf *out, const json_t *value, const json_t *row)
     CHECK(buf_printf(out, "%s", json_integer_value(value) ? "yes" : "no") == 0);
 }
 
-/* Adds one row's cells; with cell_name, the titles, each aligned like the cell of that row. */
+/* Adds the cells of one row. If `text` is cell_name, adds the headers instead, each aligned like its cell in that
+ * row. */
 static void add_columns(struct rows *rows, const json_t *row, const struct column *columns,
                         char *(*text)(const struct kv_field *field))
 {

@@ -1,5 +1,6 @@
-/* Prints replies of rows, of one or more pages, to stdout: as a table with the names of its columns, or as a JSON array
- * of objects. Also prints selected columns of such an array as a table. */
+/* Prints row replies, which may span several pages, to stdout: as a table with column headers, or as a JSON array of
+ * objects. Also prints selected columns of such an array as a table.
+ */
 #ifndef KV_CLI_COMMON_ROWS_H
 #define KV_CLI_COMMON_ROWS_H
 
@@ -7,19 +8,19 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/tool.h"
 
-/* Zeroed: no rows yet. */
+/* A zeroed struct has no rows. */
 struct rows {
-    struct buf cells; /* for a table: array of struct cell, the names first */
+    struct buf cells; /* table output: array of struct cell, headers first */
     json_t *json;
 };
 
-/* Adds the rows of a reply, which is not needed afterwards. */
+/* Copies the rows of a reply. */
 void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply *reply);
-/* The columns are the fields of the first row, in their order. Without rows the table is empty. */
+/* Prints the rows. The columns are the fields of the first row, in order. A table without rows has no header either. */
 void rows_print(const struct rows *rows);
 void rows_close(struct rows *rows);
 
-/* The rows of one reply as an array of objects, which the caller frees. */
+/* Returns the rows of one reply as an array of objects. The caller frees it. */
 json_t *rows_json(const struct kv_reply *reply);
 
 struct column {
@@ -30,16 +31,16 @@ struct column {
     void (*format)(struct buf *out, const json_t *value, const json_t *row);
 };
 
-/* A column format for a flag that is sent as a number. */
+/* Formats a numeric flag as "yes" or "no". */
 void rows_format_yes_no(struct buf *out, const json_t *value, const json_t *row);
 
-/* Prints an array of objects as a table; nothing if the array is empty. A missing field is printed as "-". */
+/* Prints an array of objects as a table, or nothing if the array is empty. A missing field is printed as "-". */
 void rows_print_columns(const json_t *array, const struct column *columns);
 
-/* Prints "SUBJECT: NOTE" below the tables, if the row has a field `note`. `subject` names another field of the row.
- * `*count` counts the notes printed, so that an empty line precedes only the first. */
+/* Prints "SUBJECT: NOTE" below the tables if the row has a `note` field. `subject` names another field of the row.
+ * `*count` counts the notes printed, so that a blank line precedes only the first. */
 void rows_print_note(const json_t *row, const char *subject, unsigned *count);
-/* The same for each row of an array. */
+/* Calls rows_print_note for each row of an array. */
 void rows_print_notes(const json_t *array, const char *subject, unsigned *count);
 
 #endif

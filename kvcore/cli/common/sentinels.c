@@ -12,7 +12,8 @@
 #define SCHEME         "kv+sentinel://"
 #define LOCAL_SENTINEL "127.0.0.1:27400"
 
-/* `list`: addresses with commas, and perhaps spaces, between them. The login stays. */
+/* Points cli->address at the sentinels in `list`, which is separated by commas and optional spaces. Keeps the
+ * credentials. */
 static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name)
 {
     struct address address;
@@ -24,7 +25,7 @@ static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name
             text[len++] = list.data[i];
     snprintf(text + len, sizeof text - len, "/%.*s", (int)name.len, name.data);
     if (address_parse_optional_name(text, &address, &errmsg) < 0) {
-        tool_complain(tool, "%s names its sentinels as %s: %s", tool->address.text, text, errmsg.text);
+        tool_complain(tool, "%s reports an invalid sentinel address %s: %s", tool->address.text, text, errmsg.text);
         return EXIT_FAILED;
     }
     address.login = tool->address.login;
@@ -36,15 +37,15 @@ static int use_sentinels(struct tool *tool, struct bytes list, struct bytes name
     return EXIT_OK;
 }
 
-/* Nobody has named a store, and the default one has no sentinels or does not run. */
-static int use_local_sentinel(struct tool *tool, const char *node_fault)
+/* The fallback when the user named no store, and the default store has no sentinels or is not running. */
+static int use_local_sentinel(struct tool *tool, const char *node_error)
 {
     int exit_code = use_sentinels(tool, bytes_of(LOCAL_SENTINEL), bytes_of(""));
     if (exit_code || tool_call(tool, &(struct kv_request){.op = KV_OP_SENTINELS})->error != -ECONNREFUSED)
         return exit_code;
     tool_complain(tool,
-                  "no sentinel answers at " LOCAL_SENTINEL ", and %s; name the sentinels: -s " SCHEME "HOST,HOST,HOST",
-                  node_fault);
+                  "no sentinel responds at " LOCAL_SENTINEL ", and %s; name the sentinels: -s " SCHEME "HOST,HOST,HOST",
+                  node_error);
     return EXIT_UNREACHABLE;
 }
 
@@ -54,7 +55,7 @@ static bool is_in_cluster(struct tool *tool)
     return !info->error && info->count;
 }
 
-/* A shard of one node is not watched, but its map names the cluster's sentinels. */
+/* A single-node shard is not monitored, but its slot map lists the cluster's sentinels. */
 static int use_map(struct tool *tool)
 {
     struct slot_map *map = NULL;
@@ -64,7 +65,7 @@ static int use_map(struct tool *tool)
     if (reply->error)
         return tool_check(tool, NULL, reply);
     if (slot_map_decode(kv_reply_bytes(reply), &map) < 0) {
-        tool_complain(tool, "%s has a slot map of another version of kvfs", tool->address.text);
+        tool_complain(tool, "%s has a slot map from another version of kvfs", tool->address.text);
         return EXIT_FAILED;
     }
     sentinel_list_format(&map->group.sentinels, list, sizeof list);
@@ -72,46 +73,48 @@ static int use_map(struct tool *tool)
     return use_sentinels(tool, bytes_of(list), bytes_of(""));
 }
 
-static int ask_node(struct tool *tool, enum sentinels_scope scope)
+static int discover_from_node(struct tool *tool, enum sentinels_scope scope)
 {
     const struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("replication")};
     const struct kv_reply *info = tool_call(tool, &request);
     bool is_default = strcmp(tool->store_source, TOOL_SOURCE_DEFAULT) == 0;
-    if (info->error == -ENOTSUP && tool->address.kind == ADDRESS_TCP) { /* only a sentinel answers so */
+    if (info->error == -ENOTSUP && tool->address.kind == ADDRESS_TCP) { /* only a sentinel replies with this error */
         tool->address.by_sentinels = true;
         return EXIT_OK;
     }
     if (info->error == -ECONNREFUSED && is_default)
-        return use_local_sentinel(tool, "no node at its default address");
+        return use_local_sentinel(tool, "no node responds at the default address");
     if (info->error)
         return tool_check(tool, NULL, info);
     struct bytes list = kv_reply_text(info, "replication.sentinels");
     struct bytes name = kv_reply_text(info, "replication.monitor");
-    char watchers[sizeof tool->address.text], monitor[REGISTER_NAME_BYTES]; /* the next call ends the reply */
-    snprintf(watchers, sizeof watchers, "%.*s", (int)list.len, list.data);
+    /* copies, because the next call invalidates the reply */
+    char sentinels[sizeof tool->address.text], monitor[REGISTER_NAME_BYTES];
+    snprintf(sentinels, sizeof sentinels, "%.*s", (int)list.len, list.data);
     snprintf(monitor, sizeof monitor, "%.*s", (int)name.len, name.data);
     bool in_cluster = is_in_cluster(tool);
     bool means_all = in_cluster && (scope == SENTINELS_WHOLE_STORE || tool->address.other_count);
-    if (watchers[0])
-        return use_sentinels(tool, bytes_of(watchers), bytes_of(means_all ? "" : monitor));
+    if (sentinels[0])
+        return use_sentinels(tool, bytes_of(sentinels), bytes_of(means_all ? "" : monitor));
     if (in_cluster)
         return use_map(tool);
     if (is_default)
-        return use_local_sentinel(tool, "none watches the node on this machine");
-    tool_complain(tool,
-                  "no sentinels watch %s; kvsentinel(8) tells how to set them up. If some run, name them: -s " SCHEME
-                  "HOST,HOST,HOST",
-                  tool->address.text);
+        return use_local_sentinel(tool, "no sentinel monitors the node on this host");
+    tool_complain(
+        tool,
+        "no sentinels monitor %s; see kvsentinel(8) to set them up. If some are running, name them: -s " SCHEME
+        "HOST,HOST,HOST",
+        tool->address.text);
     return EXIT_NO;
 }
 
 int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope scope)
 {
     struct address *address = &tool->address;
-    int exit_code = address->by_sentinels ? EXIT_OK : ask_node(tool, scope);
+    int exit_code = address->by_sentinels ? EXIT_OK : discover_from_node(tool, scope);
     if (exit_code || !name)
         return exit_code;
-    if (address->monitor[0]) /* messages are not to show the former name */
+    if (address->monitor[0]) /* remove the previous name, which messages would show */
         *strrchr(address->text, '/') = '\0';
     snprintf(address->monitor, sizeof address->monitor, "%s", name);
     const struct kv_request request = {.op = KV_OP_SHARDS, .name = bytes_of(name)};
@@ -122,9 +125,9 @@ int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope sco
 
 int sentinels_find_named(const struct args *args, enum sentinels_scope scope)
 {
-    const char *name = args->count ? args->words[0] : NULL;
+    const char *name = args->count ? args->operands[0] : NULL;
     if (name && !register_name_is_valid(bytes_of(name)))
-        args_fail(args, "'%s' is no name of a shard; `kv sentinel status` shows the names", name);
+        args_fail(args, "'%s' is not a valid shard name; `kv sentinel status` shows the names", name);
     return sentinels_find(args->tool, name, scope);
 }
 
@@ -133,7 +136,7 @@ static bool is_at(const struct address_node *node, const char *host, int port)
     return node->port == port && strcasecmp(node->host, host) == 0;
 }
 
-bool sentinels_leave_out(struct tool *tool, const struct address_node *sentinel)
+bool sentinels_exclude(struct tool *tool, const struct address_node *sentinel)
 {
     struct address *address = &tool->address;
     if (!address->other_count)
@@ -157,28 +160,28 @@ bool sentinels_leave_out(struct tool *tool, const struct address_node *sentinel)
 
 const struct kv_reply *sentinels_call(struct tool *tool, enum kv_op op, uint64_t since)
 {
-    enum { OTHERS_MS = 250 }; /* a silent one is not to hold up the answer that there is no such shard */
-    static struct kv_reply unknown;
+    enum { OTHERS_MS = 250 }; /* an unresponsive sentinel must not delay the "no such shard" error */
+    static struct kv_reply not_found;
     struct kv_request request = {.op = op, .options = since ? KV_OPT_SINCE : 0, .offset = since};
-    struct address_node asked;
+    struct address_node queried;
     uint32_t timeout_ms = tool->timeout_ms;
     if (op != KV_OP_SENTINELS && tool->address.monitor[0])
         request.name = bytes_of(tool->address.monitor);
     const struct kv_reply *reply = tool_call(tool, &request);
     if (reply->error != -ENOENT)
         return reply;
-    unknown = *reply;
+    not_found = *reply;
     tool->timeout_ms = OTHERS_MS;
-    while (reply->error == -ENOENT && client_node(tool->client, &asked) && sentinels_leave_out(tool, &asked))
+    while (reply->error == -ENOENT && client_node(tool->client, &queried) && sentinels_exclude(tool, &queried))
         reply = tool_call(tool, &request);
     tool->timeout_ms = timeout_ms;
     if (reply->error)
-        return &unknown;
-    tool_disconnect(tool); /* for a client with the usual deadline */
+        return &not_found;
+    tool_disconnect(tool); /* reconnect with the normal timeout */
     return sentinels_call(tool, op, since);
 }
 
-int sentinels_ask(struct tool *tool, enum kv_op op, json_t **ret_rows)
+int sentinels_query(struct tool *tool, enum kv_op op, json_t **ret_rows)
 {
     const struct kv_reply *reply = sentinels_call(tool, op, 0);
     int exit_code = tool_check(tool, NULL, reply);

@@ -1,4 +1,4 @@
-/* For `kv sentinel`: finds the sentinels, whatever -s names, and asks them. */
+/* Finds and queries the sentinels for `kv sentinel`, whether -s names sentinels or nodes. */
 #ifndef KV_CLI_COMMON_SENTINELS_H
 #define KV_CLI_COMMON_SENTINELS_H
 
@@ -6,30 +6,35 @@
 
 #include <jansson.h>
 
-/* What is meant where no shard is named, and the address is that of one node of a cluster. Several nodes mean all
- * shards. */
-enum sentinels_scope { SENTINELS_WHOLE_STORE, SENTINELS_ITS_SHARD };
+/* The scope of a command that names no shard, when the address is a single node of a cluster. An address with several
+ * nodes always selects all shards. */
+enum sentinels_scope { SENTINELS_WHOLE_STORE, SENTINELS_NODE_SHARD };
 
-/* Makes the tool's address one of sentinels. It may have named them, one of them by kv://, or nodes that they watch;
- * the default store gives way to a sentinel on this machine. The address's `monitor` becomes `name`; with NULL it is
- * the name that the address or the node has given, or "". A number that is no shard's name stands for shard-NUMBER. An
- * exit code, after a message unless it is EXIT_OK. */
+/* Points cli->address at the sentinels. The original address may name the sentinels, one sentinel as kv://, or nodes
+ * that they monitor. If the default store has no sentinels, the sentinel on this host is tried.
+ *
+ * Sets the address's `monitor` to `name`. If `name` is NULL, the monitor name comes from the address or the node, or is
+ * "". A number that is not itself a shard name means shard-NUMBER. Returns an exit code, and prints a message unless it
+ * is EXIT_OK.
+ */
 int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope scope);
 
-/* The same, with the first word as the name, if there is one. An invalid name ends the program. */
+/* Like sentinels_find, with the first operand, if any, as the name. Exits if the name is invalid. */
 int sentinels_find_named(const struct args *args, enum sentinels_scope scope);
 
-/* This sentinel is not asked any more. False: it is the only one, or not among them. */
-bool sentinels_leave_out(struct tool *tool, const struct address_node *sentinel);
+/* Removes a sentinel from cli->address. Returns false if it is the only one or is not in the address. */
+bool sentinels_exclude(struct tool *tool, const struct address_node *sentinel);
 
-/* Asks the first sentinel that answers about the shard of the address, or about all. If it does not watch that shard,
- * the others are asked. `since`: for KV_OP_EVENTS, else 0. The reply is borrowed as that of tool_call. */
+/* Queries the first sentinel that replies about the address's shard, or about all shards. If that sentinel does not
+ * monitor the shard, tries the others. `since` is for KV_OP_EVENTS, and 0 otherwise. The reply is borrowed, as with
+ * cli_call. */
 const struct kv_reply *sentinels_call(struct tool *tool, enum kv_op op, uint64_t since);
 
-/* The same, for rows that the caller frees. An exit code, after a message unless it is EXIT_OK. */
-int sentinels_ask(struct tool *tool, enum kv_op op, json_t **ret_rows);
+/* Like sentinels_call, but stores the rows, which the caller frees. Returns an exit code, and prints a message unless
+ * it is EXIT_OK. */
+int sentinels_query(struct tool *tool, enum kv_op op, json_t **ret_rows);
 
-/* A text of such a row, borrowed; "": it has none. */
+/* Returns a borrowed string field of a row, or "" if the field is missing. */
 const char *sentinels_text(const json_t *row, const char *field);
 
 #endif

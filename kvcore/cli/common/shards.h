@@ -1,4 +1,4 @@
-/* Lets a command about one node ask the primary of each shard in turn.
+/* Iterates over the shards, so that a per-node command can query each primary in turn.
  *
  *   struct shards shards;
  *   int exit_code = shards_begin(&shards, tool);
@@ -13,14 +13,14 @@
 
 struct shards {
     struct tool *tool;
-    struct slot_map *map; /* NULL: the store is one shard, which is asked once */
-    uint32_t asked;
-    char address[ROSTER_ADDRESS_BYTES]; /* of the present shard's last known primary; "" without a map */
+    struct slot_map *map; /* NULL if the store is a single shard, which is visited once */
+    uint32_t visited;
+    char address[ROSTER_ADDRESS_BYTES]; /* last known primary of the current shard; "" without a map */
 };
 
-/* Connects anew, to the whole store. Returns an exit code; after an error there is no shard to ask. */
+/* Reconnects to the whole store. Returns an exit code; after an error the iteration is empty. */
 int shards_begin(struct shards *shards, struct tool *tool);
-/* Makes tool_call ask the next shard. False: there is none. */
+/* Directs cli_call to the next shard. Returns false after the last shard. */
 bool shards_next(struct shards *shards);
 /* Accepts a zeroed struct. */
 void shards_end(struct shards *shards);

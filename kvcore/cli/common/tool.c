@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* The socket of a mount that owns a data directory. */
+/* The socket that the owner of a data directory creates in it. */
 #define EMBEDDED_SOCKET "kvfs.sock"
 
 int tool_locate(struct tool *tool, const char *store, const char *source)
@@ -18,20 +18,21 @@ int tool_locate(struct tool *tool, const char *store, const char *source)
     struct errmsg errmsg;
     tool->store_source = source;
     if (!*store) {
-        tool_complain(tool, "%s names no store: it is empty", source);
+        tool_complain(tool, "%s is empty: it must name a store", source);
         return EXIT_USAGE;
     }
-    const char *at = strrchr(store, '@'); /* the address may contain a password, which messages leave out */
+    const char *at = strrchr(store, '@'); /* messages omit the part before it, which may hold a password */
     bool needs_name = strcmp(tool->command->name, "sentinel") != 0 && strcmp(tool->command->name, "cluster") != 0;
     if ((needs_name ? address_parse : address_parse_optional_name)(store, &tool->address, &errmsg) < 0) {
         tool_complain(tool, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, errmsg.text);
         return EXIT_USAGE;
     }
     if (tool->address.kind == ADDRESS_TCP && tool->address.path[0]) {
-        tool_complain(tool,
-                      "%s %s: keys are named from the store's root: leave '%s' out here, and write it before each%s",
-                      source, tool->address.text, tool->address.path,
-                      tool->address.by_sentinels ? "" : "; if these are sentinels, write kv+sentinel:// for kv://");
+        tool_complain(
+            tool,
+            "%s %s: keys are relative to the store's root: remove '%s' from the address and put it before each key%s",
+            source, tool->address.text, tool->address.path,
+            tool->address.by_sentinels ? "" : "; if these are sentinels, use kv+sentinel:// instead of kv://");
         return EXIT_USAGE;
     }
     if (tool->address.kind != ADDRESS_DIRECTORY)
@@ -60,18 +61,18 @@ void tool_complain(const struct tool *tool, const char *format, ...)
     va_end(args);
 }
 
-static const struct kv_reply *no_client(int code)
+static const struct kv_reply *client_error_reply(int code)
 {
     static struct kv_reply reply;
     reply = (struct kv_reply){0};
-    kv_reply_fail(&reply, code, "the connection cannot be made: %s", uv_strerror(code));
+    kv_reply_fail(&reply, code, "cannot connect: %s", uv_strerror(code));
     return &reply;
 }
 
 static bool is_for_sentinels(enum kv_op op) { return kv_op_info(op)->flags & KV_OP_S; }
 
-/* Is the question about the node at the address, whatever its part in a shard, and not about the store? */
-static bool concerns_node(enum kv_op op)
+/* Returns whether `op` is addressed to one specific node, whatever its role, rather than to the store. */
+static bool is_node_op(enum kv_op op)
 {
     switch (op) {
     case KV_OP_INFO:
@@ -90,9 +91,9 @@ static bool concerns_node(enum kv_op op)
     }
 }
 
-/* Does the command change no data? Then all its requests may be asked twice, and it needs no session that lasts, which
- * every member of a shard would have to write down. */
-static bool only_reads(const struct command *command)
+/* Returns whether the command writes no data. Its requests are then safe to resend, so it needs no resumable session,
+ * which every member of the shard would have to log. */
+static bool is_read_only(const struct command *command)
 {
     static const char *const readers[] = {"get",   "exists",   "getrange", "mget",     "ttl",   "ls",      "tree",
                                           "stat",  "readlink", "export",   "dump",     "locks", "watch",   "sync",
@@ -110,20 +111,20 @@ struct client_options tool_client_options(const struct tool *tool, enum kv_op op
         .timeout_ms = tool->timeout_ms,
         .fail_fast = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
-        .lasting_in_shard = !tool->replica && !concerns_node(op) && !only_reads(tool->command),
+        .lasting_in_shard = !tool->replica && !is_node_op(op) && !is_read_only(tool->command),
         .from_replica = tool->replica,
-        .this_node = concerns_node(op),
+        .this_node = is_node_op(op),
     };
 }
 
 struct kv_request tool_request(const struct tool *tool, const struct kv_request *request)
 {
-    struct kv_request asked = *request;
+    struct kv_request sent = *request;
     if (tool->durability && kv_op_info(request->op)->flags & KV_OP_W) {
-        asked.options |= KV_OPT_DURABILITY;
-        asked.durability = bytes_of(tool->durability);
+        sent.options |= KV_OPT_DURABILITY;
+        sent.durability = bytes_of(tool->durability);
     }
-    return asked;
+    return sent;
 }
 
 const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *request)
@@ -131,32 +132,32 @@ const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *req
     if (!tool->client) {
         struct client_options options = tool_client_options(tool, request->op);
         struct address address = tool->address;
-        address.by_sentinels &= !is_for_sentinels(request->op); /* then they are the ones to answer */
+        address.by_sentinels &= !is_for_sentinels(request->op); /* the sentinels handle this request themselves */
         int rc = client_new(tool->loop, &address, &options, &tool->client);
         if (rc < 0)
-            return no_client(rc);
+            return client_error_reply(rc);
     }
     tool->last_op = request->op;
     tool->last_options = request->options;
-    struct kv_request asked = tool_request(tool, request);
-    return client_call_at(tool->client, tool->shard, &asked);
+    struct kv_request sent = tool_request(tool, request);
+    return client_call_at(tool->client, tool->shard, &sent);
 }
 
 void tool_wait(struct tool *tool)
 {
-    tool->waits = true;
+    tool->is_waiting = true;
     uv_run(tool->loop, UV_RUN_ONCE);
-    tool->waits = false;
+    tool->is_waiting = false;
 }
 
 void tool_wake(struct tool *tool)
 {
-    if (tool->waits)
+    if (tool->is_waiting)
         uv_stop(tool->loop);
 }
 
-/* The server's text without the operation's name at the front, since the message already names the command. */
-static const char *text_of(const struct tool *tool, const struct kv_reply *reply)
+/* Returns the server's error text without the leading operation name, because the message already names the command. */
+static const char *reply_message(const struct tool *tool, const struct kv_reply *reply)
 {
     const char *op = kv_op_info(tool->last_op)->name;
     size_t len = strlen(op);
@@ -165,8 +166,8 @@ static const char *text_of(const struct tool *tool, const struct kv_reply *reply
     return reply->text[0] ? reply->text : error_text(reply->error);
 }
 
-/* Does the operation need an existing key? Then ENOTDIR (a file on the way to the key) means the same as ENOENT. */
-static bool wants_key(enum kv_op op)
+/* Returns whether `op` requires an existing key. ENOTDIR (an ancestor is a file) is then equivalent to ENOENT. */
+static bool needs_existing_key(enum kv_op op)
 {
     switch (op) {
     case KV_OP_GET:
@@ -192,21 +193,21 @@ static int exit_for(enum kv_op op, int code)
     case KV_VERSION:
         return EXIT_NO;
     case -ENOTDIR:
-        return wants_key(op) ? EXIT_NO : EXIT_FAILED;
+        return needs_existing_key(op) ? EXIT_NO : EXIT_FAILED;
     case -ECONNREFUSED:
     case -ECONNRESET:
     case -ETIMEDOUT:
     case KV_UNCERTAIN:
         return EXIT_UNREACHABLE;
     case -ERANGE:
-        return op == KV_OP_WATCH ? EXIT_GONE : EXIT_FAILED;
+        return op == KV_OP_WATCH ? EXIT_HISTORY_LOST : EXIT_FAILED;
     default:
         return EXIT_FAILED;
     }
 }
 
-/* Prints " KEY" or " FROM -> TO", as far as they are given. */
-static void say_keys(const char *key, const char *to)
+/* Prints " KEY" or " FROM -> TO", omitting NULL keys. */
+static void print_keys(const char *key, const char *to)
 {
     if (key) {
         fputc(' ', stderr);
@@ -218,14 +219,14 @@ static void say_keys(const char *key, const char *to)
     }
 }
 
-/* Prints why a request failed. The server's own text takes precedence, but often there is only a code. */
-static void say_why(struct tool *tool, const char *key, const char *to, const struct kv_reply *failed)
+/* Prints why a request failed. Uses the server's text if there is one, and otherwise diagnoses the error code. */
+static void print_cause(struct tool *tool, const char *key, const char *to, const struct kv_reply *failed)
 {
-    const char *text = text_of(tool, failed);
+    const char *text = reply_message(tool, failed);
     bool explained = false;
     if (key && strcmp(text, error_text(failed->error)) == 0)
-        explained =
-            to ? explain_pair(tool, key, to, failed->error, stderr) : explain_one(tool, key, failed->error, stderr);
+        explained = to ? diagnose_error_pair(tool, key, to, failed->error, stderr)
+                       : diagnose_error_key(tool, key, failed->error, stderr);
     fprintf(stderr, "%s (%s)\n", explained ? "" : text, error_name(failed->error));
 }
 
@@ -235,51 +236,51 @@ bool tool_in_cluster(const struct tool *tool)
     return map && map->cluster;
 }
 
-/* Prints the message and returns the exit code. `to` may be NULL. */
-static int check(struct tool *tool, const char *key, const char *to, const struct kv_reply *reply)
+/* Prints the error message, if any, and returns the exit code. `to` may be NULL. */
+static int report_error(struct tool *tool, const char *key, const char *to, const struct kv_reply *reply)
 {
     if (!reply->error)
         return EXIT_OK;
     fflush(stdout);
     if (reply->error == -ECONNREFUSED) {
-        unreachable_complain(tool, reply->text);
+        diagnose_connect_failure(tool, reply->text);
         return EXIT_UNREACHABLE;
     }
-    struct kv_reply failed = *reply; /* a copy, since an explanation may need further requests */
+    struct kv_reply failed = *reply; /* a copy, because the diagnosis may send further requests */
     fprintf(stderr, "kv: %s", tool->command->name);
-    say_keys(key, to);
+    print_keys(key, to);
     fputs(": ", stderr);
-    say_why(tool, key, to, &failed);
-    const char *next = failed.error == KV_READONLY && !tool->replica ? NULL /* the text says what is missing */
-                                                                     : explain_next(tool->last_op, key, failed.error);
+    print_cause(tool, key, to, &failed);
+    const char *advice = failed.error == KV_READONLY && !tool->replica
+                             ? NULL /* the server's text has the advice */
+                             : diagnose_error_advice(tool->last_op, key, failed.error);
     if (failed.error == KV_NOAUTH && tool->address.login.user[0] && tool->address.login.password[0])
-        next = NULL;
+        advice = NULL;
     if (failed.error == -EXDEV && to && tool->client && client_map(tool->client))
-        next = explain_apart(tool->last_op, tool->last_options, key, to);
+        advice = diagnose_error_exdev(tool->last_op, tool->last_options, key, to);
     if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
-        next = tool_in_cluster(tool)
-                   ? TOOL_SHARD_DOWN
-                   : "no primary answers: start it again, or if it is gone for good, say kv -s kv://REPLICA promote; "
-                     "kv replicas shows the members";
+        advice = tool_in_cluster(tool) ? TOOL_SHARD_DOWN
+                                       : "no primary responds: restart it, or if it is permanently lost, run kv -s "
+                                         "kv://REPLICA promote; kv replicas shows the members";
     if (failed.error == -ETIMEDOUT && tool->address.by_hash && strstr(failed.text, "belongs to a cluster"))
-        next = "write kv:// for kv+hash://";
+        advice = "use kv:// instead of kv+hash://";
     if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && tool->address.by_sentinels)
-        next = is_for_sentinels(tool->last_op)
-                   ? NULL
-                   : "`kv sentinel status` shows what the sentinels watch, and what they wait for";
-    if (next)
-        fprintf(stderr, "kv: %s\n", next);
+        advice = is_for_sentinels(tool->last_op)
+                     ? NULL
+                     : "`kv sentinel status` shows what the sentinels monitor and what they are waiting for";
+    if (advice)
+        fprintf(stderr, "kv: %s\n", advice);
     return exit_for(tool->last_op, failed.error);
 }
 
 int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply)
 {
-    return check(tool, key, NULL, reply);
+    return report_error(tool, key, NULL, reply);
 }
 
 int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply)
 {
-    return check(tool, from, to, reply);
+    return report_error(tool, from, to, reply);
 }
 
 int tool_stat(struct tool *tool, const char *key, uint64_t options, struct kv_attr *ret_attr)
@@ -300,12 +301,12 @@ void tool_print_done(const struct tool *tool)
         puts("true");
 }
 
-struct kv_ref *tool_refs_new(char **words, int count, int step)
+struct kv_ref *tool_refs_new(char **operands, int count, int step)
 {
     struct kv_ref *refs = calloc((size_t)(count / step), sizeof *refs);
     CHECK(refs);
     for (int i = 0; i < count / step; i++)
-        refs[i] = tool_ref(words[i * step]);
+        refs[i] = tool_ref(operands[i * step]);
     return refs;
 }
 

@@ -1,5 +1,6 @@
-/* Shared by all commands of `kv`: finding the store, sending requests, and turning an error into a message and an exit
- * code. */
+/* The context shared by all `kv` commands: locates the store, sends requests, and turns an error into a message and an
+ * exit code.
+ */
 #ifndef KV_CLI_COMMON_TOOL_H
 #define KV_CLI_COMMON_TOOL_H
 
@@ -7,92 +8,94 @@
 
 enum tool_exit {
     EXIT_OK = 0,
-    EXIT_NO = 1,          /* the answer is no: no such key, or a condition that is not met */
+    EXIT_NO = 1,          /* negative result: no such key, or a condition is not met */
     EXIT_USAGE = 2,       /* invalid command line */
-    EXIT_UNREACHABLE = 3, /* no answer from the store */
+    EXIT_UNREACHABLE = 3, /* no reply from the store */
     EXIT_FAILED = 4,
-    EXIT_GONE = 5, /* watch: the history no longer reaches back to the index */
+    EXIT_HISTORY_LOST = 5, /* watch: the index is older than the retained history */
 };
 
-#define DEFAULT_TIMEOUT_MS  15000 /* longer than a lease: a change waits so long for a mount that stands still */
+#define DEFAULT_TIMEOUT_MS  15000 /* longer than a lease, which a write may have to wait out */
 #define TOOL_SOURCE_DEFAULT "the default"
 
 struct tool;
 
-/* A row of the table in kv.c. */
+/* An entry of the command table in kv.c. */
 struct command {
     const char *name;
-    const char *usage; /* its arguments: "[-p] KEY..." */
+    const char *usage; /* argument synopsis, such as "[-p] KEY..." */
     const char *summary;
-    const char *help; /* more than the summary, options included */
+    const char *help; /* details and options; may be NULL */
     int (*run)(struct tool *tool, int argc, char **argv);
 };
 
 struct tool {
-    char **argv; /* of the program */
+    char **argv; /* the program's original arguments */
     const struct command *command;
     struct address address;   /* where to connect */
-    char directory[4096];     /* set if the store was given as a directory; else empty */
-    const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE", TOOL_SOURCE_DEFAULT */
-    uint32_t timeout_ms;      /* 0: none */
-    bool replica;             /* read from a replica, and change nothing */
+    char directory[4096];     /* the data directory if the store was given as one; otherwise empty */
+    const char *store_source; /* origin of the address, for messages: "-s", "$KV_STORE" or CLI_SOURCE_DEFAULT */
+    uint32_t timeout_ms;      /* 0 means no timeout */
+    bool replica;             /* read-only access through a replica */
     bool json;
-    const char *durability; /* level that each change requests; NULL: the server's */
+    const char *durability; /* level that each write requests; NULL for the server's default */
     uv_loop_t *loop;
-    struct client *client; /* made by the first tool_call */
-    uint32_t shard;        /* the only one that tool_call asks; 0: any that has to answer (shards.h) */
-    bool waits;            /* in tool_wait */
-    enum kv_op last_op;    /* of the last tool_call */
-    uint64_t last_options; /* likewise */
+    struct client *client; /* created by the first cli_call */
+    uint32_t shard;        /* shard to which cli_call sends; 0 routes by key (shards.h) */
+    bool is_waiting;       /* inside cli_wait */
+    enum kv_op last_op;    /* operation of the last cli_call */
+    uint64_t last_options; /* options of the last cli_call */
 };
 
-/* Sets the store's address from `store`, which came from `source` (borrowed). 0, or EXIT_USAGE after a message. */
+/* Parses `store` into cli->address. `source` (borrowed) names its origin for messages. Returns 0, or EXIT_USAGE after
+ * printing a message. */
 int tool_locate(struct tool *tool, const char *store, const char *source);
 
-/* How to connect for a request of this kind. */
+/* Returns the client options for a connection whose first request is `op`. */
 struct client_options tool_client_options(const struct tool *tool, enum kv_op op);
 
-/* Adds to a request what the global options require. */
+/* Returns a copy of `request` with the global options applied. */
 struct kv_request tool_request(const struct tool *tool, const struct kv_request *request);
 
-/* Runs one request and returns its reply, borrowed until the next call. Connects first if needed. */
+/* Sends one request, connecting first if needed, and waits for the reply. The reply is borrowed until the next call. */
 const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *request);
 
-/* For requests that were submitted to the client's backend: runs one turn of the loop, which waits for news. Their
- * callbacks have to call tool_wake, or the turn goes on waiting after a reply that a timer has brought. */
+/* Runs one blocking loop iteration, for requests submitted directly to the client's backend. Their callbacks must call
+ * cli_wake; otherwise the iteration keeps blocking after a reply that a timer has delivered. */
 void tool_wait(struct tool *tool);
 void tool_wake(struct tool *tool);
 
-/* The exit code for a command that got this reply: EXIT_OK, or after an error a message. The message says what failed,
- * on which key (may be NULL), why, and if possible what to do next. */
+/* Returns the exit code for a reply. On an error, prints what failed, on which key (`key` may be NULL), why, and if
+ * possible what to do next. */
 int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply);
 
-/* Has the client found the store to be a cluster? Then this is the advice where a shard does not answer. */
+/* Returns whether the client has found the store to be a cluster. CLI_SHARD_DOWN is then the advice for an unreachable
+ * shard. */
 bool tool_in_cluster(const struct tool *tool);
-#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` tells what to do"
+#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` shows what to do"
 
-/* The same for a command with two names: "kv: mv FROM -> TO: ...". */
+/* Like cli_check, for a command with two keys: "kv: mv FROM -> TO: ...". */
 int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply);
 
-/* Asks for a key's attributes, beside the command's own requests. `options`: KV_OPT_FOLLOW or 0. 0, or the error;
- * prints nothing. Invalidates the last reply, but keeps last_op. */
+/* Fetches a key's attributes without changing last_op or printing anything. `options` is KV_OPT_FOLLOW or 0. Returns 0
+ * or a negative error. Invalidates the last reply. */
 int tool_stat(struct tool *tool, const char *key, uint64_t options, struct kv_attr *ret_attr);
 
-/* Reports success, for a change that has no other output. */
+/* Reports the success of a write that has no other output: "true" with --json, otherwise nothing. */
 void tool_print_done(const struct tool *tool);
 
-/* Prints "kv: get: ..." to stderr. */
+/* Prints "kv: COMMAND: ..." and a newline to stderr. */
 void tool_complain(const struct tool *tool, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Ends the connection, and with it the last reply. The next tool_call connects anew. */
+/* Closes the connection, which invalidates the last reply. The next cli_call reconnects. */
 void tool_disconnect(struct tool *tool);
 
 void tool_close(struct tool *tool);
 
 static inline struct kv_ref tool_ref(const char *key) { return kv_ref_key(bytes_of(key)); }
 
-/* Makes a ref of every `step`th word. The caller frees the array. */
-struct kv_ref *tool_refs_new(char **words, int count, int step);
+/* Returns a key reference for every `step`th operand. The caller frees the array. */
+struct kv_ref *tool_refs_new(char **operands, int count, int step);
 
 /* Runs one command of kv. Returns the exit code. */
 typedef int command_run(struct tool *tool, int argc, char **argv);

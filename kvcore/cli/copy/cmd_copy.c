@@ -108,20 +108,21 @@ int run_import(struct tool *tool, int argc, char **argv)
     struct copy copy = {.tool = tool};
     bool quiet = false;
     enum table_format format = parse_tree(&args, tool, argc, argv, &quiet);
-    char *key = args.count > 1 ? args_directory(args.words[1]) : "";
-    if (!format && tool->json && (args.count == 0 || !is_directory(args.words[0])))
+    char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
+    if (!format && tool->json && (args.count == 0 || !is_directory(args.operands[0])))
         format = TABLE_JSON; /* for a directory, --json only concerns the summary */
     args_expect(&args, format ? 0 : 1, 2);
     progress_begin(&copy.progress, "import", quiet);
     if (format) {
-        int exit_code = table_import(&copy, format, args.count ? args.words[0] : "-", key);
+        int exit_code = table_import(&copy, format, args.count ? args.operands[0] : "-", key);
         if (exit_code == EXIT_OK)
             print_summary(&copy, stdout);
         return exit_code;
     }
     if (store_has_anything(tool) < 0)
         return EXIT_UNREACHABLE;
-    return copy_all(&copy, source_disk_new(tool, args.words[0], key), sink_store_new(tool, key, false, true), stdout);
+    return copy_all(&copy, source_disk_new(tool, args.operands[0], key), sink_store_new(tool, key, false, true),
+                    stdout);
 }
 
 int run_export(struct tool *tool, int argc, char **argv)
@@ -130,8 +131,8 @@ int run_export(struct tool *tool, int argc, char **argv)
     struct copy copy = {.tool = tool};
     bool quiet = false;
     enum table_format format = parse_tree(&args, tool, argc, argv, &quiet);
-    bool to_stdout = args.count == 0 || strcmp(args.words[args.count - 1], "-") == 0;
-    char *key = args.count > 1 ? args_directory(args.words[0]) : "";
+    bool to_stdout = args.count == 0 || strcmp(args.operands[args.count - 1], "-") == 0;
+    char *key = args.count > 1 ? args_directory(args.operands[0]) : "";
     if (!format && tool->json && to_stdout)
         format = TABLE_JSON; /* for a directory, --json only concerns the summary */
     args_expect(&args, format ? 0 : 1, 2);
@@ -140,7 +141,7 @@ int run_export(struct tool *tool, int argc, char **argv)
     progress_begin(&copy.progress, "export", quiet);
     if (format)
         return copy_all(&copy, source_store_new(tool, key, NULL), sink_table_new(format, key), NULL);
-    char *dir = args.words[args.count - 1];
+    char *dir = args.operands[args.count - 1];
     for (size_t len = strlen(dir); len > 1 && dir[len - 1] == '/'; len--)
         dir[len - 1] = '\0';
     return copy_all(&copy, source_store_new(tool, key, dir), sink_disk_new(dir), stdout);
@@ -168,10 +169,10 @@ int run_dump(struct tool *tool, int argc, char **argv)
     struct copy copy = {.tool = tool};
     char file[PATH_MAX], part[PATH_MAX];
     bool quiet = parse_quiet(&args, tool, argc, argv, 1, 1);
-    bool to_stdout = strcmp(args.words[0], "-") == 0, in_place = is_stream(args.words[0]);
+    bool to_stdout = strcmp(args.operands[0], "-") == 0, in_place = is_stream(args.operands[0]);
     if (to_stdout && isatty(STDOUT_FILENO))
         args_fail(&args, "a dump is no text for a terminal: name a file, or redirect standard output");
-    if (dump_name(file, args.words[0], part, in_place) < 0)
+    if (dump_name(file, args.operands[0], part, in_place) < 0)
         args_fail(&args, "the file's name is too long");
     progress_begin(&copy.progress, "dump", quiet);
     struct sink *sink = sink_archive_new(tool, part);
@@ -218,7 +219,7 @@ int run_load(struct tool *tool, int argc, char **argv)
         quiet |= option == 'q';
     }
     args_expect(&args, 1, 1);
-    const char *file = args.words[0];
+    const char *file = args.operands[0];
     bool twice = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
     if (check || twice) {
         int exit_code = verify(tool, file, quiet, check);

@@ -28,7 +28,7 @@ enum {
 struct level {
     struct level *outer;
     struct listing listing;
-    struct calls calls; /* for each entry of the page: value or target, and names of xattrs */
+    struct batch calls; /* for each entry of the page: value or target, and names of xattrs */
     size_t count;       /* number of entries in the page */
     size_t at;          /* position in the page */
     bool dirs;          /* only the directories of the page are left */
@@ -64,14 +64,14 @@ enum { SLOT_VALUE, SLOT_NAMES, SLOTS_PER_ENTRY };
 static void level_free(struct level *level)
 {
     listing_end(&level->listing);
-    calls_close(&level->calls);
+    batch_close(&level->calls);
     free(level);
 }
 
 static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
 {
     struct level *level = calloc(1, sizeof *level);
-    if (!level || calls_init(&level->calls, store->tool, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
+    if (!level || batch_init(&level->calls, store->tool, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
         return -ENOMEM;
     }
@@ -100,10 +100,10 @@ static void fetch_page(struct level *level)
         if (S_ISLNK(attr->mode))
             value.op = KV_OP_READLINK;
         if (S_ISLNK(attr->mode) || (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
-            calls_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
-        calls_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
+            batch_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
+        batch_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
     }
-    calls_wait(&level->calls);
+    batch_wait(&level->calls);
 }
 
 /* The next entry of the innermost directory: 1; 0: no more; negative: an error. */
@@ -228,8 +228,8 @@ static int take_entry(struct source_store *store, struct copy *copy, size_t at, 
         return 0;
     }
     store->attr = entry->attr;
-    store->value = calls_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_VALUE);
-    store->names = calls_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_NAMES);
+    store->value = batch_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_VALUE);
+    store->names = batch_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_NAMES);
     int rc = take_size(store);
     if (rc == 0)
         rc = fill_item(store, ret_item);

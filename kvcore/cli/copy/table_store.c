@@ -44,7 +44,7 @@ struct import {
     struct copy *copy;
     const char *file; /* the file's name for messages */
     struct table *table;
-    struct calls calls;
+    struct batch calls;
     struct kv_ref *refs; /* the keys, in the order of the sorted rows */
     struct bytes *values;
 };
@@ -95,11 +95,11 @@ static int check_places(struct import *import)
         size_t window = count - from < CALLS ? count - from : CALLS;
         for (size_t i = 0; i < window; i++) {
             struct kv_request stat = {.op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .node = import->refs[from + i]};
-            calls_submit(&import->calls, i, &stat);
+            batch_submit(&import->calls, i, &stat);
         }
-        calls_wait(&import->calls);
+        batch_wait(&import->calls);
         for (size_t i = 0; i < window && exit_code == EXIT_OK; i++)
-            exit_code = check_place(import, row_at(import, from + i), calls_reply(&import->calls, i));
+            exit_code = check_place(import, row_at(import, from + i), batch_reply(&import->calls, i));
     }
     return exit_code;
 }
@@ -128,12 +128,12 @@ static int set_some(struct import *import, size_t *at)
         lens[calls] = batch_len(import, *at, &bytes);
         struct kv_request set = {
             .op = KV_OP_MSET, .nodes = import->refs + *at, .values = import->values + *at, .node_count = lens[calls]};
-        calls_submit(&import->calls, calls, &set);
+        batch_submit(&import->calls, calls, &set);
         *at += lens[calls++];
     }
-    calls_wait(&import->calls);
+    batch_wait(&import->calls);
     for (size_t i = 0; i < calls; from += lens[i++]) {
-        const struct kv_reply *reply = calls_reply(&import->calls, i);
+        const struct kv_reply *reply = batch_reply(&import->calls, i);
         if (reply->error && exit_code == EXIT_OK)
             exit_code = fail(import, KV_OP_MSET, reply);
         for (size_t row = from; !reply->error && row < from + lens[i]; row++) {
@@ -173,7 +173,7 @@ static int import_rows(struct import *import)
     struct table_row *rows = table_rows(import->table);
     import->refs = calloc(count, sizeof *import->refs);
     import->values = calloc(count, sizeof *import->values);
-    CHECK(import->refs && import->values && calls_init(&import->calls, import->copy->tool, CALLS) == 0);
+    CHECK(import->refs && import->values && batch_init(&import->calls, import->copy->tool, CALLS) == 0);
     qsort(rows, count, sizeof *rows, compare_slots);
     int exit_code = EXIT_OK;
     for (size_t i = 0; i < count && exit_code == EXIT_OK; i++) {
@@ -187,7 +187,7 @@ static int import_rows(struct import *import)
         exit_code = check_places(import);
     if (exit_code == EXIT_OK)
         exit_code = set_all(import);
-    calls_close(&import->calls);
+    batch_close(&import->calls);
     free(import->refs);
     free(import->values);
     return exit_code;
