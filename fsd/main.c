@@ -302,15 +302,16 @@ err_feed:
 }
 
 /* Reads the options that say how an embedded store keeps its data. */
-static int read_keeping(const struct options *options, struct keeping *ret_keeping, struct errmsg *errmsg)
+static int read_store_config(const struct options *options, struct store_config *ret_config, struct errmsg *errmsg)
 {
     char word[64];
     int rc = 0;
-    keeping_init(ret_keeping);
-    for (size_t at = 0; rc == 0 && at < options->keeping.len; at += strlen(options->keeping.data + at) + 1) {
-        const char *option = options->keeping.data + at, *equals = strchr(option, '=');
+    store_config_init(ret_config);
+    for (size_t at = 0; rc == 0 && at < options->store_options.len;
+         at += strlen(options->store_options.data + at) + 1) {
+        const char *option = options->store_options.data + at, *equals = strchr(option, '=');
         snprintf(word, sizeof word, "%.*s", (int)(equals - option), option);
-        rc = keeping_set(ret_keeping, word, equals + 1, errmsg);
+        rc = store_config_set(ret_config, word, equals + 1, errmsg);
     }
     return rc;
 }
@@ -321,10 +322,10 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
     struct errmsg errmsg = {"out of memory"};
     int rc;
     if (options->store.kind == ADDRESS_DIRECTORY) {
-        struct keeping keeping;
-        rc = read_keeping(options, &keeping, &errmsg);
+        struct store_config config;
+        rc = read_store_config(options, &config, &errmsg);
         if (rc == 0)
-            rc = local_open(&kvfs->loop, options->store.path, &keeping, &kvfs->local, &errmsg);
+            rc = local_open(&kvfs->loop, options->store.path, &config, &kvfs->local, &errmsg);
         if (rc == -EBUSY)
             in_use_explain(options->store.text, &errmsg);
         if (rc < 0) {

@@ -213,7 +213,7 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
         options->mount_flags &= ~rule->flag;
         return buf_printf(&options->mount_options, ",%s", option);
     case TO_STORE:
-        return buf_append(&options->keeping, option, strlen(option) + 1);
+        return buf_append(&options->store_options, option, strlen(option) + 1);
     case SET_FLAG:
         *((bool *)((char *)options + rule->flag)) = true;
         return 0;
@@ -371,7 +371,7 @@ static int take_login(struct parse *parse, struct address *store)
 static int take_tls(struct parse *parse, struct address *store)
 {
     struct tls_settings *tls = &parse->options->tls;
-    const char *asking = parse->wants_tls ? "tls" : tls->first_word;
+    const char *asking = parse->wants_tls ? "tls" : tls->first_set;
     if (asking && store->kind != ADDRESS_TCP)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
@@ -391,9 +391,9 @@ static int take_store(struct parse *parse)
     if (rc < 0)
         return rc;
     rc = address_parse(parse->name_count == 2 ? parse->names[0] : text, store, parse->errmsg);
-    if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->keeping.len)
+    if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->store_options.len)
         return errmsg_set(parse->errmsg, -EINVAL, "option %s: applies only to an embedded store; set it on kvcored",
-                          parse->options->keeping.data);
+                          parse->options->store_options.data);
     if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->from_replica)
         return errmsg_set(parse->errmsg, -EINVAL,
                           "option replica: a store in a directory has no replicas; name a server's address");
@@ -482,7 +482,7 @@ err_options:
 void options_close(struct options *options)
 {
     buf_close(&options->mount_options);
-    buf_close(&options->keeping);
+    buf_close(&options->store_options);
 }
 
 char *options_text(const struct options *options)
@@ -503,8 +503,9 @@ char *options_text(const struct options *options)
         rc = buf_printf(&text, "gid: %u\n", view->gid);
     if (rc == 0 && view->has_umask)
         rc = buf_printf(&text, "umask: %03o\n", view->umask);
-    for (size_t at = 0; rc == 0 && at < options->keeping.len; at += strlen(options->keeping.data + at) + 1) {
-        const char *option = options->keeping.data + at, *value = strchr(option, '=') + 1;
+    for (size_t at = 0; rc == 0 && at < options->store_options.len;
+         at += strlen(options->store_options.data + at) + 1) {
+        const char *option = options->store_options.data + at, *value = strchr(option, '=') + 1;
         rc = buf_printf(&text, "%.*s: %s\n", (int)(value - 1 - option), option, value);
     }
     if (rc == 0 && options->mount_options.len)

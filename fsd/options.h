@@ -33,7 +33,8 @@ struct options {
     bool fake;                 /* mount -f: do everything but mount */
     bool help;
     bool version;
-    struct buf keeping; /* of an embedded store: "word=value" each with a NUL behind it (kvcore/engine/keeping.h) */
+    struct buf
+        store_options; /* of an embedded store: "word=value" each with a NUL behind it (kvcore/engine/store_config.h) */
     struct buf mount_options; /* for libfuse: each with a comma before it */
 };
 

@@ -143,7 +143,7 @@ static int run_sentinel(struct duty *duty, const struct post *post, struct errms
     settings_init(settings);
     listen_as_node(&duty->options, post->listen_port, settings);
     snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
-    settings->door = *duty->options.door;
+    settings->auth = *duty->options.auth;
     settings->sentinels = post->sentinels;
     int rc = embedded_sentinel_with(settings, &duty->sentinel, errmsg);
     free(settings);
@@ -379,7 +379,7 @@ int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **
     snprintf(duty->dir, sizeof duty->dir, "%.4000s/sentinel", options->dir);
     snprintf(duty->gone, sizeof duty->gone, "%s.gone", duty->dir);
     int rc = options->settings[0]
-                 ? embedded_sentinel_new(options->settings, options->dir, options->door, &duty->sentinel, errmsg)
+                 ? embedded_sentinel_new(options->settings, options->dir, options->auth, &duty->sentinel, errmsg)
                  : 0;
     if (rc < 0) {
         free(duty);

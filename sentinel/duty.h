@@ -10,7 +10,7 @@
 #ifndef KV_SENTINEL_DUTY_H
 #define KV_SENTINEL_DUTY_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/net/service.h"
 #include "kvcore/net/socket_address.h"
@@ -24,7 +24,7 @@ struct duty;
 struct duty_options {
     const char *settings; /* the file of a configured sentinel; "": none */
     const char *dir;
-    const struct door_settings *door;
+    const struct auth_config *auth;
     const struct address *listen; /* of the node */
     unsigned listen_count;
     const union socket_address *bound; /* for each of `listen` */

@@ -16,7 +16,7 @@ struct embedded_sentinel {
     struct sentinel *sentinel;
 };
 
-static int read_settings(struct settings *settings, const char *path, const char *dir, const struct door_settings *door,
+static int read_settings(struct settings *settings, const char *path, const char *dir, const struct auth_config *auth,
                          struct errmsg *errmsg)
 {
     settings_init(settings);
@@ -28,12 +28,12 @@ static int read_settings(struct settings *settings, const char *path, const char
                           "%s names etcd, which a sentinel inside a node cannot use: run kvsentinel with it", path);
     if (!settings->dir[0] && dir[0])
         snprintf(settings->dir, sizeof settings->dir, "%.4000s/sentinel", dir);
-    if (!settings->door.password[0])
-        memcpy(settings->door.password, door->password, sizeof door->password);
-    if (!settings->door.users_path[0])
-        memcpy(settings->door.users_path, door->users_path, sizeof door->users_path);
-    if (!settings->door.tls.first_word)
-        settings->door.tls = door->tls;
+    if (!settings->auth.password[0])
+        memcpy(settings->auth.password, auth->password, sizeof auth->password);
+    if (!settings->auth.users_path[0])
+        memcpy(settings->auth.users_path, auth->users_path, sizeof auth->users_path);
+    if (!settings->auth.tls.first_set)
+        settings->auth.tls = auth->tls;
     return 0;
 }
 
@@ -97,12 +97,12 @@ int embedded_sentinel_with(const struct settings *settings, struct embedded_sent
     return rc;
 }
 
-int embedded_sentinel_new(const char *path, const char *dir, const struct door_settings *door,
+int embedded_sentinel_new(const char *path, const char *dir, const struct auth_config *auth,
                           struct embedded_sentinel **ret_embedded, struct errmsg *errmsg)
 {
     struct settings *settings = malloc(sizeof *settings);
     errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
-    int rc = settings ? read_settings(settings, path, dir, door, errmsg) : -ENOMEM;
+    int rc = settings ? read_settings(settings, path, dir, auth, errmsg) : -ENOMEM;
     if (rc == 0)
         rc = embedded_sentinel_with(settings, ret_embedded, errmsg);
     free(settings);

@@ -11,7 +11,7 @@ struct embedded_sentinel;
 /* Reads the settings at `path`, and starts. Where they name none, the sentinel has the password, the users and the TLS
  * of the program's `door`, and the folder `sentinel` in its `dir`, which may be "".
  * Negative with a sentence in `errmsg`. */
-int embedded_sentinel_new(const char *path, const char *dir, const struct door_settings *door,
+int embedded_sentinel_new(const char *path, const char *dir, const struct auth_config *auth,
                           struct embedded_sentinel **ret_embedded, struct errmsg *errmsg);
 
 /* The same with settings that the program has made, which are copied. */

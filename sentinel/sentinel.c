@@ -142,10 +142,10 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     sentinel->id = random_nonzero();
     int rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
     if (rc == 0)
-        rc = door_guard(sentinel->door, &settings->door, errmsg);
+        rc = door_guard(sentinel->door, &settings->auth, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
-                               door_settings_scheme(&settings->door), &sentinel->addresses, errmsg);
+                               auth_config_scheme(&settings->auth), &sentinel->addresses, errmsg);
     if (rc == 0)
         rc = registers_new(sentinel->loop, settings, &sentinel->registers, errmsg);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)
@@ -165,7 +165,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
     int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
-    rc = door_settings_login(&settings->door, &sentinel->login, errmsg);
+    rc = auth_config_login(&settings->auth, &sentinel->login, errmsg);
     if (rc == 0)
         rc = peers_open(&sentinel->peers, loop, "kvsentinel", &sentinel->login);
     if (rc < 0)

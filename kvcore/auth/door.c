@@ -345,7 +345,7 @@ void door_add_info(const struct door *door, struct kv_fields *fields)
 
 /* --- life --- */
 
-int door_guard(struct door *door, const struct door_settings *settings, struct errmsg *errmsg)
+int door_guard(struct door *door, const struct auth_config *settings, struct errmsg *errmsg)
 {
     int rc = 0;
     random_fill(door->secret, sizeof door->secret);

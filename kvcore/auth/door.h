@@ -19,7 +19,7 @@
 #ifndef KV_AUTH_DOOR_H
 #define KV_AUTH_DOOR_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/auth/users.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/net/conn.h"
@@ -65,7 +65,7 @@ int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, str
 
 /* From now on the door goes by these settings, which are copied; once for a door. Loads the certificate and the users.
  * Negative with a sentence in `errmsg`. */
-int door_guard(struct door *door, const struct door_settings *settings, struct errmsg *errmsg);
+int door_guard(struct door *door, const struct auth_config *settings, struct errmsg *errmsg);
 
 /* After the last door_leave. The loop must turn until the door's handles have closed. Accepts NULL. */
 void door_free(struct door *door);

@@ -9,10 +9,10 @@ static int find_tls(struct tool *tool, struct given *given)
 {
     struct address *address = &tool->address;
     struct errmsg errmsg;
-    bool is_asked = given->wants_tls || given->tls.first_word;
+    bool is_asked = given->wants_tls || given->tls.first_set;
     if (is_asked && address->kind != ADDRESS_TCP) {
         tool_complain(tool, "--%s: %s is a Unix socket, and has no TLS",
-                      given->wants_tls ? "tls" : given->tls.first_word, address->text);
+                      given->wants_tls ? "tls" : given->tls.first_set, address->text);
         return EXIT_USAGE;
     }
     if (is_asked)

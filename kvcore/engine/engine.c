@@ -102,18 +102,18 @@ static int make_history(struct engine *engine, uint64_t history_bytes)
 static int make_store(struct engine *engine, const struct engine_options *options)
 {
     struct store_options store = {
-        .memory_bytes_max = memory_open(&engine->memory, options->keeping.memory_bytes_max),
-        .eviction = options->keeping.eviction,
+        .memory_bytes_max = memory_open(&engine->memory, options->config.memory_bytes_max),
+        .eviction = options->config.eviction,
         .root_uid = getuid(),
         .root_gid = getgid(),
         .root_mode = 0755,
         .clock = clock_system(),
         .mode = options->mode,
-        .durability = persistence_logs(engine->keeping.persistence) ? engine->keeping.durability : DURABILITY_MEMORY,
+        .durability = persistence_logs(engine->config.persistence) ? engine->config.durability : DURABILITY_MEMORY,
     };
     if (options->mode && strcmp(options->mode, "embedded") == 0)
         store.stays_alone = "this store runs in the process that has mounted it; a cluster is made of kvcored";
-    else if (!persistence_logs(engine->keeping.persistence))
+    else if (!persistence_logs(engine->config.persistence))
         store.stays_alone = "a node of a cluster needs a log: give it a data directory, and a persistence with log";
     store.hash_seed = random_nonzero();
     uint64_t chance = random_nonzero();
@@ -175,7 +175,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     const struct recovery *recovery = &engine->loading.recovery;
     bool loading = engine->store.loading; /* while loading, the thread of recovery writes `recovery` */
     memory_add_info(&engine->memory, fields);
-    fields_text(fields, "persistence.mode", "%s", persistence_name(engine->keeping.persistence));
+    fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
     fields_text(fields, "persistence.durability", "%s", durability_name(engine->store.options.durability));
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
     fields_number(fields, "persistence.loading", loading);
@@ -207,7 +207,7 @@ static int open_directory(struct engine *engine, const char *dir, struct errmsg 
 {
     lift_size_limit();
     int rc = datadir_open(&engine->datadir, dir, errmsg);
-    if (rc < 0 || engine->keeping.persistence == PERSISTENCE_NONE)
+    if (rc < 0 || engine->config.persistence == PERSISTENCE_NONE)
         return rc;
     rc = disk_system(dir, &engine->disk);
     if (rc < 0) {
@@ -229,15 +229,15 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     heap_keep();
     *engine = (struct engine){.loop = loop,
                               .datadir = {-1},
-                              .keeping = options->keeping,
+                              .config = options->config,
                               .history_bytes = options->history_bytes,
                               .guards_slots = options->guards_slots,
                               .disk = options->disk,
                               .borrows_disk = options->disk != NULL};
     if (!options->dir && !options->disk)
-        engine->keeping.persistence = PERSISTENCE_NONE;
-    keeping_settle(&engine->keeping);
-    if (options->member && !persistence_logs(engine->keeping.persistence))
+        engine->config.persistence = PERSISTENCE_NONE;
+    store_config_finalize(&engine->config);
+    if (options->member && !persistence_logs(engine->config.persistence))
         return errmsg_set(errmsg, -EINVAL,
                           "a member of a shard needs a log: give it a data directory, and a persistence with log");
     int rc = options->dir ? open_directory(engine, options->dir, errmsg) : 0;

@@ -13,9 +13,9 @@
 #include "kvcore/engine/anchor.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/follow.h"
-#include "kvcore/engine/keeping.h"
 #include "kvcore/engine/marks.h"
 #include "kvcore/engine/memory.h"
+#include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/journal.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/recovery.h"
@@ -30,7 +30,7 @@ struct engine_options {
     const char *dir;   /* data directory; NULL: none */
     struct disk *disk; /* for tests: a disk to use instead of `dir`; borrowed */
     const char *mode;  /* for info: "server", "embedded" */
-    struct keeping keeping;
+    struct store_config config;
     uint32_t lease_ms;      /* term of leases; 0: no leases are granted */
     uint64_t history_bytes; /* bound of the history of changes, for watchers; 0: no history */
     bool member;            /* the node belongs to a shard: once loaded, its store follows (follow.h) */
@@ -67,7 +67,7 @@ struct engine {
     uv_loop_t *loop;
     struct store store;
     struct datadir datadir;
-    struct keeping keeping;
+    struct store_config config;
     uint64_t history_bytes;
     uint64_t refusals; /* changes that were refused because the disk is full or broken */
     struct disk *disk; /* NULL: nothing is written to disk */

@@ -152,7 +152,7 @@ static uint64_t log_index(const struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
     uint64_t index = recovery->index + 1;
-    if (!persistence_logs(engine->keeping.persistence))
+    if (!persistence_logs(engine->config.persistence))
         return 0;
     (void)segment_index_of(recovery->segment, &index);
     return index;
@@ -341,7 +341,7 @@ static int take_over(struct engine *engine, struct errmsg *errmsg)
     continue_timeline(engine);
     struct snapshot_info last = last_snapshot(engine);
     snapshots_open(&engine->snapshots, engine->loop, &engine->store, engine->disk,
-                   engine->has_journal ? &engine->journal : NULL, &engine->keeping.snapshots, &last,
+                   engine->has_journal ? &engine->journal : NULL, &engine->config.snapshots, &last,
                    engine->has_journal ? aof_bytes(engine->journal.aof) : 0);
     engine->has_snapshots = true;
     engine->store.backing = &engine->backing;

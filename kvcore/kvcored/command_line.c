@@ -56,7 +56,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         return ARGP_ERR_UNKNOWN;
     }
     if (key == ARGP_KEY_INIT)
-        state->child_inputs[0] = line->reading_file ? NULL : &line->config->door.tls;
+        state->child_inputs[0] = line->reading_file ? NULL : &line->config->auth.tls;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
     if (key != 'c' && !setting)

@@ -15,7 +15,7 @@ void config_init(struct config *config)
 {
     memset(config, 0, sizeof *config);
     config->connections_max = CONNECTIONS_DEFAULT;
-    keeping_init(&config->keeping);
+    store_config_init(&config->store);
     config->lease_ms = LEASE_TERM_MS_DEFAULT;
     config->history_bytes = HISTORY_BYTES_DEFAULT;
     config->min_in_sync = 1;
@@ -213,23 +213,23 @@ static int set_log_level(struct config *config, const char *text, struct errmsg 
 
 static int read_password(struct config *config, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_read_password(&config->door, path, errmsg);
+    return auth_config_read_password(&config->auth, path, errmsg);
 }
 
 static int set_users(struct config *config, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_set_users(&config->door, path, errmsg);
+    return auth_config_set_users(&config->auth, path, errmsg);
 }
 
 static int set_password(struct config *config, const char *text, struct errmsg *errmsg)
 {
-    return config_words_text(config->door.password, sizeof config->door.password, "password", text, errmsg);
+    return config_words_text(config->auth.password, sizeof config->auth.password, "password", text, errmsg);
 }
 
 #define KEEPING_SETTER(name, word)                                                                                     \
     static int name(struct config *config, const char *text, struct errmsg *errmsg)                                    \
     {                                                                                                                  \
-        return keeping_set(&config->keeping, word, text, errmsg);                                                      \
+        return store_config_set(&config->store, word, text, errmsg);                                                   \
     }
 KEEPING_SETTER(set_memory, "maxmemory")
 KEEPING_SETTER(set_eviction, "maxmemory-policy")
@@ -296,7 +296,7 @@ int config_set(struct config *config, const char *word, const char *text, struct
     const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_MEMBERS);
     const struct config_setting *setting = config_settings;
     if (tls_word)
-        return tls_settings_set(&config->door.tls, tls_word, text, errmsg);
+        return tls_settings_set(&config->auth.tls, tls_word, text, errmsg);
     while (setting->word && strcmp(setting->word, word) != 0)
         setting++;
     if (setting->word)
@@ -333,7 +333,7 @@ int config_read(struct config *config, const char *path, struct errmsg *errmsg)
 
 static int check_password(const struct config *config, struct errmsg *errmsg)
 {
-    const struct address *exposed = door_settings_exposed(&config->door, config->listen, config->listen_count);
+    const struct address *exposed = auth_config_find_exposed(&config->auth, config->listen, config->listen_count);
     if (!exposed)
         return 0;
     return errmsg_set(
@@ -349,9 +349,9 @@ static int check_log(const struct config *config, const char *word, struct errms
     if (!config->dir[0])
         errmsg_set(errmsg, -EINVAL, "%s needs a data directory, since replicas are made from the log in it: give --dir",
                    word);
-    else if (!persistence_logs(config->keeping.persistence))
+    else if (!persistence_logs(config->store.persistence))
         errmsg_set(errmsg, -EINVAL, "%s needs a log, and persistence is %s: set it to log+snapshots or log", word,
-                   persistence_name(config->keeping.persistence));
+                   persistence_name(config->store.persistence));
     else
         return 0;
     return -EINVAL;
@@ -390,7 +390,7 @@ static int check_reachable(const struct config *config, struct errmsg *errmsg)
 
 int config_check(const struct config *config, struct errmsg *errmsg)
 {
-    int rc = door_settings_check(&config->door, false, errmsg);
+    int rc = auth_config_check(&config->auth, false, errmsg);
     if (rc == 0)
         rc = check_password(config, errmsg);
     if (rc == 0 && config->min_in_sync > 1)

@@ -10,10 +10,10 @@
 #ifndef KV_KVCORED_CONFIG_H
 #define KV_KVCORED_CONFIG_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/keeping.h"
+#include "kvcore/engine/store_config.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/member_address.h"
 
@@ -26,9 +26,9 @@ struct config {
     unsigned listen_count;
     char unix_path[4096]; /* "": none */
     char dir[4096];       /* "": none */
-    struct door_settings door;
+    struct auth_config auth;
     uint32_t connections_max;
-    struct keeping keeping;
+    struct store_config store;
     uint32_t lease_ms;
     uint64_t history_bytes;              /* 0: no history is kept */
     char replica_of[REPLICA_OF_BYTES];   /* HOST:PORT of members of a shard, separated by commas; "": none */

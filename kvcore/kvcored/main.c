@@ -87,7 +87,7 @@ static int listen_everywhere(struct daemon *daemon, const struct config *config,
     char socket_path[sizeof config->dir + 16];
     struct listeners *listeners = server_listeners(daemon->server);
     int rc = listeners_add_all(listeners, config->listen, config->listen_count, config->unix_path,
-                               door_settings_scheme(&config->door), ready, errmsg);
+                               auth_config_scheme(&config->auth), ready, errmsg);
     daemon->port = socket_address_port(&listeners->bound[0]);
     if (rc == 0 && config->dir[0]) { /* some file systems have no sockets */
         snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
@@ -128,7 +128,7 @@ static int open_duty(struct daemon *daemon, const struct config *config, struct 
 {
     const struct duty_options options = {.settings = config->sentinel,
                                          .dir = config->dir,
-                                         .door = &config->door,
+                                         .auth = &config->auth,
                                          .listen = config->listen,
                                          .listen_count = config->listen_count,
                                          .bound = server_listeners(daemon->server)->bound,
@@ -212,14 +212,14 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
                                     .mode = "server",
-                                    .keeping = config->keeping,
+                                    .config = config->store,
                                     .lease_ms = config->lease_ms,
                                     .guards_slots = !config->restored,
                                     .member = config->dir[0] &&
                                               (config->replica_of[0] || replication_has_shard_file(config->dir)),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
-    int rc = door_settings_login(&config->door, &daemon->login, errmsg);
+    int rc = auth_config_login(&config->auth, &daemon->login, errmsg);
     if (rc < 0)
         return rc;
     tell_directory(engine.dir);
@@ -231,7 +231,7 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
         engine_close(&daemon->engine, on_engine_closed, daemon);
         return rc;
     }
-    rc = server_guard(daemon->server, &config->door, errmsg);
+    rc = server_guard(daemon->server, &config->auth, errmsg);
     if (rc == 0)
         rc = open_membership(daemon, config);
     if (rc < 0) {

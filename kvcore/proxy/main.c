@@ -51,7 +51,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
     struct buf ready = {0};
     const struct proxy_settings *settings = &daemon->settings;
     struct address *store = &daemon->settings.store;
-    int rc = store->is_secure ? tls_new(&settings->door.tls, TLS_CLIENT, &store->login.tls, errmsg) : 0;
+    int rc = store->is_secure ? tls_new(&settings->auth.tls, TLS_CLIENT, &store->login.tls, errmsg) : 0;
     if (rc == 0)
         rc = proxy_start(&daemon->proxy, &daemon->loop, settings, errmsg);
     if (rc < 0)
@@ -59,7 +59,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
     rc = meet_store(daemon, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
-                               door_settings_scheme(&settings->door), &ready, errmsg);
+                               auth_config_scheme(&settings->auth), &ready, errmsg);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)

@@ -85,7 +85,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc == 0)
         rc = door_new(loop, &door_events, proxy, &proxy->door);
     if (rc == 0)
-        rc = door_guard(proxy->door, &settings->door, errmsg);
+        rc = door_guard(proxy->door, &settings->auth, errmsg);
     if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {

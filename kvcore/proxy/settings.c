@@ -117,9 +117,9 @@ static int set(struct reading *reading, int key, const char *text, struct errmsg
     case KEY_UNIX:
         return config_words_path(settings->unix_path, sizeof settings->unix_path, "unix", text, errmsg);
     case KEY_PASSWORD:
-        return door_settings_read_password(&settings->door, text, errmsg);
+        return auth_config_read_password(&settings->auth, text, errmsg);
     case KEY_USERS:
-        return door_settings_set_users(&settings->door, text, errmsg);
+        return auth_config_set_users(&settings->auth, text, errmsg);
     case KEY_STORE_PASSWORD:
         return password_read(credential_path(text, passed), reading->store_password, sizeof reading->store_password,
                              errmsg);
@@ -140,7 +140,7 @@ static int take_word(void *reading, const char *word, const char *text, struct e
     const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_SERVERS);
     const struct argp_option *option = options;
     if (tls_word)
-        return tls_settings_set(&((struct reading *)reading)->settings->door.tls, tls_word, text, errmsg);
+        return tls_settings_set(&((struct reading *)reading)->settings->auth.tls, tls_word, text, errmsg);
     while (option->key != 'c' && strcmp(option->name, word) != 0)
         option++;
     return set(reading, option->key == 'c' ? ARGP_KEY_ARG : option->key, text, errmsg);
@@ -167,7 +167,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     struct errmsg errmsg;
     int rc = 0;
     if (key == ARGP_KEY_INIT)
-        state->child_inputs[0] = reading->in_file ? NULL : &reading->settings->door.tls;
+        state->child_inputs[0] = reading->in_file ? NULL : &reading->settings->auth.tls;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
     if (key != 'c' && !is_setting(key))
@@ -206,11 +206,11 @@ static void check(const struct reading *reading)
                 settings->store.text);
         exit(2);
     }
-    if (door_settings_check(&settings->door, settings->store.is_secure, &errmsg) < 0) {
+    if (auth_config_check(&settings->auth, settings->store.is_secure, &errmsg) < 0) {
         fprintf(stderr, "kvproxy: %s\n", errmsg.text);
         exit(1);
     }
-    const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
+    const struct address *exposed = auth_config_find_exposed(&settings->auth, settings->listen, settings->listen_count);
     if (exposed) {
         fprintf(stderr,
                 "kvproxy: refuses to listen on %s:%d without a password: whoever reaches that address could read and "
@@ -245,6 +245,6 @@ void proxy_settings_read(int argc, char **argv, struct proxy_settings *ret_setti
     if (ret_settings->listen_count == 0 && !ret_settings->unix_path[0])
         CHECK(add_listen(ret_settings, "127.0.0.1", &errmsg) == 0);
     check(&reading);
-    const char *password = reading.store_password[0] ? reading.store_password : ret_settings->door.password;
+    const char *password = reading.store_password[0] ? reading.store_password : ret_settings->auth.password;
     CHECK(address_set_password(&ret_settings->store, password) == 0);
 }

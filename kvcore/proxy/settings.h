@@ -3,7 +3,7 @@
 #ifndef KV_PROXY_SETTINGS_H
 #define KV_PROXY_SETTINGS_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/base/log.h"
 #include "kvcore/topology/address.h"
 
@@ -15,8 +15,8 @@ struct proxy_settings {
     struct address store; /* with the store's password; main adds its TLS */
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
-    char unix_path[4096];      /* "": none */
-    struct door_settings door; /* towards clients; its authority and certificate also serve towards a kvs:// store */
+    char unix_path[4096];    /* "": none */
+    struct auth_config auth; /* towards clients; its authority and certificate also serve towards a kvs:// store */
     uint32_t connections_max;
     uint32_t timeout_ms;
     bool ejects;

@@ -293,12 +293,12 @@ static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
     return 0;
 }
 
-int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local,
+int local_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct local **ret_local,
                struct errmsg *errmsg)
 {
     struct engine_options options = {.dir = dir,
                                      .mode = "embedded",
-                                     .keeping = *keeping,
+                                     .config = *config,
                                      .history_bytes = HISTORY_BYTES_DEFAULT,
                                      .guards_slots = true};
     char name[NAME_MAX + 1];

@@ -20,7 +20,7 @@ struct local;
 
 /* Takes the data directory (created if missing) and loads its contents, with a progress bar on a terminal. Negative
  * with a sentence in `errmsg`. */
-int local_open(uv_loop_t *loop, const char *dir, const struct keeping *keeping, struct local **ret_local,
+int local_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct local **ret_local,
                struct errmsg *errmsg);
 
 /* The store as a backend; valid until local_close. */

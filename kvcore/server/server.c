@@ -99,7 +99,7 @@ static void on_users(void *owner, const struct users *users)
 
 static const struct door_events door_events = {.on_admit = on_admit, .on_users = on_users, .what = "node"};
 
-int server_guard(struct server *server, const struct door_settings *settings, struct errmsg *errmsg)
+int server_guard(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];
     int rc = door_guard(server->door, settings, errmsg);

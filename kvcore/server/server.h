@@ -7,7 +7,7 @@
 #ifndef KV_SERVER_SERVER_H
 #define KV_SERVER_SERVER_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/engine/writer/journal.h"
 #include "kvcore/net/conn.h"
@@ -26,7 +26,7 @@ struct server_options {
 int server_new(uv_loop_t *loop, struct store *store, const struct server_options *options, struct server **ret_server);
 
 /* Lets in only whom the settings do; until then it lets in everybody. Negative with a sentence in `errmsg`. */
-int server_guard(struct server *server, const struct door_settings *settings, struct errmsg *errmsg);
+int server_guard(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
 
 /* Makes answers wait for the disk as the store requires. The journal is borrowed until the server is freed. */
 void server_use_journal(struct server *server, struct journal *journal);

@@ -128,8 +128,8 @@ int tls_settings_set(struct tls_settings *settings, const struct tls_word *word,
                      struct errmsg *errmsg)
 {
     int rc = word->set(settings, word, text, errmsg);
-    if (rc == 0 && !settings->first_word)
-        settings->first_word = word->word;
+    if (rc == 0 && !settings->first_set)
+        settings->first_set = word->word;
     return rc;
 }
 
@@ -160,7 +160,7 @@ static const char *needs_certificate(const struct tls_settings *settings, bool c
         return "tls-auth-clients";
     if (settings->plaintext == TLS_PLAINTEXT_NOWHERE)
         return "tls-plaintext";
-    return calls ? NULL : settings->first_word;
+    return calls ? NULL : settings->first_set;
 }
 
 int tls_settings_check(const struct tls_settings *settings, bool calls, struct errmsg *errmsg)

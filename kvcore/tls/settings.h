@@ -23,7 +23,7 @@ struct tls_settings {
     enum tls_plaintext plaintext;
     bool allows_1_2, refuses_1_3;
     bool calls_in_plaintext; /* a server's calls to others */
-    const char *first_word;  /* of those that were set; NULL: none was */
+    const char *first_set;   /* of those that were set; NULL: none was */
 };
 
 /* Who has a setting: each has those of the ones before it, too. */

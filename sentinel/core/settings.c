@@ -74,17 +74,17 @@ static int set_dir(struct settings *settings, const char *text, struct errmsg *e
 
 static int read_password(struct settings *settings, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_read_password(&settings->door, path, errmsg);
+    return auth_config_read_password(&settings->auth, path, errmsg);
 }
 
 static int set_users(struct settings *settings, const char *path, struct errmsg *errmsg)
 {
-    return door_settings_set_users(&settings->door, path, errmsg);
+    return auth_config_set_users(&settings->auth, path, errmsg);
 }
 
 static int set_password(struct settings *settings, const char *text, struct errmsg *errmsg)
 {
-    return config_words_text(settings->door.password, sizeof settings->door.password, "password", text, errmsg);
+    return config_words_text(settings->auth.password, sizeof settings->auth.password, "password", text, errmsg);
 }
 
 static int add_sentinel(struct settings *settings, const char *text, struct errmsg *errmsg)
@@ -238,7 +238,7 @@ static int take(void *settings, const char *word, const char *text, struct errms
 {
     const struct tls_word *tls_word = tls_word_find(word, TLS_FOR_MEMBERS);
     if (tls_word)
-        return tls_settings_set(&((struct settings *)settings)->door.tls, tls_word, text, errmsg);
+        return tls_settings_set(&((struct settings *)settings)->auth.tls, tls_word, text, errmsg);
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (strcmp(words[i].word.word, word) == 0)
             return words[i].set(settings, text, errmsg);
@@ -269,9 +269,9 @@ static bool calls_by_https(const struct settings *settings)
 
 static int check_password(const struct settings *settings, struct errmsg *errmsg)
 {
-    const struct address *exposed = door_settings_exposed(&settings->door, settings->listen, settings->listen_count);
+    const struct address *exposed = auth_config_find_exposed(&settings->auth, settings->listen, settings->listen_count);
     if (!exposed)
-        return door_settings_check(&settings->door, calls_by_https(settings), errmsg);
+        return auth_config_check(&settings->auth, calls_by_https(settings), errmsg);
     errmsg_set(errmsg, -EINVAL,
                "refuses to listen on %s:%d without a password: whoever reaches that address could choose the primary; "
                "write password-file = FILE, with the password of the nodes",

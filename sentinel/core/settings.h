@@ -12,7 +12,7 @@
 #ifndef KV_SENTINEL_CORE_SETTINGS_H
 #define KV_SENTINEL_CORE_SETTINGS_H
 
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
 #include "kvcore/topology/address.h"
@@ -40,7 +40,7 @@ struct settings {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
     char dir[4096];                                   /* for the built-in registers; "": none */
-    struct door_settings door;                        /* the password is that of the nodes, too */
+    struct auth_config auth;                          /* the password is that of the nodes, too */
     struct sentinel_list sentinels;                   /* this one among them */
     char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; with any, etcd keeps the registers */
     unsigned etcd_count;

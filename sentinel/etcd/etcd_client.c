@@ -36,7 +36,7 @@ int etcd_client_init(struct etcd_client *client, uv_loop_t *loop, const struct s
         for (size_t len = strlen(url); len && url[len - 1] == '/';)
             url[--len] = '\0';
     }
-    return http_new(loop, &settings->door.tls, &client->http);
+    return http_new(loop, &settings->auth.tls, &client->http);
 }
 
 void etcd_client_close(struct etcd_client *client) { http_free(client->http); }

@@ -215,7 +215,7 @@ int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, stru
     if (!builtin)
         return errmsg_set(errmsg, -ENOMEM, "cannot keep the registers: %s", error_text(-ENOMEM));
     *builtin = (struct builtin){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
-    int rc = door_settings_login(&settings->door, &builtin->login, errmsg);
+    int rc = auth_config_login(&settings->auth, &builtin->login, errmsg);
     if (rc == 0)
         rc = open_directory(builtin, settings->dir, errmsg);
     if (rc == 0)

@@ -20,7 +20,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static const struct door_settings door_settings = {.password = "sesame"};
+static const struct auth_config auth_config = {.password = "sesame"};
 static struct tls *server, *client;
 static SSL_CTX *forger; /* has the client's key */
 static X509 *genuine;
@@ -108,7 +108,7 @@ static void knock(struct bytes input, size_t step, bool shakes_hands)
     struct guest guest = {0};
     struct door *door;
     int pair[2];
-    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &door_settings, NULL) == 0);
+    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &auth_config, NULL) == 0);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
     CHECK(conn_init(&guest.conn, &hub, true, &handler, &guest) == 0 && uv_pipe_open(&guest.conn.pipe, pair[0]) == 0);
     door_enter(door, &guest.visitor, &guest.conn);

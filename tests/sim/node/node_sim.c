@@ -21,8 +21,8 @@ void node_sim_init(struct node_sim *node, uint64_t seed)
 {
     static unsigned count;
     *node = (struct node_sim){.disk = disk_sim_new(seed), .number = ++count};
-    keeping_init(&node->keeping);
-    node->keeping.snapshots.rule_count = 0;
+    store_config_init(&node->config);
+    node->config.snapshots.rule_count = 0;
 }
 
 void node_sim_free(struct node_sim *node) { disk_free(node->disk); }
@@ -77,7 +77,7 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
     const struct server_options server = {.connections_max = 100, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     const struct engine_options options = {.disk = node->disk,
                                            .mode = "server",
-                                           .keeping = node->keeping,
+                                           .config = node->config,
                                            .lease_ms = node->lease_ms,
                                            .history_bytes = node->history_bytes,
                                            .member = node->member};

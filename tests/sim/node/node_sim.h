@@ -12,7 +12,7 @@
 
 struct node_sim {
     struct disk *disk; /* its own: outlives the runs of the node */
-    struct keeping keeping;
+    struct store_config config;
     uint32_t lease_ms;      /* 0: no leases */
     uint64_t history_bytes; /* 0: nobody can watch */
     bool member;            /* of a shard: it follows once it has started */

@@ -103,7 +103,7 @@ static void operations_about_the_shard_are_the_services(void **state)
 
 static void require_password(void)
 {
-    static const struct door_settings settings = {.password = "secret"};
+    static const struct auth_config settings = {.password = "secret"};
     struct errmsg errmsg;
     assert_int_equal(server_guard(f.node.server, &settings, &errmsg), 0);
 }

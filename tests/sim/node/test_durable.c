@@ -62,7 +62,7 @@ static void send_something(struct writer *writer, const struct writer *writers, 
     bool synced = chance_below(chance, 4) == 0;
     writer->key = (unsigned)chance_below(chance, KEYS);
     writer->number = ++writer->keys[writer->key].at_most;
-    writer->level = synced ? DURABILITY_SYNCED : node->keeping.durability;
+    writer->level = synced ? DURABILITY_SYNCED : node->config.durability;
     key_name(writer, writers, writer->key, name);
     struct kv_request request = request_set(name, value_of(writer->number, room), synced ? "synced" : NULL);
     client_sim_send(&writer->client, &request);
@@ -161,7 +161,7 @@ static void what_was_acknowledged_survives_failures_and_the_end(void **state)
         struct writer writers[CLIENTS] = {0};
         struct node_sim node;
         node_sim_init(&node, chance_next(&chance));
-        node.keeping.durability = chance_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
+        node.config.durability = chance_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
         node_sim_start(&node);
         for (int lives = LIVES; lives; lives--) {
             live(&node, writers, &chance);
@@ -195,7 +195,7 @@ static void begin(uint32_t lease_ms, enum durability durability)
     loop_sim_begin();
     node_sim_init(&f.node, 1);
     f.node.lease_ms = lease_ms;
-    f.node.keeping.durability = durability;
+    f.node.config.durability = durability;
     node_sim_start(&f.node);
     client_sim_open(&f.client, &f.node);
 }
@@ -476,8 +476,8 @@ static void the_snapshot_at_the_end_has_everything(void **state)
 {
     (void)state;
     begin(0, DURABILITY_MEMORY);
-    f.node.keeping.persistence = PERSISTENCE_SNAPSHOTS;
-    f.node.keeping.snapshots.at_exit = true;
+    f.node.config.persistence = PERSISTENCE_SNAPSHOTS;
+    f.node.config.snapshots.at_exit = true;
     for (int run = 0; run < 4; run++) {
         node_sim_stop(&f.node);
         client_sim_close(&f.client);
@@ -509,7 +509,7 @@ static void a_log_that_was_taken_away_is_missed(void **state)
     remove_file(first);
     assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
     assert_non_null(strstr(errmsg.text, "the log is missing"));
-    f.node.keeping.persistence = PERSISTENCE_SNAPSHOTS; /* also where none is to be kept any more */
+    f.node.config.persistence = PERSISTENCE_SNAPSHOTS; /* also where none is to be kept any more */
     assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
     remove_file(NODECONF_NAME);
     node_sim_start(&f.node);

@@ -48,8 +48,8 @@ static void begin(uint64_t seed, enum persistence persistence, enum durability d
 {
     loop_sim_begin();
     node_sim_init(&f.node, seed);
-    f.node.keeping.persistence = persistence;
-    f.node.keeping.durability = durability;
+    f.node.config.persistence = persistence;
+    f.node.config.durability = durability;
     f.node.history_bytes = 1 << 20;
     f.given_count = 0;
     start();

@@ -47,8 +47,8 @@ static void every_word_is_understood(void **state)
     assert_string_equal(config.listen[1].host, "::1");
     assert_int_equal(config.listen[1].port, 7402);
     assert_string_equal(config.unix_path, "/tmp/x.sock");
-    assert_string_equal(config.door.password, "p w");
-    assert_int_equal(config.keeping.memory_bytes_max, 2ull << 30);
+    assert_string_equal(config.auth.password, "p w");
+    assert_int_equal(config.store.memory_bytes_max, 2ull << 30);
     assert_int_equal(config.connections_max, 5);
     assert_int_equal(config.log_level, LOG_LEVEL_DEBUG);
 }
@@ -147,7 +147,7 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
         struct config config;
         if (read_text(&config, cases[i].text) < 0)
             fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
-        assert_string_equal(config.door.password, cases[i].password);
+        assert_string_equal(config.auth.password, cases[i].password);
     }
     struct config config;
     assert_int_equal(read_text(&config, "listen = { 127.0.0.1:1 ,[::1]:2}\nlisten += localhost:3"), 0);
@@ -308,7 +308,7 @@ static void a_node_open_to_other_machines_needs_a_password(void **state)
         config_init(&config);
         assert_int_equal(config_set(&config, "listen", cases[i].listen, &errmsg), 0);
         assert_int_equal(config_check(&config, &errmsg), cases[i].allowed ? 0 : -EACCES);
-        strcpy(config.door.password, "x");
+        strcpy(config.auth.password, "x");
         assert_int_equal(config_check(&config, &errmsg), 0);
     }
 }

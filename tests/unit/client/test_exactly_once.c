@@ -166,7 +166,7 @@ static void server_start(void)
     struct server_options server = {.connections_max = 1000, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.port};
     struct errmsg errmsg;
-    keeping_init(&engine.keeping);
+    store_config_init(&engine.config);
     if (engine_open(&f.engine, &f.loop, &engine, &errmsg) < 0 || engine_load_now(&f.engine, &errmsg) < 0 ||
         server_new(&f.loop, &f.engine.store, &server, &f.server) < 0 ||
         listeners_add_tcp(server_listeners(f.server), &address, 1, &errmsg) < 0)
@@ -229,7 +229,7 @@ static void on_restart(uv_timer_t *timer)
     f.restarts++;
     f.repeated += f.engine.store.state.sessions.repeated;
     if (f.restarts % 2)
-        f.engine.keeping.snapshots.at_exit = f.engine.snapshots.policy.at_exit = true;
+        f.engine.config.snapshots.at_exit = f.engine.snapshots.policy.at_exit = true;
     server_stop();
 }
 

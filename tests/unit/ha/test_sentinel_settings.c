@@ -49,7 +49,7 @@ static void every_word_is_understood(void **state)
         "monitor one {\n  nodes = {a, kv://b:2}\n  quorum = 3\n  down-after = 1.5s\n}\nmonitor two { nodes = c }\n");
     assert_int_equal(settings.listen_count, 2);
     assert_int_equal(settings.listen[0].port, 27400);
-    assert_string_equal(settings.door.password, "p w");
+    assert_string_equal(settings.auth.password, "p w");
     assert_string_equal(settings.sentinels.addresses[0], "a:27400");
     assert_string_equal(settings.sentinels.addresses[2], "[::1]:27400");
     assert_string_equal(settings.etcd[0], "http://e:2379");

@@ -48,7 +48,7 @@ static struct fixture {
     struct tls *tls; /* for the next callers */
 } f;
 
-static struct door_settings settings;
+static struct auth_config settings;
 
 /* --- the server --- */
 
@@ -106,7 +106,7 @@ static int setup(void **state)
     memset(&f, 0, sizeof f);
     f.open_max = CLIENTS;
     f.listeners = (struct listeners){.loop = &f.loop, .on_connection = on_connection};
-    settings = (struct door_settings){.password = "sesame"};
+    settings = (struct auth_config){.password = "sesame"};
     strcpy(settings.users_path, certificates_path("users"));
     write_users("alice %s read=a\nbob %s admin=/\n", "apple", "birch");
     return uv_loop_init(&f.loop) || conn_hub_init(&f.hub, &f.loop) || conn_hub_init(&f.callers_hub, &f.loop);
@@ -248,7 +248,7 @@ static void each_comes_in_by_the_own_password_only(void **state)
 static void who_names_a_user_at_an_open_door_is_not_served_as_nobody(void **state)
 {
     (void)state;
-    settings = (struct door_settings){0};
+    settings = (struct auth_config){0};
     open_door();
     struct caller *caller = call_from(1);
     send_hello(caller, "alice", "apple");
@@ -513,7 +513,7 @@ static void a_certificate_alone_lets_a_long_first_request_in(void **state)
     (void)state;
     struct errmsg errmsg;
     struct tls_settings client = certificates_settings("client", "ca");
-    settings = (struct door_settings){.tls = certificates_settings("server", "ca")};
+    settings = (struct auth_config){.tls = certificates_settings("server", "ca")};
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
     open_door();
     assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
@@ -526,16 +526,16 @@ static void only_required_certificates_stand_in_for_a_password(void **state)
 {
     (void)state;
     const struct address listen[] = {{.host = "::1"}, {.host = "0.0.0.0"}};
-    struct door_settings open = {.tls = certificates_settings("server", NULL)};
-    assert_null(door_settings_exposed(&open, listen, 1));
-    assert_ptr_equal(door_settings_exposed(&open, listen, 2), &listen[1]);
+    struct auth_config open = {.tls = certificates_settings("server", NULL)};
+    assert_null(auth_config_find_exposed(&open, listen, 1));
+    assert_ptr_equal(auth_config_find_exposed(&open, listen, 2), &listen[1]);
     open.tls = certificates_settings("server", "ca");
-    assert_null(door_settings_exposed(&open, listen, 2));
+    assert_null(auth_config_find_exposed(&open, listen, 2));
     open.tls.plaintext = TLS_PLAINTEXT_ANYWHERE;
-    assert_non_null(door_settings_exposed(&open, listen, 2));
+    assert_non_null(auth_config_find_exposed(&open, listen, 2));
     open.tls.plaintext = TLS_PLAINTEXT_LOOPBACK;
     open.tls.auth = TLS_AUTH_OPTIONAL;
-    assert_non_null(door_settings_exposed(&open, listen, 2));
+    assert_non_null(auth_config_find_exposed(&open, listen, 2));
 }
 
 #define DOOR_TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)

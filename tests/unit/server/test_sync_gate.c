@@ -1,7 +1,7 @@
 /* Tests the gate, which lets each waiting answer out once and in order, and the rules that say when a snapshot is
  * due. */
 #include "kvcore/base/error.h"
-#include "kvcore/engine/keeping.h"
+#include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/sync_gate.h"
 
 #include <setjmp.h>
@@ -161,10 +161,10 @@ static void wrong_words_are_refused_with_a_sentence(void **state)
                                            {"save", "-1 5"},        {"durability", "soon"},    {"persistence", ""},
                                            {"keep-snapshots", "0"}, {"snapshot-at-exit", "1"}, {"other", "1"}};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        struct keeping keeping;
+        struct store_config config;
         struct errmsg errmsg = {0};
-        keeping_init(&keeping);
-        assert_int_equal(keeping_set(&keeping, wrong[i][0], wrong[i][1], &errmsg), -EINVAL);
+        store_config_init(&config);
+        assert_int_equal(store_config_set(&config, wrong[i][0], wrong[i][1], &errmsg), -EINVAL);
         assert_non_null(strstr(errmsg.text, wrong[i][0]));
     }
 }
@@ -172,15 +172,15 @@ static void wrong_words_are_refused_with_a_sentence(void **state)
 static void snapshots_alone_take_a_last_one_unless_told_not_to(void **state)
 {
     (void)state;
-    struct keeping keeping;
+    struct store_config config;
     struct errmsg errmsg;
-    keeping_init(&keeping);
-    assert_int_equal(keeping_set(&keeping, "persistence", "snapshots", &errmsg), 0);
-    keeping_settle(&keeping);
-    assert_true(keeping.snapshots.at_exit);
-    assert_int_equal(keeping_set(&keeping, "snapshot-at-exit", "no", &errmsg), 0);
-    keeping_settle(&keeping);
-    assert_false(keeping.snapshots.at_exit);
+    store_config_init(&config);
+    assert_int_equal(store_config_set(&config, "persistence", "snapshots", &errmsg), 0);
+    store_config_finalize(&config);
+    assert_true(config.snapshots.at_exit);
+    assert_int_equal(store_config_set(&config, "snapshot-at-exit", "no", &errmsg), 0);
+    store_config_finalize(&config);
+    assert_false(config.snapshots.at_exit);
 }
 
 int main(void)

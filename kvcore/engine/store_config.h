@@ -5,8 +5,8 @@
  *   save = "SECONDS CHANGES ..."                  keep-snapshots = N        snapshot-at-exit = yes | no
  *   maxmemory = SIZE                              maxmemory-policy = noeviction | allkeys-lru | ...
  */
-#ifndef KV_ENGINE_KEEPING_H
-#define KV_ENGINE_KEEPING_H
+#ifndef KV_ENGINE_STORE_CONFIG_H
+#define KV_ENGINE_STORE_CONFIG_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/engine/writer/snapshots.h"
@@ -30,7 +30,7 @@ static inline bool persistence_logs(enum persistence persistence)
     return persistence == PERSISTENCE_BOTH || persistence == PERSISTENCE_LOG;
 }
 
-struct keeping {
+struct store_config {
     enum persistence persistence;
     enum durability durability;
     struct snapshot_policy snapshots;
@@ -41,12 +41,12 @@ struct keeping {
 };
 
 /* Sets the defaults: a log and snapshots, and answers that leave when the log is written. */
-void keeping_init(struct keeping *keeping);
+void store_config_init(struct store_config *config);
 
 /* Sets the option `word`. -EINVAL with a sentence in `errmsg`: a bad value, or no such option. */
-int keeping_set(struct keeping *keeping, const char *word, const char *value, struct errmsg *errmsg);
+int store_config_set(struct store_config *config, const char *word, const char *value, struct errmsg *errmsg);
 
 /* Decides what the user has left open: with snapshots alone, one is taken at the end. */
-void keeping_settle(struct keeping *keeping);
+void store_config_finalize(struct store_config *config);
 
 #endif

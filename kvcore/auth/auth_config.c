@@ -1,4 +1,4 @@
-#include "kvcore/auth/door_settings.h"
+#include "kvcore/auth/auth_config.h"
 
 #include "kvcore/config/config_words.h"
 #include "kvcore/config/credential.h"
@@ -7,19 +7,19 @@
 
 #include <errno.h>
 
-int door_settings_read_password(struct door_settings *settings, const char *path, struct errmsg *errmsg)
+int auth_config_read_password(struct auth_config *settings, const char *path, struct errmsg *errmsg)
 {
     char passed[PATH_MAX];
     return password_read(credential_path(path, passed), settings->password, sizeof settings->password, errmsg);
 }
 
 /* Not by credential_path: changes of the file would not reach systemd's copy. */
-int door_settings_set_users(struct door_settings *settings, const char *path, struct errmsg *errmsg)
+int auth_config_set_users(struct auth_config *settings, const char *path, struct errmsg *errmsg)
 {
     return config_words_path(settings->users_path, sizeof settings->users_path, "users-file", path, errmsg);
 }
 
-int door_settings_check(const struct door_settings *settings, bool calls, struct errmsg *errmsg)
+int auth_config_check(const struct auth_config *settings, bool calls, struct errmsg *errmsg)
 {
     if (!settings->users_path[0] || settings->password[0])
         return tls_settings_check(&settings->tls, calls, errmsg);
@@ -28,8 +28,8 @@ int door_settings_check(const struct door_settings *settings, bool calls, struct
         "users-file needs a password beside it, or whoever names no user could do everything: give password-file");
 }
 
-const struct address *door_settings_exposed(const struct door_settings *settings, const struct address *listen,
-                                            unsigned listen_count)
+const struct address *auth_config_find_exposed(const struct auth_config *settings, const struct address *listen,
+                                               unsigned listen_count)
 {
     const struct tls_settings *tls = &settings->tls;
     bool asks_certificate =
@@ -40,7 +40,7 @@ const struct address *door_settings_exposed(const struct door_settings *settings
     return NULL;
 }
 
-int door_settings_login(const struct door_settings *settings, struct login *ret_login, struct errmsg *errmsg)
+int auth_config_login(const struct auth_config *settings, struct login *ret_login, struct errmsg *errmsg)
 {
     struct login login = {0};
     bool is_secure = settings->tls.cert[0] && !settings->tls.calls_in_plaintext;
