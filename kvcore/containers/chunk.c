@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
-#include "kvcore/containers/step.h"
+#include "kvcore/containers/size_class.h"
 
 #include <malloc.h>
 

@@ -4,7 +4,7 @@
  *                                 \  /     |    |
  *   segments                      d=1     d=2  d=2         all names whose top d bits agree
  *
- * The hash of a name is its cookie, 63 bits; the low 8 are its tag in the segment (dir_segment.h).
+ * The hash of a name is its cookie, 63 bits; the low 8 are its tag in the segment (dir_bucket.h).
  *
  * A segment of less depth than the table stands in a run of slots. A full one grows to the next size class
  * up to DIR_SEGMENT_MAX; then it splits by its next bit, for which the hashes are computed again from the names:
@@ -25,7 +25,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/containers/dir_segment.h"
+#include "kvcore/containers/dir_bucket.h"
 
 #define XXH_INLINE_ALL
 #include <xxhash.h>

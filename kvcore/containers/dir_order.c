@@ -19,7 +19,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dentry.h"
-#include "kvcore/containers/step.h"
+#include "kvcore/containers/size_class.h"
 
 struct order_node {
     uint16_t count;

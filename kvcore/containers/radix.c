@@ -23,7 +23,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/containers/step.h"
+#include "kvcore/containers/size_class.h"
 
 #include <string.h>
 

@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/containers/step.h"
+#include "kvcore/containers/size_class.h"
 #include "kvcore/containers/xattr.h"
 
 #include <malloc.h>

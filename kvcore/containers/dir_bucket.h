@@ -7,15 +7,15 @@
  * up a size class of the allocator. A block may be larger than its capacity says (a shrink that found no memory), never
  * smaller.
  */
-#ifndef KV_CONTAINERS_DIR_SEGMENT_H
-#define KV_CONTAINERS_DIR_SEGMENT_H
+#ifndef KV_CONTAINERS_DIR_BUCKET_H
+#define KV_CONTAINERS_DIR_BUCKET_H
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/fetch.h"
 #include "kvcore/base/mem.h"
 #include "kvcore/containers/dentry.h"
-#include "kvcore/containers/step.h"
+#include "kvcore/containers/size_class.h"
 
 /* A segment with more entries splits, if it may. 8 bytes of head, 56 of tags and 56 pointers are 512 bytes, and the
  * head and the tags are one cache line. */

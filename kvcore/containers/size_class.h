@@ -3,8 +3,8 @@
  * These are jemalloc's classes: multiples of 16 up to 128, then four steps to every doubling (160, 192, 224,
  * 256, 320, ...). With another allocator the steps are merely sensible.
  */
-#ifndef KV_CONTAINERS_STEP_H
-#define KV_CONTAINERS_STEP_H
+#ifndef KV_CONTAINERS_SIZE_CLASS_H
+#define KV_CONTAINERS_SIZE_CLASS_H
 
 #include <stddef.h>
 
