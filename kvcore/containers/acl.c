@@ -1,11 +1,11 @@
-/* The format (linux/posix_acl_xattr.h), little-endian: 4 bytes version, 2; then entries of 8 bytes:
+/* The format (linux/posix_acl_xattr.h) is little-endian: a 4-byte version, which is 2, followed by 8-byte entries:
  *
  *   2 bytes   2 bytes                 4 bytes
  *   tag       permissions, 0 to 7     uid or gid of a USER or GROUP entry
  *
- * in the order of their tags. The owner, the owning group and the others have one entry each. With a named user or
- * group there must be a mask, which bounds the permissions of these and of the owning group. If there is a mask, it is
- * also the group bits of the mode.
+ * Entries are sorted by tag. There is exactly one each for the owner, the owning group and others. An ACL with a named
+ * user or group must have a mask, which limits the permissions of the named entries and of the owning group. A mask, if
+ * present, supplies the group bits of the mode.
  */
 #include "kvcore/containers/acl.h"
 
@@ -21,7 +21,7 @@ static unsigned permissions(const char *entry) { return read16(entry + 2); }
 
 static void set_permissions(char *entry, uint32_t bits) { entry[2] = (char)(bits & 7); }
 
-/* The entry of a tag that can occur only once; NULL: there is none. */
+/* Returns the entry for a tag that occurs at most once, or NULL if absent. */
 static const char *find(struct bytes acl, unsigned tag)
 {
     for (size_t at = HEADER_BYTES; at < acl.len; at += ENTRY_BYTES)
@@ -51,7 +51,7 @@ int acl_check(struct bytes acl)
     return (seen & needed) == needed ? 0 : -EINVAL;
 }
 
-/* The entry that corresponds to the group bits of the mode. */
+/* Returns the entry that corresponds to the group bits of the mode. */
 static const char *group_class(struct bytes acl)
 {
     const char *mask = find(acl, MASK);

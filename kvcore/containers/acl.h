@@ -1,27 +1,29 @@
 /* POSIX access control lists (acl(5)), in the format of the xattrs system.posix_acl_access and
- * system.posix_acl_default. Pure. The kernel enforces ACLs. A file system has two duties: to keep a node's mode and
- * access ACL consistent, and to let new nodes inherit the default ACL of their directory.
+ * system.posix_acl_default. No I/O.
+ *
+ * The kernel enforces ACLs. The file system only has to keep an inode's mode consistent with its access ACL, and to
+ * make new inodes inherit their directory's default ACL.
  */
 #ifndef KV_CONTAINERS_ACL_H
 #define KV_CONTAINERS_ACL_H
 
 #include "kvcore/base/bytes.h"
 
-/* Is this a valid ACL: entries in order, none missing, none twice? -EINVAL; -E2BIG: more than ACL_BYTES_MAX. The
- * functions below take only ACLs that passed this check. */
+/* Validates an ACL. Returns -EINVAL if it is malformed or an entry is out of order, missing or duplicated, and -E2BIG
+ * if it exceeds ACL_BYTES_MAX. The functions below require a valid ACL. */
 int acl_check(struct bytes acl);
 
-/* The permission bits (0777) that correspond to the ACL. */
+/* Returns the permission bits (0777) that correspond to the ACL. */
 uint32_t acl_mode(struct bytes acl);
 
-/* Does the ACL say more than permission bits can? */
+/* Returns whether the ACL has entries that permission bits cannot express. */
 bool acl_is_extended(struct bytes acl);
 
-/* Changes the ACL as chmod(2) to `mode` requires. */
+/* Updates the ACL for a chmod(2) to `mode`. */
 void acl_chmod(char *acl, size_t len, uint32_t mode);
 
-/* Turns a copy of a directory's default ACL into the access ACL of a node that is created with `mode`. Returns the
- * node's mode; bits beyond 0777 are kept. */
+/* Converts a copy of a directory's default ACL into the access ACL of an inode created with `mode`. Returns the inode's
+ * resulting mode; bits outside 0777 are preserved. */
 uint32_t acl_inherit(char *acl, size_t len, uint32_t mode);
 
 #endif

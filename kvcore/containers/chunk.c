@@ -7,10 +7,10 @@
 
 #include <malloc.h>
 
-/* Further pins count as references, which only overstates the memory that files use. */
+/* Pins beyond this limit count as references, which only overstates the memory used by files. */
 enum { PINS_MAX = (1 << 24) - 1 };
 
-/* jemalloc has no size class between 7/8 of a chunk and a whole one, so from here on a whole chunk costs no more. */
+/* jemalloc has no size class between 7/8 of a chunk and a full one, so above this size a full chunk costs no more. */
 enum { WHOLE_FROM_BYTES = CHUNK_BYTES / 8 * 7 - sizeof(struct chunk) };
 
 static struct chunk *new_whole(struct mem *mem)
@@ -59,8 +59,8 @@ size_t chunk_memory_bytes(const struct chunk *chunk)
 size_t chunk_cost(size_t capacity)
 {
     if (capacity > WHOLE_FROM_BYTES)
-        return step_up(sizeof(struct chunk)) + CHUNK_BYTES;
-    return capacity ? step_up(sizeof(struct chunk) + capacity) : 0;
+        return size_class_ceil(sizeof(struct chunk)) + CHUNK_BYTES;
+    return capacity ? size_class_ceil(sizeof(struct chunk) + capacity) : 0;
 }
 
 struct chunk *chunk_share(struct chunk *chunk, struct mem *mem)

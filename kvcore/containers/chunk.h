@@ -1,14 +1,14 @@
-/* A reference-counted run of up to CHUNK_BYTES bytes. Ropes are made of chunks.
+/* A reference-counted buffer of up to CHUNK_BYTES, the unit in which a rope (rope.h) stores file data.
  *
- *   capacity below CHUNK_BYTES   one allocation, as long as asked for:  | struct chunk | bytes          |
- *   capacity of CHUNK_BYTES      two, so that the bytes are a whole size class of the allocator; together with the
- *                                struct they would take the next one (80 KiB of jemalloc's for 64 KiB)
+ *   capacity below CHUNK_BYTES   one allocation of the requested size:  | struct chunk | bytes          |
+ *   capacity of CHUNK_BYTES      two allocations, so that the data fills a size class exactly; together with the
+ *                                struct it would need the next class (80 KiB instead of 64 KiB in jemalloc)
  *
- * Only the first `length` bytes mean anything. What lies behind them, up to the end of the chunk's place in the value,
- * reads as zeros without being stored; so a new chunk is never zeroed only to be overwritten, and bytes cut off cannot
- * come back, because a chunk that grows again zeroes what it skips.
+ * Only the first `length` bytes are valid. The rest of the chunk's range in the file reads as zeros without being
+ * stored, so a new chunk need not be zeroed before it is written. Truncated bytes cannot reappear, because a write
+ * beyond `length` zeroes the gap.
  *
- * The counts are plain integers: a tree and all that shares with it belong to one thread.
+ * The counts are not atomic: a tree and everything that shares its chunks belong to one thread.
  */
 #ifndef KV_CONTAINERS_CHUNK_H
 #define KV_CONTAINERS_CHUNK_H
@@ -17,34 +17,35 @@
 #include "kvcore/base/mem.h"
 
 struct chunk {
-    uint64_t references : 40; /* by files */
-    uint64_t pins : 24;       /* references by a snapshot */
-    uint32_t length;          /* bytes that are set */
-    uint32_t capacity;        /* bytes allocated */
+    uint64_t references : 40; /* references from files */
+    uint64_t pins : 24;       /* references from a snapshot */
+    uint32_t length;          /* valid bytes */
+    uint32_t capacity;        /* allocated bytes */
     char *bytes;
 };
 
-/* An empty chunk with room for at least `capacity` bytes (1..CHUNK_BYTES) and one reference. NULL when out of
+/* Allocates an empty chunk of at least `capacity` bytes (1..CHUNK_BYTES), with one reference. Returns NULL if out of
  * memory. */
 struct chunk *chunk_new(struct mem *mem, size_t capacity);
 
-/* A new chunk with a copy of the first `length` bytes of `chunk`. */
+/* Allocates a chunk with a copy of the first `length` bytes of `chunk`. Returns NULL if out of memory. */
 struct chunk *chunk_copy(const struct chunk *chunk, struct mem *mem, size_t length, size_t capacity);
 
-/* chunk_share adds a reference; through a snapshot's mem (mem.h) it adds a pin. chunk_release drops one, and frees the
- * chunk with the last. The tree's mem->shared is the sum of the capacities for all references but the first, and its
- * mem->retained includes the chunks that have only pins. */
+/* chunk_share adds a reference, or a pin if `mem` belongs to a snapshot (mem.h). chunk_release drops one, and frees the
+ * chunk when none is left. In the tree's accounting, mem->shared counts the capacity once for each reference after the
+ * first, and mem->retained includes the chunks that have only pins. */
 struct chunk *chunk_share(struct chunk *chunk, struct mem *mem);
 void chunk_release(struct chunk *chunk, struct mem *mem);
 
-/* A shared chunk must not be changed. */
+/* Returns whether the chunk is shared, in which case it must not be modified. */
 static inline bool chunk_is_shared(const struct chunk *chunk) { return chunk->references > 1 || chunk->pins; }
 
-/* Memory that the chunk takes; memory that chunk_new would take for this capacity, 0 for none. */
+/* chunk_memory_bytes returns the memory that a chunk occupies. chunk_cost returns the memory that chunk_new would
+ * allocate for `capacity`, or 0 if `capacity` is 0. */
 size_t chunk_memory_bytes(const struct chunk *chunk);
 size_t chunk_cost(size_t capacity);
 
-/* Writes `data` at `from`. CHECKs that the data fits and that the chunk is not shared. */
+/* Writes `data` at offset `from`. Asserts that the data fits and that the chunk is not shared. */
 void chunk_write(struct chunk *chunk, size_t from, struct bytes data);
 
 #endif

@@ -1,5 +1,6 @@
-/* A name in a directory: everything that the directory's indexes know about an entry. node.h says where a dentry lies
- * in memory and how its node is found. */
+/* A directory entry, as stored in the directory's indexes. node.h describes where a dentry is allocated and how to get
+ * from a dentry to its inode.
+ */
 #ifndef KV_CONTAINERS_DENTRY_H
 #define KV_CONTAINERS_DENTRY_H
 
@@ -8,17 +9,17 @@
 struct node;
 
 enum dentry_kind {
-    DENTRY_INSIDE, /* lies at the end of its struct node */
-    DENTRY_LINK,   /* lies at the end of a struct link */
+    DENTRY_EMBEDDED, /* embedded at the end of its inode */
+    DENTRY_LINK,     /* embedded at the end of a struct link */
 };
 
-/* One name of one node. Packed, since padding for the pointer would push small files over a size class. */
+/* One name of an inode. Packed, because padding would push small files into the next size class. */
 struct dentry {
-    struct node *dir; /* the directory that holds the name; NULL for the root's and for a node without a name */
+    struct node *dir; /* the parent directory; NULL for the root and for an unlinked inode */
     uint8_t name_len;
-    uint8_t kind : 1; /* enum dentry_kind */
-    uint8_t heat : 7; /* of the node, used only in the dentry inside it: see heat.h */
-    char name[];      /* no terminator */
+    uint8_t kind : 1;   /* enum dentry_kind */
+    uint8_t lrulfu : 7; /* the inode's LRU/LFU counter (heat.h); used only in the dentry embedded in the inode */
+    char name[];        /* not NUL-terminated */
 } __attribute__((packed, aligned(4)));
 
 static inline struct bytes dentry_name(const struct dentry *dentry)

@@ -7,20 +7,20 @@
 #include "kvcore/containers/dir_order.h"
 #include "kvcore/containers/dir_sort.h"
 
-/* Both indexes hold the same dentries, unless the order was dropped. */
+/* Both indexes contain the same dentries, except after dir_drop_order. */
 struct dir {
     struct dir_hash hash;
     struct dir_order order;
 };
 
-/* An order whose root points here has been dropped. A separate flag would make every directory larger. */
+/* order.root points here after dir_drop_order. A separate flag would enlarge every directory. */
 static char dropped;
 
 static struct order_node *dropped_root(void) { return (struct order_node *)&dropped; }
 
-struct dir *dir_new(struct mem *mem, uint64_t hash_seed) { return dir_new_hashed_by(mem, hash_seed, NULL); }
+struct dir *dir_new(struct mem *mem, uint64_t hash_seed) { return dir_new_with_hash(mem, hash_seed, NULL); }
 
-struct dir *dir_new_hashed_by(struct mem *mem, uint64_t hash_seed,
+struct dir *dir_new_with_hash(struct mem *mem, uint64_t hash_seed,
                               uint64_t (*name_hash)(uint64_t seed, struct bytes name))
 {
     struct dir *dir = mem_calloc(mem, sizeof(*dir));
@@ -57,7 +57,7 @@ int dir_build_order(struct dir *dir, struct mem *mem)
     struct dentry **list = mem_alloc(mem, (count + 1) * sizeof(*list));
     if (!list)
         return -ENOMEM;
-    dir_hash_all(&dir->hash, list);
+    dir_hash_collect(&dir->hash, list);
     int rc = dir_sort(mem, list, count);
     if (rc == 0)
         rc = dir_order_build(&order, mem, list, count);
@@ -71,9 +71,9 @@ size_t dir_count(const struct dir *dir) { return dir->hash.count; }
 
 struct dentry *dir_find(const struct dir *dir, struct bytes name) { return dir_hash_find(&dir->hash, name); }
 
-void dir_fetch(const struct dir *dir, struct bytes name, unsigned steps_left)
+void dir_prefetch(const struct dir *dir, struct bytes name, unsigned steps_left)
 {
-    dir_hash_fetch(&dir->hash, name, steps_left);
+    dir_hash_prefetch(&dir->hash, name, steps_left);
 }
 
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry)
@@ -94,16 +94,16 @@ void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry)
     dir_hash_remove(&dir->hash, mem, dentry);
 }
 
-void dir_replace(struct dir *dir, const struct dentry *was, struct dentry *now)
+void dir_replace(struct dir *dir, const struct dentry *old, struct dentry *replacement)
 {
-    dir_hash_replace(&dir->hash, was, now);
+    dir_hash_replace(&dir->hash, old, replacement);
     if (dir_has_order(dir))
-        dir_order_replace(&dir->order, was, now);
+        dir_order_replace(&dir->order, old, replacement);
 }
 
 uint64_t dir_cookie(const struct dir *dir, struct bytes name) { return dir_hash_cookie(&dir->hash, name); }
 
-size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_found *found, size_t max)
+size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *found, size_t max)
 {
     return dir_hash_scan(&dir->hash, after, found, max);
 }

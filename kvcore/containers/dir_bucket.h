@@ -1,11 +1,12 @@
-/* A segment: the dentries whose hashes agree in their top bits, unsorted. Each has a tag: 8 other bits of its hash.
+/* A bucket of a directory's hash index (dir_hash.c): an unsorted array of the dentries whose hashes share their top
+ * bits. Each entry has a tag, which is another 8 bits of its hash.
  *
  *   count, capacity, depth | tags, one byte each, padded to 8 | pointers
  *   8 bytes                | capacity                         | 8 * capacity
  *
- * The tags lie together, so that memchr finds the few dentries worth reading without touching the rest. A capacity uses
- * up a size class of the allocator. A block may be larger than its capacity says (a shrink that found no memory), never
- * smaller.
+ * The tags are contiguous, so memchr finds the few candidate dentries without touching the others. The capacity is
+ * chosen to fill an allocator size class. After a failed shrink the allocation is larger than the capacity implies; it
+ * is never smaller.
  */
 #ifndef KV_CONTAINERS_DIR_BUCKET_H
 #define KV_CONTAINERS_DIR_BUCKET_H
@@ -17,104 +18,104 @@
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/size_class.h"
 
-/* A segment with more entries splits, if it may. 8 bytes of head, 56 of tags and 56 pointers are 512 bytes, and the
- * head and the tags are one cache line. */
-#define DIR_SEGMENT_MAX 56
+/* A bucket splits, if possible, when it would exceed this many entries. The 8-byte header, 56 tags and 56 pointers take
+ * 512 bytes, and the header and tags fill one cache line. */
+#define DIR_BUCKET_MAX 56
 
-struct segment {
+struct dir_bucket {
     uint32_t count;
     uint32_t capacity : 26;
-    uint32_t depth : 6; /* bits in which the hashes agree */
-    uint8_t tags[];     /* the pointers follow */
+    uint32_t depth : 6; /* number of top hash bits that all entries share */
+    uint8_t tags[];     /* followed by the dentry pointers */
 };
 
-static inline size_t segment_tags_bytes(size_t capacity) { return (capacity + 7) & ~(size_t)7; }
+static inline size_t dir_bucket_tags_bytes(size_t capacity) { return (capacity + 7) & ~(size_t)7; }
 
-static inline size_t segment_bytes(size_t capacity)
+static inline size_t dir_bucket_bytes(size_t capacity)
 {
-    return sizeof(struct segment) + segment_tags_bytes(capacity) + capacity * sizeof(struct dentry *);
+    return sizeof(struct dir_bucket) + dir_bucket_tags_bytes(capacity) + capacity * sizeof(struct dentry *);
 }
 
-/* The most entries that fit in the size class which `count` entries need: 9 bytes each. */
-static inline size_t segment_capacity_for(size_t count)
+/* Returns how many entries, at 9 bytes each, fit in the size class needed for `count` entries. */
+static inline size_t dir_bucket_capacity_for(size_t count)
 {
-    return (step_up(segment_bytes(count)) - sizeof(struct segment)) / (1 + sizeof(struct dentry *));
+    return (size_class_ceil(dir_bucket_bytes(count)) - sizeof(struct dir_bucket)) / (1 + sizeof(struct dentry *));
 }
 
-static inline struct dentry **segment_entries(const struct segment *segment)
+static inline struct dentry **dir_bucket_entries(const struct dir_bucket *bucket)
 {
-    return (struct dentry **)((char *)segment->tags + segment_tags_bytes(segment->capacity));
+    return (struct dentry **)((char *)bucket->tags + dir_bucket_tags_bytes(bucket->capacity));
 }
 
-static inline struct segment *segment_new(struct mem *mem, size_t capacity, unsigned depth)
+static inline struct dir_bucket *dir_bucket_new(struct mem *mem, size_t capacity, unsigned depth)
 {
-    struct segment *segment = mem_alloc(mem, segment_bytes(capacity));
-    if (segment)
-        *segment = (struct segment){.capacity = (uint32_t)capacity, .depth = depth};
-    return segment;
+    struct dir_bucket *bucket = mem_alloc(mem, dir_bucket_bytes(capacity));
+    if (bucket)
+        *bucket = (struct dir_bucket){.capacity = (uint32_t)capacity, .depth = depth};
+    return bucket;
 }
 
-/* Changes the capacity to one that holds at least the entries; *segment may move. -ENOMEM: the segment keeps its old
- * block, which matters only if more room was wanted. */
-static inline int segment_resize(struct segment **segment, struct mem *mem, size_t capacity)
+/* Changes the capacity, which must be at least the entry count. May reallocate *bucket. Returns -ENOMEM if the bucket
+ * keeps its old allocation, which matters only when growing. */
+static inline int dir_bucket_resize(struct dir_bucket **bucket, struct mem *mem, size_t capacity)
 {
-    struct segment *block = *segment;
+    struct dir_bucket *block = *bucket;
     CHECK(capacity >= block->count);
     size_t before = block->capacity, entries_bytes = block->count * sizeof(struct dentry *);
     if (capacity < before) {
-        memmove(block->tags + segment_tags_bytes(capacity), segment_entries(block), entries_bytes);
+        memmove(block->tags + dir_bucket_tags_bytes(capacity), dir_bucket_entries(block), entries_bytes);
         block->capacity = (uint32_t)capacity;
     }
-    block = mem_realloc(mem, block, segment_bytes(capacity));
+    block = mem_realloc(mem, block, dir_bucket_bytes(capacity));
     if (!block)
         return -ENOMEM;
     if (capacity > before) {
-        memmove(block->tags + segment_tags_bytes(capacity), segment_entries(block), entries_bytes);
+        memmove(block->tags + dir_bucket_tags_bytes(capacity), dir_bucket_entries(block), entries_bytes);
         block->capacity = (uint32_t)capacity;
     }
-    *segment = block;
+    *bucket = block;
     return 0;
 }
 
-static inline void segment_put(struct segment *segment, uint8_t tag, struct dentry *dentry)
+static inline void dir_bucket_append(struct dir_bucket *bucket, uint8_t tag, struct dentry *dentry)
 {
-    CHECK(segment->count < segment->capacity);
-    segment->tags[segment->count] = tag;
-    segment_entries(segment)[segment->count++] = dentry;
+    CHECK(bucket->count < bucket->capacity);
+    bucket->tags[bucket->count] = tag;
+    dir_bucket_entries(bucket)[bucket->count++] = dentry;
 }
 
-/* Removes the entry at `at`; the last entry takes its place. */
-static inline void segment_drop(struct segment *segment, size_t at)
+/* Removes the entry at index `at` by overwriting it with the last entry. */
+static inline void dir_bucket_remove(struct dir_bucket *bucket, size_t at)
 {
-    struct dentry **entries = segment_entries(segment);
-    segment->count--;
-    segment->tags[at] = segment->tags[segment->count];
-    entries[at] = entries[segment->count];
+    struct dentry **entries = dir_bucket_entries(bucket);
+    bucket->count--;
+    bucket->tags[at] = bucket->tags[bucket->count];
+    entries[at] = entries[bucket->count];
 }
 
-/* The next place with this tag, from `at` on; count: there is none. */
-static inline size_t segment_next(const struct segment *segment, uint8_t tag, size_t at)
+/* Returns the first index >= `at` with this tag, or bucket->count if there is none. */
+static inline size_t dir_bucket_find_tag(const struct dir_bucket *bucket, uint8_t tag, size_t at)
 {
-    const uint8_t *hit = memchr(segment->tags + at, tag, segment->count - at);
-    return hit ? (size_t)(hit - segment->tags) : segment->count;
+    const uint8_t *hit = memchr(bucket->tags + at, tag, bucket->count - at);
+    return hit ? (size_t)(hit - bucket->tags) : bucket->count;
 }
 
-/* The place of a dentry in the segment, found without reading any dentry. */
-static inline size_t segment_place(const struct segment *segment, uint8_t tag, const struct dentry *dentry)
+/* Returns the index of a dentry that is in the bucket, without dereferencing any dentry. */
+static inline size_t dir_bucket_index_of(const struct dir_bucket *bucket, uint8_t tag, const struct dentry *dentry)
 {
-    struct dentry **entries = segment_entries(segment);
-    size_t at = segment_next(segment, tag, 0);
-    while (at < segment->count && entries[at] != dentry)
-        at = segment_next(segment, tag, at + 1);
-    CHECK(at < segment->count);
+    struct dentry **entries = dir_bucket_entries(bucket);
+    size_t at = dir_bucket_find_tag(bucket, tag, 0);
+    while (at < bucket->count && entries[at] != dentry)
+        at = dir_bucket_find_tag(bucket, tag, at + 1);
+    CHECK(at < bucket->count);
     return at;
 }
 
-/* Begins to load all names into the processor's cache at once, before they are hashed. */
-static inline void segment_prefetch(const struct segment *segment)
+/* Prefetches all names into the CPU cache, in preparation for hashing them. */
+static inline void dir_bucket_prefetch(const struct dir_bucket *bucket)
 {
-    struct dentry **entries = segment_entries(segment);
-    for (size_t i = 0; i < segment->count; i++)
+    struct dentry **entries = dir_bucket_entries(bucket);
+    for (size_t i = 0; i < bucket->count; i++)
         fetch_line(entries[i]->name);
 }
 

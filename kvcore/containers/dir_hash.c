@@ -1,23 +1,23 @@
-/* EXTENDIBLE HASHING
+/* Extendible hashing:
  *
- *   table, 2^depth slots        00   01   10   11          the top `depth` bits of the cookie
+ *   table, 2^depth cells        00   01   10   11          the top `depth` bits of the cookie
  *                                 \  /     |    |
- *   segments                      d=1     d=2  d=2         all names whose top d bits agree
+ *   buckets                       d=1     d=2  d=2         all names whose top d bits are equal
  *
- * The hash of a name is its cookie, 63 bits; the low 8 are its tag in the segment (dir_bucket.h).
+ * A name's 63-bit hash is its cookie, and the low 8 bits are its tag in the bucket (dir_bucket.h).
  *
- * A segment of less depth than the table stands in a run of slots. A full one grows to the next size class
- * up to DIR_SEGMENT_MAX; then it splits by its next bit, for which the hashes are computed again from the names:
- * keeping them would cost 8 bytes an entry. If it is as deep as the table already, the table doubles first: one
- * pass over the slots, 4 MB at ten million names, and the longest pause there is.
+ * Growth: several adjacent cells point to a bucket that is shallower than the table. A full bucket grows to the next
+ * size class until it has DIR_BUCKET_MAX entries, and then splits on the next hash bit. The split rehashes the names,
+ * because storing the hashes would cost 8 bytes per entry. If the bucket is already as deep as the table, the table
+ * doubles first. That single pass over the cells (4 MB for ten million names) is the longest pause.
  *
- * HASHES THAT DO NOT SPREAD (someone computed them) split nothing. So that they cannot double the table without
- * end, it has at most one slot for SLOT_ENTRIES_MIN names; a segment that may not split grows past
- * DIR_SEGMENT_MAX instead and is searched in linear time.
+ * Hash flooding: splitting does not separate names that were crafted to collide. To keep such names from doubling the
+ * table indefinitely, the table has at most one cell per ENTRIES_PER_CELL_MIN names. A bucket that cannot split grows
+ * beyond DIR_BUCKET_MAX and is searched in linear time.
  *
- * REMOVAL shrinks a segment with slack, merges it with its buddy (the one it split from) when both together are
- * at most half full, and halves the table when no segment needs its depth. None of these is needed for
- * correctness: what the allocator has no memory for is left undone.
+ * Removal shrinks an underused bucket, merges it with its buddy (the other half of its split) if the two together are
+ * at most half full, and halves the table if no bucket needs its depth. These steps are optional, and are skipped if an
+ * allocation fails.
  */
 #include "kvcore/containers/dir_hash.h"
 
@@ -33,8 +33,8 @@
 enum {
     COOKIE_BITS = 63,
     DEPTH_MAX = 31,
-    MERGE_MAX = DIR_SEGMENT_MAX / 2,
-    SLOT_ENTRIES_MIN = 4,
+    MERGE_MAX = DIR_BUCKET_MAX / 2,
+    ENTRIES_PER_CELL_MIN = 4,
 };
 
 static uint64_t hash_xxh3(uint64_t seed, struct bytes name) { return XXH3_64bits_withSeed(name.data, name.len, seed); }
@@ -54,61 +54,64 @@ static uint8_t tag_of(uint64_t cookie) { return (uint8_t)cookie; }
 
 /* --- the table --- */
 
-static size_t slot_count(const struct dir_hash *hash) { return (size_t)1 << hash->depth; }
+static size_t cell_count(const struct dir_hash *hash) { return (size_t)1 << hash->depth; }
 
-static struct segment **slots_of(const struct dir_hash *hash)
+static struct dir_bucket **cells_of(const struct dir_hash *hash)
 {
-    return hash->depth ? hash->table : (struct segment **)&hash->only;
+    return hash->depth ? hash->table : (struct dir_bucket **)&hash->only;
 }
 
-static size_t slot_of(const struct dir_hash *hash, uint64_t cookie) { return cookie >> (COOKIE_BITS - hash->depth); }
+static size_t cell_of(const struct dir_hash *hash, uint64_t cookie) { return cookie >> (COOKIE_BITS - hash->depth); }
 
-static struct segment *segment_of(const struct dir_hash *hash, uint64_t cookie)
+static struct dir_bucket *bucket_of(const struct dir_hash *hash, uint64_t cookie)
 {
-    return slots_of(hash)[slot_of(hash, cookie)];
+    return cells_of(hash)[cell_of(hash, cookie)];
 }
 
-/* The number of slots that point to a segment of this depth. */
-static size_t run_of(const struct dir_hash *hash, unsigned depth) { return (size_t)1 << (hash->depth - depth); }
-
-/* Makes all slots whose cookies agree with `cookie` in the segment's depth point to the segment. */
-static void point_slots(struct dir_hash *hash, uint64_t cookie, struct segment *segment)
+/* Returns the number of cells that point to a bucket of this depth. */
+static size_t cells_per_bucket(const struct dir_hash *hash, unsigned depth)
 {
-    size_t run = run_of(hash, segment->depth);
-    struct segment **slot = slots_of(hash) + (slot_of(hash, cookie) & ~(run - 1));
+    return (size_t)1 << (hash->depth - depth);
+}
+
+/* Points all cells that share the top bucket->depth bits of `cookie` to the bucket. */
+static void set_cells(struct dir_hash *hash, uint64_t cookie, struct dir_bucket *bucket)
+{
+    size_t run = cells_per_bucket(hash, bucket->depth);
+    struct dir_bucket **cell = cells_of(hash) + (cell_of(hash, cookie) & ~(run - 1));
     for (size_t i = 0; i < run; i++)
-        slot[i] = segment;
+        cell[i] = bucket;
 }
 
-/* Calls segment_resize, and updates the slots if the segment has moved. */
-static int resize_segment(struct dir_hash *hash, struct mem *mem, uint64_t cookie, size_t capacity)
+/* Resizes the cookie's bucket, and updates the cells if it was reallocated. */
+static int resize_bucket(struct dir_hash *hash, struct mem *mem, uint64_t cookie, size_t capacity)
 {
-    struct segment *segment = segment_of(hash, cookie), *moved = segment;
-    int rc = segment_resize(&moved, mem, capacity);
-    if (moved != segment)
-        point_slots(hash, cookie, moved);
+    struct dir_bucket *bucket = bucket_of(hash, cookie), *moved = bucket;
+    int rc = dir_bucket_resize(&moved, mem, capacity);
+    if (moved != bucket)
+        set_cells(hash, cookie, moved);
     return rc;
 }
 
-static void trim_segment(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
+static void trim_bucket(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
 {
-    const struct segment *segment = segment_of(hash, cookie);
-    size_t capacity = segment_capacity_for(segment->count + 1);
-    if (capacity < segment->capacity)
-        resize_segment(hash, mem, cookie, capacity);
+    const struct dir_bucket *bucket = bucket_of(hash, cookie);
+    size_t capacity = dir_bucket_capacity_for(bucket->count + 1);
+    if (capacity < bucket->capacity)
+        resize_bucket(hash, mem, cookie, capacity);
 }
 
 /* --- growing --- */
 
 static int double_table(struct dir_hash *hash, struct mem *mem)
 {
-    size_t count = slot_count(hash);
-    struct segment **was = slots_of(hash);
-    struct segment **table = mem_alloc(mem, 2 * count * sizeof(*table));
+    size_t count = cell_count(hash);
+    struct dir_bucket **old = cells_of(hash);
+    struct dir_bucket **table = mem_alloc(mem, 2 * count * sizeof(*table));
     if (!table)
         return -ENOMEM;
     for (size_t i = 0; i < count; i++)
-        table[2 * i] = table[2 * i + 1] = was[i];
+        table[2 * i] = table[2 * i + 1] = old[i];
     if (hash->depth)
         mem_free(mem, hash->table);
     hash->table = table;
@@ -117,60 +120,60 @@ static int double_table(struct dir_hash *hash, struct mem *mem)
     return 0;
 }
 
-/* Moves the entries of the upper half of the segment's cookies to a segment of their own. -ENOMEM. */
-static int split_segment(struct dir_hash *hash, struct mem *mem, struct segment *low)
+/* Moves the entries in the upper half of the bucket's cookie range to a new bucket. Returns -ENOMEM on failure. */
+static int split_bucket(struct dir_hash *hash, struct mem *mem, struct dir_bucket *low)
 {
     if (low->depth == hash->depth) {
         int rc = double_table(hash, mem);
         if (rc < 0)
             return rc;
     }
-    struct segment *high = segment_new(mem, low->capacity, low->depth + 1);
+    struct dir_bucket *high = dir_bucket_new(mem, low->capacity, low->depth + 1);
     if (!high)
         return -ENOMEM;
     uint64_t bit = (uint64_t)1 << (COOKIE_BITS - high->depth);
     uint64_t cookie = 0;
-    segment_prefetch(low);
+    dir_bucket_prefetch(low);
     for (size_t i = low->count; i-- > 0;) {
-        struct dentry *dentry = segment_entries(low)[i];
+        struct dentry *dentry = dir_bucket_entries(low)[i];
         cookie = cookie_of(hash, dentry);
         if (cookie & bit) {
-            segment_put(high, tag_of(cookie), dentry);
-            segment_drop(low, i);
+            dir_bucket_append(high, tag_of(cookie), dentry);
+            dir_bucket_remove(low, i);
         }
     }
     low->depth++;
-    point_slots(hash, cookie | bit, high);
+    set_cells(hash, cookie | bit, high);
     if (high->depth == hash->depth)
         hash->deepest += 2;
-    trim_segment(hash, mem, cookie | bit);
-    trim_segment(hash, mem, cookie & ~bit);
+    trim_bucket(hash, mem, cookie | bit);
+    trim_bucket(hash, mem, cookie & ~bit);
     return 0;
 }
 
-static bool may_split(const struct dir_hash *hash, const struct segment *segment)
+static bool can_split(const struct dir_hash *hash, const struct dir_bucket *bucket)
 {
-    if (segment->count < DIR_SEGMENT_MAX)
+    if (bucket->count < DIR_BUCKET_MAX)
         return false;
-    if (segment->depth < hash->depth)
+    if (bucket->depth < hash->depth)
         return true;
-    return hash->depth < DEPTH_MAX && 2 * slot_count(hash) * SLOT_ENTRIES_MIN <= hash->count;
+    return hash->depth < DEPTH_MAX && 2 * cell_count(hash) * ENTRIES_PER_CELL_MIN <= hash->count;
 }
 
-/* Makes room for one more entry in the cookie's segment. -ENOMEM: the index has the same names as before. */
-static int make_room(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
+/* Reserves space for one more entry in the cookie's bucket. Returns -ENOMEM on failure, with no entry lost. */
+static int reserve_entry(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
 {
     if (hash->count == 0) {
-        hash->only = segment_new(mem, segment_capacity_for(1), 0);
+        hash->only = dir_bucket_new(mem, dir_bucket_capacity_for(1), 0);
         hash->deepest = 1;
         return hash->only ? 0 : -ENOMEM;
     }
     for (;;) {
-        struct segment *segment = segment_of(hash, cookie);
-        if (segment->count < segment->capacity)
+        struct dir_bucket *bucket = bucket_of(hash, cookie);
+        if (bucket->count < bucket->capacity)
             return 0;
-        int rc = may_split(hash, segment) ? split_segment(hash, mem, segment)
-                                          : resize_segment(hash, mem, cookie, segment_capacity_for(segment->count + 1));
+        int rc = can_split(hash, bucket) ? split_bucket(hash, mem, bucket)
+                                         : resize_bucket(hash, mem, cookie, dir_bucket_capacity_for(bucket->count + 1));
         if (rc < 0)
             return rc;
     }
@@ -180,8 +183,8 @@ static int make_room(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
 
 static void halve_table(struct dir_hash *hash, struct mem *mem)
 {
-    struct segment **table = hash->table;
-    size_t count = slot_count(hash) / 2;
+    struct dir_bucket **table = hash->table;
+    size_t count = cell_count(hash) / 2;
     for (size_t i = 0; i < count; i++)
         table[i] = table[2 * i];
     hash->depth--;
@@ -191,37 +194,37 @@ static void halve_table(struct dir_hash *hash, struct mem *mem)
         mem_free(mem, table);
         return;
     }
-    /* If two neighbouring slots differ, their segments are as deep as the table was. So no segment has to be read. */
+    /* Two adjacent cells differ only if their buckets are as deep as the table, so no bucket has to be read. */
     hash->deepest = 0;
     for (size_t i = 0; i < count; i += 2)
         hash->deepest += table[i] != table[i + 1] ? 2 : 0;
-    struct segment **smaller = mem_realloc(mem, table, count * sizeof(*table));
+    struct dir_bucket **smaller = mem_realloc(mem, table, count * sizeof(*table));
     if (smaller)
         hash->table = smaller;
 }
 
-/* Joins the cookie's segment with its buddy. False: that is not possible or not worth it. */
-static bool merge_segment(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
+/* Merges the cookie's bucket with its buddy. Returns false if that is impossible or not worthwhile. */
+static bool merge_bucket(struct dir_hash *hash, struct mem *mem, uint64_t cookie)
 {
-    struct segment *segment = segment_of(hash, cookie);
-    if (segment->depth == 0 || segment->count > MERGE_MAX / 2)
+    struct dir_bucket *bucket = bucket_of(hash, cookie);
+    if (bucket->depth == 0 || bucket->count > MERGE_MAX / 2)
         return false;
-    struct segment *buddy = segment_of(hash, cookie ^ (uint64_t)1 << (COOKIE_BITS - segment->depth));
-    size_t count = segment->count + buddy->count;
-    if (buddy->depth != segment->depth || count > MERGE_MAX)
+    struct dir_bucket *buddy = bucket_of(hash, cookie ^ (uint64_t)1 << (COOKIE_BITS - bucket->depth));
+    size_t count = bucket->count + buddy->count;
+    if (buddy->depth != bucket->depth || count > MERGE_MAX)
         return false;
-    if (count > segment->capacity) {
-        if (resize_segment(hash, mem, cookie, segment_capacity_for(count)) < 0)
+    if (count > bucket->capacity) {
+        if (resize_bucket(hash, mem, cookie, dir_bucket_capacity_for(count)) < 0)
             return false;
-        segment = segment_of(hash, cookie);
+        bucket = bucket_of(hash, cookie);
     }
     for (size_t i = 0; i < buddy->count; i++)
-        segment_put(segment, buddy->tags[i], segment_entries(buddy)[i]);
+        dir_bucket_append(bucket, buddy->tags[i], dir_bucket_entries(buddy)[i]);
     mem_free(mem, buddy);
-    if (segment->depth == hash->depth)
+    if (bucket->depth == hash->depth)
         hash->deepest -= 2;
-    segment->depth--;
-    point_slots(hash, cookie, segment);
+    bucket->depth--;
+    set_cells(hash, cookie, bucket);
     return true;
 }
 
@@ -234,11 +237,11 @@ void dir_hash_init(struct dir_hash *hash, uint64_t seed, uint64_t (*name_hash)(u
 
 void dir_hash_close(struct dir_hash *hash, struct mem *mem)
 {
-    struct segment **slots = slots_of(hash);
+    struct dir_bucket **cells = cells_of(hash);
     size_t run = 1;
-    for (size_t i = 0; i < slot_count(hash) && slots[i]; i += run) {
-        run = run_of(hash, slots[i]->depth);
-        mem_free(mem, slots[i]);
+    for (size_t i = 0; i < cell_count(hash) && cells[i]; i += run) {
+        run = cells_per_bucket(hash, cells[i]->depth);
+        mem_free(mem, cells[i]);
     }
     if (hash->depth)
         mem_free(mem, hash->table);
@@ -250,32 +253,32 @@ struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name)
     if (hash->count == 0)
         return NULL;
     uint64_t cookie = dir_hash_cookie(hash, name);
-    const struct segment *segment = segment_of(hash, cookie);
-    struct dentry **entries = segment_entries(segment);
-    size_t at = segment_next(segment, tag_of(cookie), 0);
-    for (; at < segment->count; at = segment_next(segment, tag_of(cookie), at + 1)) {
+    const struct dir_bucket *bucket = bucket_of(hash, cookie);
+    struct dentry **entries = dir_bucket_entries(bucket);
+    size_t at = dir_bucket_find_tag(bucket, tag_of(cookie), 0);
+    for (; at < bucket->count; at = dir_bucket_find_tag(bucket, tag_of(cookie), at + 1)) {
         if (bytes_equal(dentry_name(entries[at]), name))
             return entries[at];
     }
     return NULL;
 }
 
-void dir_hash_fetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left)
+void dir_hash_prefetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left)
 {
     if (hash->count == 0)
         return;
     uint64_t cookie = dir_hash_cookie(hash, name);
-    const struct segment *segment = segment_of(hash, cookie);
+    const struct dir_bucket *bucket = bucket_of(hash, cookie);
     if (steps_left >= 3) {
-        __builtin_prefetch(segment);
+        __builtin_prefetch(bucket);
         return;
     }
-    size_t at = segment_next(segment, tag_of(cookie), 0);
-    if (at == segment->count) { /* not found; a new name would go here */
-        __builtin_prefetch(&segment_entries(segment)[at], 1);
+    size_t at = dir_bucket_find_tag(bucket, tag_of(cookie), 0);
+    if (at == bucket->count) { /* not found; a new name would go here */
+        __builtin_prefetch(&dir_bucket_entries(bucket)[at], 1);
         return;
     }
-    struct dentry **entry = &segment_entries(segment)[at];
+    struct dentry **entry = &dir_bucket_entries(bucket)[at];
     if (steps_left == 2)
         __builtin_prefetch(entry);
     else
@@ -286,10 +289,10 @@ int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentr
 {
     CHECK(!dir_hash_find(hash, dentry_name(dentry)));
     uint64_t cookie = cookie_of(hash, dentry);
-    int rc = make_room(hash, mem, cookie);
+    int rc = reserve_entry(hash, mem, cookie);
     if (rc < 0)
         return rc;
-    segment_put(segment_of(hash, cookie), tag_of(cookie), dentry);
+    dir_bucket_append(bucket_of(hash, cookie), tag_of(cookie), dentry);
     hash->count++;
     return 0;
 }
@@ -298,34 +301,34 @@ void dir_hash_remove(struct dir_hash *hash, struct mem *mem, struct dentry *dent
 {
     CHECK(hash->count > 0);
     uint64_t cookie = cookie_of(hash, dentry);
-    struct segment *segment = segment_of(hash, cookie);
-    segment_drop(segment, segment_place(segment, tag_of(cookie), dentry));
+    struct dir_bucket *bucket = bucket_of(hash, cookie);
+    dir_bucket_remove(bucket, dir_bucket_index_of(bucket, tag_of(cookie), dentry));
     hash->count--;
     if (hash->count == 0) {
         dir_hash_close(hash, mem);
         return;
     }
-    while (merge_segment(hash, mem, cookie))
+    while (merge_bucket(hash, mem, cookie))
         ;
     while (hash->depth && hash->deepest == 0)
         halve_table(hash, mem);
-    segment = segment_of(hash, cookie);
-    if (segment->count < segment->capacity / 4 * 3)
-        trim_segment(hash, mem, cookie);
+    bucket = bucket_of(hash, cookie);
+    if (bucket->count < bucket->capacity / 4 * 3)
+        trim_bucket(hash, mem, cookie);
 }
 
-void dir_hash_replace(struct dir_hash *hash, const struct dentry *was, struct dentry *now)
+void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct dentry *replacement)
 {
     CHECK(hash->count > 0);
-    uint64_t cookie = cookie_of(hash, now);
-    struct segment *segment = segment_of(hash, cookie);
-    segment_entries(segment)[segment_place(segment, tag_of(cookie), was)] = now;
+    uint64_t cookie = cookie_of(hash, replacement);
+    struct dir_bucket *bucket = bucket_of(hash, cookie);
+    dir_bucket_entries(bucket)[dir_bucket_index_of(bucket, tag_of(cookie), old)] = replacement;
 }
 
 /* --- scanning --- */
 
-/* The first of `count` sorted entries whose cookie is > `cookie`. */
-static size_t place_above(const struct dir_found *sorted, size_t count, uint64_t cookie)
+/* Returns the index of the first of `count` sorted entries whose cookie is greater than `cookie`. */
+static size_t upper_bound(const struct dir_scan_entry *sorted, size_t count, uint64_t cookie)
 {
     size_t low = 0, high = count;
     while (low < high) {
@@ -338,58 +341,59 @@ static size_t place_above(const struct dir_found *sorted, size_t count, uint64_t
     return low;
 }
 
-/* Writes the lowest entries of a segment with a cookie > after, at most `room` (> 0) and sorted, to `found`. If not all
- * fit, *ret_cut is the lowest cookie left out, and all entries with that cookie are left out. */
-static size_t scan_segment(const struct dir_hash *hash, const struct segment *segment, uint64_t after,
-                           struct dir_found *found, size_t room, uint64_t *ret_cut)
+/* Stores the bucket's lowest entries with a cookie greater than `after` in `found`, sorted, and returns their number,
+ * at most `max` (> 0). If some do not fit, *ret_cut is the lowest omitted cookie, and all entries with that cookie are
+ * omitted. */
+static size_t scan_bucket(const struct dir_hash *hash, const struct dir_bucket *bucket, uint64_t after,
+                          struct dir_scan_entry *found, size_t max, uint64_t *ret_cut)
 {
     size_t count = 0;
     uint64_t cut = UINT64_MAX;
-    segment_prefetch(segment);
-    for (size_t i = 0; i < segment->count; i++) {
-        struct dentry *dentry = segment_entries(segment)[i];
+    dir_bucket_prefetch(bucket);
+    for (size_t i = 0; i < bucket->count; i++) {
+        struct dentry *dentry = dir_bucket_entries(bucket)[i];
         uint64_t cookie = cookie_of(hash, dentry);
         if (cookie <= after || cookie >= cut)
             continue;
-        size_t place = place_above(found, count, cookie);
-        if (count == room) {
-            cut = place == count ? cookie : found[count - 1].cookie;
-            if (place == count)
+        size_t index = upper_bound(found, count, cookie);
+        if (count == max) {
+            cut = index == count ? cookie : found[count - 1].cookie;
+            if (index == count)
                 continue;
             count--;
         }
-        memmove(found + place + 1, found + place, (count - place) * sizeof(*found));
-        found[place] = (struct dir_found){cookie, dentry};
+        memmove(found + index + 1, found + index, (count - index) * sizeof(*found));
+        found[index] = (struct dir_scan_entry){cookie, dentry};
         count++;
     }
     *ret_cut = cut;
-    return cut == UINT64_MAX ? count : place_above(found, count, cut - 1);
+    return cut == UINT64_MAX ? count : upper_bound(found, count, cut - 1);
 }
 
-size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_found *found, size_t max)
+size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_scan_entry *found, size_t max)
 {
     if (hash->count == 0 || after >= INT64_MAX)
         return 0;
     size_t count = 0, run = 1;
-    for (size_t i = slot_of(hash, after + 1); i < slot_count(hash) && count < max; i = (i | (run - 1)) + 1) {
-        const struct segment *segment = slots_of(hash)[i];
-        run = run_of(hash, segment->depth);
+    for (size_t i = cell_of(hash, after + 1); i < cell_count(hash) && count < max; i = (i | (run - 1)) + 1) {
+        const struct dir_bucket *bucket = cells_of(hash)[i];
+        run = cells_per_bucket(hash, bucket->depth);
         uint64_t cut;
-        count += scan_segment(hash, segment, after, found + count, max - count, &cut);
+        count += scan_bucket(hash, bucket, after, found + count, max - count, &cut);
         if (cut != UINT64_MAX)
-            /* Nothing before the cut: the whole page has one cookie, whose entries must be separated. */
+            /* If no entry precedes the cut, a single cookie fills the page, and its entries have to be split. */
             return count ? count : max;
     }
     return count;
 }
 
-void dir_hash_all(const struct dir_hash *hash, struct dentry **ret_list)
+void dir_hash_collect(const struct dir_hash *hash, struct dentry **ret_list)
 {
     size_t run = 1;
-    for (size_t i = 0; hash->count && i < slot_count(hash); i += run) {
-        const struct segment *segment = slots_of(hash)[i];
-        run = run_of(hash, segment->depth);
-        memcpy(ret_list, segment_entries(segment), segment->count * sizeof(*ret_list));
-        ret_list += segment->count;
+    for (size_t i = 0; hash->count && i < cell_count(hash); i += run) {
+        const struct dir_bucket *bucket = cells_of(hash)[i];
+        run = cells_per_bucket(hash, bucket->depth);
+        memcpy(ret_list, dir_bucket_entries(bucket), bucket->count * sizeof(*ret_list));
+        ret_list += bucket->count;
     }
 }

@@ -1,4 +1,4 @@
-/* The dentries of one directory by the hash of their name: lookup, and readdir in hash order. See dir.h. */
+/* The hash index of a directory (dir.h): lookup by name, and readdir in hash order. */
 #ifndef KV_CONTAINERS_DIR_HASH_H
 #define KV_CONTAINERS_DIR_HASH_H
 
@@ -7,38 +7,38 @@
 
 struct dentry;
 struct dir;
-struct dir_found;
-struct segment;
+struct dir_scan_entry;
+struct dir_bucket;
 
 struct dir_hash {
     union {
-        struct segment *only;   /* depth 0; NULL when empty */
-        struct segment **table; /* 2^depth slots */
+        struct dir_bucket *only;   /* the single bucket at depth 0; NULL if the index is empty */
+        struct dir_bucket **table; /* 2^depth cells */
     };
     uint64_t seed;
     uint64_t (*name_hash)(uint64_t seed, struct bytes name);
     size_t count;
-    uint32_t deepest; /* number of segments as deep as the table; at 0 the table halves */
+    uint32_t deepest; /* number of buckets as deep as the table; the table halves when this reaches 0 */
     uint8_t depth;
 };
 
-/* `name_hash` NULL: XXH3. */
+/* Initializes an empty index. Uses XXH3 if `name_hash` is NULL. */
 void dir_hash_init(struct dir_hash *hash, uint64_t seed, uint64_t (*name_hash)(uint64_t seed, struct bytes name));
 void dir_hash_close(struct dir_hash *hash, struct mem *mem);
 
-/* As the functions of dir.h of the same names. */
+/* See the corresponding functions in dir.h. */
 struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name);
-void dir_hash_fetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left);
+void dir_hash_prefetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left);
 int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
 void dir_hash_remove(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
-void dir_hash_replace(struct dir_hash *hash, const struct dentry *was, struct dentry *now);
+void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct dentry *replacement);
 uint64_t dir_hash_cookie(const struct dir_hash *hash, struct bytes name);
-size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_found *found, size_t max);
-/* Writes all dentries, hash->count of them, to ret_list, in no particular order. */
-void dir_hash_all(const struct dir_hash *hash, struct dentry **ret_list);
+size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_scan_entry *found, size_t max);
+/* Stores all hash->count dentries in ret_list, in no particular order. */
+void dir_hash_collect(const struct dir_hash *hash, struct dentry **ret_list);
 
-/* dir_new with another hash than XXH3: lets a test make cookies collide. */
-struct dir *dir_new_hashed_by(struct mem *mem, uint64_t hash_seed,
+/* Like dir_new, but with a custom hash function, so that tests can make cookies collide. */
+struct dir *dir_new_with_hash(struct mem *mem, uint64_t hash_seed,
                               uint64_t (*name_hash)(uint64_t seed, struct bytes name));
 
 #endif

@@ -1,18 +1,18 @@
-/* A B+TREE OF DENTRY POINTERS
+/* A B+tree of dentry pointers:
  *
- *   leaf    head | least dentry, next, ...                           8 + 8 n bytes, at most 63
- *   inner   head | least dentry of each child | pointer to child     8 + 16 n bytes, at most 31
+ *   leaf    header | lowest dentry, next, ...                            8 + 8 n bytes, n <= 63
+ *   inner   header | lowest dentry of each child | pointer to child      8 + 16 n bytes, n <= 31
  *
- * No name is copied: an inner node points to the least dentry below each child, and these pointers are exact
- * at all times, since a dentry that goes must leave no pointer behind. Both kinds begin with an array of
- * dentries in order, so one binary search serves both.
+ * Names are never copied. An inner node points to the lowest dentry in each child's subtree, and these pointers are
+ * always exact, because a removed dentry must not leave a dangling pointer. Both kinds of node start with a sorted
+ * array of dentries, so they share one binary search.
  *
- * Nodes grow by size classes and split when full, on the way down: a parent always has room for the second
- * half, each step leaves a valid tree, and running out of memory needs no way back. A node that is full where the
- * new name comes last keeps all but one of its entries, so that names inserted in order leave full leaves.
+ * Insertion grows nodes by size class and splits full nodes on the way down. A parent therefore always has space for
+ * the new sibling, every step leaves a valid tree, and a failed allocation needs no rollback. If the new name sorts
+ * last in a full node, the node keeps all but one of its entries, so that sequential insertion leaves full leaves.
  *
- * REMOVAL frees what is empty, merges a node with a neighbour when both together are at most half full, and
- * shrinks a block with slack. The latter two are left undone when there is no memory for them.
+ * Removal frees empty nodes, merges a node with a sibling if the two together are at most half full, and shrinks an
+ * underused node. Merging and shrinking are skipped if an allocation fails.
  */
 #include "kvcore/containers/dir_order.h"
 
@@ -24,13 +24,13 @@
 struct order_node {
     uint16_t count;
     uint16_t capacity;
-    uint8_t level;                                      /* 0: a leaf */
-    struct dentry *names[] __attribute__((aligned(8))); /* above level 0, the children follow names[capacity] */
+    uint8_t level;                                      /* 0 for a leaf */
+    struct dentry *names[] __attribute__((aligned(8))); /* in an inner node, the child pointers follow these */
 };
 
 enum { LEAF_MAX = 63, INNER_MAX = 31 };
 
-static size_t node_max(const struct order_node *node) { return node->level ? INNER_MAX : LEAF_MAX; }
+static size_t max_entries(const struct order_node *node) { return node->level ? INNER_MAX : LEAF_MAX; }
 
 static size_t entry_bytes(unsigned level) { return (level ? 2 : 1) * sizeof(void *); }
 
@@ -39,10 +39,10 @@ static size_t node_bytes(unsigned level, size_t capacity)
     return sizeof(struct order_node) + capacity * entry_bytes(level);
 }
 
-/* The most entries that fit into the size class which `count` entries need. */
+/* Returns how many entries fit in the size class needed for `count` entries. */
 static size_t capacity_for(unsigned level, size_t count)
 {
-    return (step_up(node_bytes(level, count)) - sizeof(struct order_node)) / entry_bytes(level);
+    return (size_class_ceil(node_bytes(level, count)) - sizeof(struct order_node)) / entry_bytes(level);
 }
 
 static struct order_node **children_of(const struct order_node *node)
@@ -59,8 +59,8 @@ static struct order_node *order_node_new(struct mem *mem, unsigned level, size_t
     return node;
 }
 
-/* Changes the capacity of the node at *where. -ENOMEM: the node keeps its old block, which matters only if more room
- * was wanted. */
+/* Changes the capacity of the node at *where. Returns -ENOMEM if the node keeps its old allocation, which matters only
+ * when growing. */
 static int resize_node(struct order_node **where, struct mem *mem, size_t capacity)
 {
     struct order_node *node = *where;
@@ -81,7 +81,7 @@ static int resize_node(struct order_node **where, struct mem *mem, size_t capaci
     return 0;
 }
 
-static int make_room(struct order_node **where, struct mem *mem)
+static int reserve_entry(struct order_node **where, struct mem *mem)
 {
     struct order_node *node = *where;
     return node->count < node->capacity ? 0 : resize_node(where, mem, capacity_for(node->level, node->count + 1));
@@ -94,8 +94,8 @@ static void trim_node(struct order_node **where, struct mem *mem)
         resize_node(where, mem, capacity_for(node->level, node->count + 1));
 }
 
-/* Inserts an entry at a place; `child` is ignored in a leaf. */
-static void node_put(struct order_node *node, size_t at, struct dentry *name, struct order_node *child)
+/* Inserts an entry at index `at`. `child` is ignored in a leaf. */
+static void insert_entry(struct order_node *node, size_t at, struct dentry *name, struct order_node *child)
 {
     CHECK(node->count < node->capacity);
     size_t bytes = (node->count - at) * sizeof(void *);
@@ -109,7 +109,7 @@ static void node_put(struct order_node *node, size_t at, struct dentry *name, st
     node->count++;
 }
 
-static void node_drop(struct order_node *node, size_t at)
+static void remove_entry(struct order_node *node, size_t at)
 {
     node->count--;
     size_t bytes = (node->count - at) * sizeof(void *);
@@ -120,8 +120,8 @@ static void node_drop(struct order_node *node, size_t at)
     }
 }
 
-/* Appends the entries of `from`, beginning with entry `at`. */
-static void node_append(struct order_node *node, const struct order_node *from, size_t at)
+/* Appends the entries of `from`, starting at index `at`. */
+static void append_entries(struct order_node *node, const struct order_node *from, size_t at)
 {
     size_t count = from->count - at;
     CHECK(node->count + count <= node->capacity);
@@ -131,18 +131,19 @@ static void node_append(struct order_node *node, const struct order_node *from, 
     node->count = (uint16_t)(node->count + count);
 }
 
-/* The first place with a name > `name`. `known` has this very name and is not read, since it may be freed memory. */
-static size_t place_above(const struct order_node *node, struct bytes name, const struct dentry *known)
+/* Returns the index of the first name greater than `name`. `same`, if not NULL, is a dentry with exactly this name; it
+ * is not dereferenced, because it may already be freed. */
+static size_t upper_bound(const struct order_node *node, struct bytes name, const struct dentry *same)
 {
     size_t low = 0, high = node->count;
     while (low < high) {
         size_t half = (high - low) / 2, middle = low + half;
-        /* One of these two names is next. Loading both while the comparison waits for its own name halves the
-         * waiting. */
+        /* One of these two names is compared next. Prefetching both during the current cache miss halves the stall
+         * time. */
         __builtin_prefetch(node->names[low + half / 2]);
         __builtin_prefetch(node->names[middle + half / 2]);
         const struct dentry *dentry = node->names[middle];
-        if (dentry != known && bytes_compare(dentry_name(dentry), name) > 0)
+        if (dentry != same && bytes_compare(dentry_name(dentry), name) > 0)
             high = middle;
         else
             low = middle + 1;
@@ -150,16 +151,16 @@ static size_t place_above(const struct order_node *node, struct bytes name, cons
     return low;
 }
 
-/* The child of an inner node that contains a name, or would. */
-static size_t child_for(const struct order_node *node, struct bytes name, const struct dentry *known)
+/* Returns the index of the child in whose subtree `name` belongs. */
+static size_t child_for(const struct order_node *node, struct bytes name, const struct dentry *same)
 {
-    size_t above = place_above(node, name, known);
+    size_t above = upper_bound(node, name, same);
     return above ? above - 1 : 0;
 }
 
-/* The place of a dentry below this node. A leaf is searched for the pointer, since each name that need not be read
- * saves a cache miss. */
-static size_t place_of(const struct order_node *node, struct bytes name, const struct dentry *dentry)
+/* Returns the index of the dentry in a leaf, or of the child that contains it in an inner node. A leaf is searched by
+ * pointer, because reading a name costs a cache miss. */
+static size_t index_of(const struct order_node *node, struct bytes name, const struct dentry *dentry)
 {
     if (node->level)
         return child_for(node, name, dentry);
@@ -170,21 +171,21 @@ static size_t place_of(const struct order_node *node, struct bytes name, const s
     return at;
 }
 
-static void free_below(struct order_node *node, struct mem *mem)
+static void free_subtree(struct order_node *node, struct mem *mem)
 {
     for (size_t i = 0; node->level && i < node->count; i++)
-        free_below(children_of(node)[i], mem);
+        free_subtree(children_of(node)[i], mem);
     mem_free(mem, node);
 }
 
 void dir_order_close(struct dir_order *order, struct mem *mem)
 {
     if (order->root)
-        free_below(order->root, mem);
+        free_subtree(order->root, mem);
     order->root = NULL;
 }
 
-/* Makes a leaf of the next `count` dentries, or with `below` an inner node of the next `count` nodes. */
+/* Builds a leaf from `count` dentries or, if `below` is set, an inner node from `count` children. */
 static struct order_node *build_node(struct mem *mem, struct dentry *const *sorted, struct order_node *const *below,
                                      size_t count)
 {
@@ -200,8 +201,9 @@ static struct order_node *build_node(struct mem *mem, struct dentry *const *sort
     return node;
 }
 
-/* Builds one level: puts `count` entries (dentries, or the nodes at `nodes`) into nodes of up to `max` entries. The new
- * nodes replace the first ones at `nodes`. Returns how many there are; 0: out of memory, and all nodes are freed. */
+/* Builds one level: groups `count` entries (the dentries in `sorted`, or else `nodes`) into new nodes of up to `max`
+ * entries, which overwrite the start of `nodes`. Returns the number of new nodes. If out of memory, frees all nodes and
+ * returns 0. */
 static size_t build_level(struct mem *mem, struct dentry *const *sorted, struct order_node **nodes, size_t count,
                           size_t max)
 {
@@ -217,9 +219,9 @@ static size_t build_level(struct mem *mem, struct dentry *const *sorted, struct 
     if (at == count)
         return made;
     for (size_t i = 0; i < made; i++)
-        free_below(nodes[i], mem);
+        free_subtree(nodes[i], mem);
     for (size_t i = at; !sorted && i < count; i++)
-        free_below(nodes[i], mem);
+        free_subtree(nodes[i], mem);
     return 0;
 }
 
@@ -239,41 +241,41 @@ int dir_order_build(struct dir_order *order, struct mem *mem, struct dentry *con
     return made ? 0 : -ENOMEM;
 }
 
-/* Moves the upper part of the full child at `at` to a new child behind it. -ENOMEM. */
+/* Moves the upper part of the full child at index `at` to a new right sibling. Returns -ENOMEM on failure. */
 static int split_child(struct order_node **where, struct mem *mem, size_t at, struct bytes name)
 {
-    int rc = make_room(where, mem);
+    int rc = reserve_entry(where, mem);
     if (rc < 0)
         return rc;
     struct order_node **child = &children_of(*where)[at];
     size_t count = (*child)->count;
-    bool is_last = place_above(*child, name, NULL) == count;
+    bool is_last = upper_bound(*child, name, NULL) == count;
     size_t left = is_last ? count - 1 : count / 2;
     struct order_node *right = order_node_new(mem, (*child)->level, count - left + 1);
     if (!right)
         return -ENOMEM;
-    node_append(right, *child, left);
+    append_entries(right, *child, left);
     (*child)->count = (uint16_t)left;
     trim_node(child, mem);
-    node_put(*where, at + 1, right->names[0], right);
+    insert_entry(*where, at + 1, right->names[0], right);
     return 0;
 }
 
-/* Puts an inner node with one child above the root. -ENOMEM. */
+/* Adds a new root with the old root as its only child. Returns -ENOMEM on failure. */
 static int raise_root(struct dir_order *order, struct mem *mem)
 {
     struct order_node *root = order_node_new(mem, order->root->level + 1u, 2);
     if (!root)
         return -ENOMEM;
-    node_put(root, 0, order->root->names[0], order->root);
+    insert_entry(root, 0, order->root->names[0], order->root);
     order->root = root;
     return 0;
 }
 
-/* Descends to the leaf where a name belongs, and splits full nodes on the way. -ENOMEM. */
+/* Descends to the leaf in which `name` belongs, splitting full nodes on the way. Returns -ENOMEM on failure. */
 static int leaf_for(struct dir_order *order, struct mem *mem, struct bytes name, struct order_node ***ret_where)
 {
-    if (order->root->count == node_max(order->root)) {
+    if (order->root->count == max_entries(order->root)) {
         int rc = raise_root(order, mem);
         if (rc < 0)
             return rc;
@@ -282,7 +284,7 @@ static int leaf_for(struct dir_order *order, struct mem *mem, struct bytes name,
     while ((*where)->level) {
         size_t at = child_for(*where, name, NULL);
         struct order_node *child = children_of(*where)[at];
-        if (child->count == node_max(child)) {
+        if (child->count == max_entries(child)) {
             int rc = split_child(where, mem, at, name);
             if (rc < 0)
                 return rc;
@@ -304,60 +306,60 @@ int dir_order_insert(struct dir_order *order, struct mem *mem, struct dentry *de
     struct order_node **where = NULL;
     int rc = leaf_for(order, mem, dentry_name(dentry), &where);
     if (rc == 0)
-        rc = make_room(where, mem);
+        rc = reserve_entry(where, mem);
     if (rc < 0)
         return rc;
-    size_t at = place_above(*where, dentry_name(dentry), NULL);
-    node_put(*where, at, dentry, NULL);
+    size_t at = upper_bound(*where, dentry_name(dentry), NULL);
+    insert_entry(*where, at, dentry, NULL);
     if (at == 0) {
-        /* The first dentry of the first leaf is the least of all: any other would belong to an earlier leaf. */
+        /* Only a new overall minimum is inserted at index 0; any other name would belong in an earlier leaf. */
         for (struct order_node *node = order->root; node->level; node = children_of(node)[0])
             node->names[0] = dentry;
     }
     return 0;
 }
 
-/* Joins the child at `left` with the next one, if both together are at most half full. */
+/* Merges the child at `left` with its right sibling if the two together are at most half full. */
 static bool merge_pair(struct order_node *node, struct mem *mem, size_t left)
 {
     if (left + 1 >= node->count)
         return false;
     struct order_node **into = &children_of(node)[left], *from = into[1];
     size_t count = (size_t)(*into)->count + from->count;
-    if (count > node_max(from) / 2)
+    if (count > max_entries(from) / 2)
         return false;
     if (count > (*into)->capacity && resize_node(into, mem, capacity_for(from->level, count)) < 0)
         return false;
-    node_append(*into, from, 0);
+    append_entries(*into, from, 0);
     mem_free(mem, from);
-    node_drop(node, left + 1);
+    remove_entry(node, left + 1);
     return true;
 }
 
 static void merge_child(struct order_node *node, struct mem *mem, size_t at)
 {
     const struct order_node *child = children_of(node)[at];
-    if (child->count > node_max(child) / 4)
+    if (child->count > max_entries(child) / 4)
         return;
     if (!merge_pair(node, mem, at) && at > 0)
         merge_pair(node, mem, at - 1);
 }
 
-/* Removes the dentry below *where. If nothing else was there, *where is NULL afterwards. */
-static void remove_below(struct order_node **where, struct mem *mem, struct dentry *dentry)
+/* Removes the dentry from the subtree at *where. Sets *where to NULL if the subtree becomes empty. */
+static void subtree_remove(struct order_node **where, struct mem *mem, struct dentry *dentry)
 {
     struct order_node *node = *where;
-    size_t at = place_of(node, dentry_name(dentry), dentry);
+    size_t at = index_of(node, dentry_name(dentry), dentry);
     if (node->level == 0) {
-        node_drop(node, at);
+        remove_entry(node, at);
     } else {
         struct order_node **child = &children_of(node)[at];
-        remove_below(child, mem, dentry);
+        subtree_remove(child, mem, dentry);
         if (*child) {
             node->names[at] = (*child)->names[0];
             merge_child(node, mem, at);
         } else {
-            node_drop(node, at);
+            remove_entry(node, at);
         }
     }
     if (node->count == 0) {
@@ -371,7 +373,7 @@ static void remove_below(struct order_node **where, struct mem *mem, struct dent
 void dir_order_remove(struct dir_order *order, struct mem *mem, struct dentry *dentry)
 {
     CHECK(order->root);
-    remove_below(&order->root, mem, dentry);
+    subtree_remove(&order->root, mem, dentry);
     while (order->root && order->root->level && order->root->count == 1) {
         struct order_node *child = children_of(order->root)[0];
         mem_free(mem, order->root);
@@ -379,38 +381,38 @@ void dir_order_remove(struct dir_order *order, struct mem *mem, struct dentry *d
     }
 }
 
-void dir_order_replace(struct dir_order *order, const struct dentry *was, struct dentry *now)
+void dir_order_replace(struct dir_order *order, const struct dentry *old, struct dentry *replacement)
 {
     struct order_node *node = order->root;
     for (;;) {
         CHECK(node);
-        size_t at = place_of(node, dentry_name(now), was);
-        if (node->names[at] == was)
-            node->names[at] = now;
+        size_t at = index_of(node, dentry_name(replacement), old);
+        if (node->names[at] == old)
+            node->names[at] = replacement;
         if (node->level == 0)
             return;
         node = children_of(node)[at];
     }
 }
 
-static size_t list_below(const struct order_node *node, struct bytes after, struct dentry **found, size_t max)
+static size_t subtree_list(const struct order_node *node, struct bytes after, struct dentry **found, size_t max)
 {
-    size_t at = after.data ? place_above(node, after, NULL) : 0;
+    size_t at = after.data ? upper_bound(node, after, NULL) : 0;
     size_t count = 0;
     if (node->level == 0) {
         count = node->count - at < max ? node->count - at : max;
         memcpy(found, node->names + at, count * sizeof(*found));
         return count;
     }
-    /* Only the child that begins at or before `after` can have names on both sides of it. */
+    /* Only the child that starts at or before `after` can have names on both sides of it. */
     if (at > 0)
-        count = list_below(children_of(node)[at - 1], after, found, max);
+        count = subtree_list(children_of(node)[at - 1], after, found, max);
     for (; at < node->count && count < max; at++)
-        count += list_below(children_of(node)[at], (struct bytes){0}, found + count, max - count);
+        count += subtree_list(children_of(node)[at], (struct bytes){0}, found + count, max - count);
     return count;
 }
 
 size_t dir_order_list(const struct dir_order *order, struct bytes after, struct dentry **found, size_t max)
 {
-    return order->root && max ? list_below(order->root, after, found, max) : 0;
+    return order->root && max ? subtree_list(order->root, after, found, max) : 0;
 }

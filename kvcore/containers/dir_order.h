@@ -1,4 +1,4 @@
-/* The dentries of one directory in the order of their names (bytes_compare). See dir.h. */
+/* The name index of a directory (dir.h): a B+tree of dentries, sorted by bytes_compare. */
 #ifndef KV_CONTAINERS_DIR_ORDER_H
 #define KV_CONTAINERS_DIR_ORDER_H
 
@@ -8,20 +8,21 @@
 struct dentry;
 struct order_node;
 
-/* A zeroed struct is empty. */
+/* A zeroed struct is an empty index. */
 struct dir_order {
     struct order_node *root;
 };
 
 void dir_order_close(struct dir_order *order, struct mem *mem);
 
-/* Fills an empty order from a sorted list, bottom up with full leaves. -ENOMEM: the order is still empty. */
+/* Builds an empty index bottom-up from a sorted list, with full leaves. Returns -ENOMEM, leaving it empty, on
+ * failure. */
 int dir_order_build(struct dir_order *order, struct mem *mem, struct dentry *const *sorted, size_t count);
 
-/* As the functions of dir.h of the same names. */
+/* See the corresponding functions in dir.h. */
 int dir_order_insert(struct dir_order *order, struct mem *mem, struct dentry *dentry);
 void dir_order_remove(struct dir_order *order, struct mem *mem, struct dentry *dentry);
-void dir_order_replace(struct dir_order *order, const struct dentry *was, struct dentry *now);
+void dir_order_replace(struct dir_order *order, const struct dentry *old, struct dentry *replacement);
 size_t dir_order_list(const struct dir_order *order, struct bytes after, struct dentry **found, size_t max);
 
 #endif

@@ -1,10 +1,10 @@
-/* The names of a million dentries are scattered in memory, and each comparison of two would wait for both. So each name
- * is read once, from front to back, and loaded ahead of its turn. The bytes that all names share are skipped. The next
- * 8 bytes become a number beside the pointer, and the numbers are sorted byte by byte (LSD radix sort) without reading
- * any name. Names that agree in those 8 bytes are sorted by their next 8 bytes in the same way. Short lists are sorted
- * by insertion.
+/* Names are scattered in memory, so a comparison sort of a million dentries would take two cache misses per comparison.
+ * This sort instead reads each name once, front to back, with prefetching. It skips the prefix common to all names,
+ * stores the next 8 bytes as an integer key beside the pointer, and sorts the keys with an LSD radix sort that reads no
+ * names. Names with equal keys are sorted recursively by their next 8 bytes. Short lists use insertion sort.
  *
- * A name that ends within the 8 bytes is padded with zeros. No name contains a NUL, so it sorts before all longer ones.
+ * A name that ends within the 8 bytes is padded with zeros. Names contain no NUL, so it sorts before any name that it
+ * is a prefix of.
  */
 #include "kvcore/containers/dir_sort.h"
 
@@ -15,23 +15,23 @@
 #include <endian.h>
 #include <stdint.h>
 
-struct item {
+struct sort_item {
     uint64_t key;
     struct dentry *dentry;
 };
 
-enum { FEW = 24, AHEAD = 12, KEY_BYTES = 8 };
+enum { INSERTION_SORT_MAX = 24, PREFETCH_DISTANCE = 12, KEY_BYTES = 8 };
 
-static void prefetch_name(const struct item *items, size_t at, size_t count)
+static void prefetch_name(const struct sort_item *items, size_t at, size_t count)
 {
-    if (at + AHEAD < count)
-        __builtin_prefetch(items[at + AHEAD].dentry->name);
+    if (at + PREFETCH_DISTANCE < count)
+        __builtin_prefetch(items[at + PREFETCH_DISTANCE].dentry->name);
 }
 
-static void sort_few(struct item *items, size_t count)
+static void insertion_sort(struct sort_item *items, size_t count)
 {
     for (size_t i = 1; i < count; i++) {
-        struct item item = items[i];
+        struct sort_item item = items[i];
         size_t at = i;
         for (; at > 0 && bytes_compare(dentry_name(items[at - 1].dentry), dentry_name(item.dentry)) > 0; at--)
             items[at] = items[at - 1];
@@ -39,8 +39,8 @@ static void sort_few(struct item *items, size_t count)
     }
 }
 
-/* The number of first bytes that all names share. They are known to share `depth`. */
-static size_t common_bytes(const struct item *items, size_t count, size_t depth)
+/* Returns the length of the prefix common to all names, which is known to be at least `depth`. */
+static size_t common_prefix_bytes(const struct sort_item *items, size_t count, size_t depth)
 {
     struct bytes first = dentry_name(items[0].dentry);
     size_t common = first.len;
@@ -64,7 +64,7 @@ static uint64_t key_at(struct bytes name, size_t depth)
     return be64toh(key);
 }
 
-static void set_keys(struct item *items, size_t count, size_t depth)
+static void set_keys(struct sort_item *items, size_t count, size_t depth)
 {
     for (size_t i = 0; i < count; i++) {
         prefetch_name(items, i, count);
@@ -74,11 +74,11 @@ static void set_keys(struct item *items, size_t count, size_t depth)
 
 static unsigned digit_of(uint64_t key, unsigned digit) { return key >> 8 * digit & 0xff; }
 
-/* Sorts by the numbers. The result is in `items`. */
-static void sort_by_key(struct item *items, struct item *scratch, size_t count)
+/* Sorts `items` by their integer keys. */
+static void sort_by_key(struct sort_item *items, struct sort_item *scratch, size_t count)
 {
     size_t sums[KEY_BYTES][256] = {{0}};
-    struct item *from = items, *to = scratch;
+    struct sort_item *from = items, *to = scratch;
     for (size_t i = 0; i < count; i++)
         for (unsigned digit = 0; digit < KEY_BYTES; digit++)
             sums[digit][digit_of(items[i].key, digit)]++;
@@ -93,7 +93,7 @@ static void sort_by_key(struct item *items, struct item *scratch, size_t count)
         }
         for (size_t i = 0; i < count; i++)
             to[sum[digit_of(from[i].key, digit)]++] = from[i];
-        struct item *swap = from;
+        struct sort_item *swap = from;
         from = to;
         to = swap;
     }
@@ -101,14 +101,14 @@ static void sort_by_key(struct item *items, struct item *scratch, size_t count)
         memcpy(items, from, count * sizeof *items);
 }
 
-/* Sorts names that share their first `depth` bytes. Recurses at most NAME_BYTES_MAX / KEY_BYTES deep. */
-static void sort_from(struct item *items, struct item *scratch, size_t count, size_t depth)
+/* Sorts names that share their first `depth` bytes. The recursion depth is at most NAME_BYTES_MAX / KEY_BYTES. */
+static void sort_from(struct sort_item *items, struct sort_item *scratch, size_t count, size_t depth)
 {
-    if (count <= FEW) {
-        sort_few(items, count);
+    if (count <= INSERTION_SORT_MAX) {
+        insertion_sort(items, count);
         return;
     }
-    depth = common_bytes(items, count, depth);
+    depth = common_prefix_bytes(items, count, depth);
     set_keys(items, count, depth);
     sort_by_key(items, scratch, count);
     for (size_t from = 0, to; from < count; from = to) {
@@ -121,11 +121,11 @@ static void sort_from(struct item *items, struct item *scratch, size_t count, si
 
 int dir_sort(struct mem *mem, struct dentry **list, size_t count)
 {
-    struct item *items = mem_alloc(mem, (2 * count + 1) * sizeof *items);
+    struct sort_item *items = mem_alloc(mem, (2 * count + 1) * sizeof *items);
     if (!items)
         return -ENOMEM;
     for (size_t i = 0; i < count; i++)
-        items[i] = (struct item){0, list[i]};
+        items[i] = (struct sort_item){0, list[i]};
     sort_from(items, items + count, count, 0);
     for (size_t i = 0; i < count; i++)
         list[i] = items[i].dentry;

@@ -1,4 +1,4 @@
-/* Sorts many dentries by name. */
+/* Sorts a large list of dentries by name, to rebuild a directory's name index after bulk loading. */
 #ifndef KV_CONTAINERS_DIR_SORT_H
 #define KV_CONTAINERS_DIR_SORT_H
 
@@ -6,7 +6,7 @@
 
 struct dentry;
 
-/* Sorts by bytes_compare. No two names may be equal. -ENOMEM: the list is unchanged. */
+/* Sorts the list by bytes_compare. The names must be unique. Returns -ENOMEM, with the list unchanged, on failure. */
 int dir_sort(struct mem *mem, struct dentry **list, size_t count);
 
 #endif

@@ -4,29 +4,30 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
 
-static int refuse(int code, const char *why, const char **ret_why)
+static int reject(int code, const char *reason, const char **ret_reason)
 {
-    if (ret_why)
-        *ret_why = why;
+    if (ret_reason)
+        *ret_reason = reason;
     return code;
 }
 
-int name_check(struct bytes name, const char **ret_why)
+int name_check(struct bytes name, const char **ret_reason)
 {
     if (name.len == 0)
-        return refuse(-EINVAL, "is empty", ret_why);
+        return reject(-EINVAL, "is empty", ret_reason);
     if (name.len > NAME_BYTES_MAX)
-        return refuse(-ENAMETOOLONG, "has a component of more than 255 bytes", ret_why);
+        return reject(-ENAMETOOLONG, "has a component of more than 255 bytes", ret_reason);
     if (memchr(name.data, '\0', name.len))
-        return refuse(-EINVAL, "contains a NUL byte", ret_why);
+        return reject(-EINVAL, "contains a NUL byte", ret_reason);
     if (memchr(name.data, '/', name.len))
-        return refuse(-EINVAL, "contains a '/'", ret_why);
+        return reject(-EINVAL, "contains a '/'", ret_reason);
     if (bytes_equal(name, bytes_of(".")) || bytes_equal(name, bytes_of("..")))
-        return refuse(-EINVAL, "has a component '.' or '..'", ret_why);
+        return reject(-EINVAL, "has a component '.' or '..'", ret_reason);
     return 0;
 }
 
-/* A fast check for long keys, which may have thousands of components. False: the key may still be valid. */
+/* Fast path for long keys, which may have thousands of components. Returns true if all components are valid, and false
+ * if the full check is needed. */
 static bool has_plain_components(struct bytes key)
 {
     enum { BLOCK_BYTES = 128 }; /* a constant, so that the compiler vectorizes the inner loop */
@@ -47,23 +48,23 @@ static bool has_plain_components(struct bytes key)
     return true;
 }
 
-int key_check(struct bytes key, const char **ret_why)
+int key_check(struct bytes key, const char **ret_reason)
 {
     if (key.len == 0)
         return 0;
     if (key.len > KEY_BYTES_MAX)
-        return refuse(-ENAMETOOLONG, "is longer than 8191 bytes", ret_why);
+        return reject(-ENAMETOOLONG, "is longer than 8191 bytes", ret_reason);
     if (key.data[0] == '/')
-        return refuse(-EINVAL, "begins with '/'", ret_why);
+        return reject(-EINVAL, "begins with '/'", ret_reason);
     if (key.data[key.len - 1] == '/')
-        return refuse(-EINVAL, "ends with '/'", ret_why);
+        return reject(-EINVAL, "ends with '/'", ret_reason);
     if (has_plain_components(key))
         return 0;
     struct bytes component;
     while (key_next(&key, &component)) {
         if (component.len == 0)
-            return refuse(-EINVAL, "has an empty component", ret_why);
-        int rc = name_check(component, ret_why);
+            return reject(-EINVAL, "has an empty component", ret_reason);
+        int rc = name_check(component, ret_reason);
         if (rc < 0)
             return rc;
     }

@@ -1,23 +1,21 @@
-/* HOW A KEY IS FOUND
- *
- * A key is eleven digits of 6 bits, digit 0 the lowest. A branch of level n looks at digit n; the children of level 0
- * are the values, all others are references to branches of a lower level:
+/* A key consists of eleven 6-bit digits, of which digit 0 is the lowest. A branch of level n is indexed by digit n. The
+ * children at level 0 are the values; all other children are references to branches of a lower level:
  *
  *   reference   address of a branch (aligned to 16) | 4 bits of tag: its level, 0..10, or TAG_FULL
  *   branch      bitmap of the children present | child | child | ...      8 + 8 n bytes
  *   full        child 0 | child 1 | ... | child 63                        512 bytes, level 0 only
  *
- * 63 children with the bitmap and 64 without take the same 512 bytes, so a branch can become full, and lose a child
- * again, in place. Ids in sequence waste nothing of the size class.
+ * 63 children with a bitmap and 64 without both take 512 bytes, so a branch converts to and from the full form in
+ * place, and sequential ids use the whole size class.
  *
- * Where a branch of level n hangs directly below one of level m, digits n+1..m-1 of all keys below it are zero;
- * the same holds above the root. So a branch above level 0 never has child 0 alone: it would be left out.
- * A run of digits that is not zero is not left out, which keeps every reference one word.
+ * If a branch of level n is a direct child of a branch of level m, digits n+1..m-1 are zero in all its keys. The same
+ * applies to the digits above the root. A branch above level 0 therefore never has only child 0: such a branch is
+ * omitted. Nonzero digits are not path-compressed, which keeps every reference one word.
  *
- * The size of a branch follows from its number of children, and is not stored. A block may be larger than that (a
- * failed shrink), never smaller.
+ * A branch's size is derived from its child count and is not stored. After a failed shrink the allocation is larger; it
+ * is never smaller.
  *
- * Out of memory: all that a change needs is allocated before the first reference is written.
+ * An update allocates everything it needs before it writes the first reference, so a failure leaves the map unchanged.
  */
 #include "kvcore/containers/radix.h"
 
@@ -30,7 +28,7 @@
 enum { DIGIT_BITS = 6, DIGITS = 11, FANOUT = 64, TAG_MASK = 15, TAG_FULL = 15 };
 
 struct branch {
-    uint64_t present; /* bit d: the branch has a child for digit d */
+    uint64_t present; /* bit d is set if there is a child for digit d */
     void *child[];
 };
 
@@ -46,10 +44,10 @@ static void *make_ref(const void *block, unsigned tag)
     return (void *)((uintptr_t)block | tag);
 }
 
-/* The key's digits from `level` up, as a number. More than 63: a higher digit is not zero. */
+/* Returns the key's digits from `level` up. The result exceeds 63 if a higher digit is nonzero. */
 static uint64_t digits_from(uint64_t key, unsigned level) { return key >> (DIGIT_BITS * level); }
 
-/* The key's digits below `level`. */
+/* Returns the key's digits below `level`. */
 static uint64_t digits_below(uint64_t key, unsigned level) { return key & (((uint64_t)1 << (DIGIT_BITS * level)) - 1); }
 
 static unsigned digit_of(uint64_t key, unsigned level) { return (unsigned)digits_from(key, level) % FANOUT; }
@@ -58,18 +56,21 @@ static bool has_child(const struct branch *branch, uint64_t digit) { return bran
 
 static unsigned child_count(const struct branch *branch) { return (unsigned)__builtin_popcountll(branch->present); }
 
-/* The place in child[] for a digit, whether or not it has a child. */
-static unsigned child_place(const struct branch *branch, uint64_t digit)
+/* Returns the index in child[] at which the digit's child is stored or would be inserted. */
+static unsigned child_index(const struct branch *branch, uint64_t digit)
 {
     return (unsigned)__builtin_popcountll(branch->present & (((uint64_t)1 << digit) - 1));
 }
 
-static size_t branch_bytes(unsigned children) { return step_up(sizeof(struct branch) + children * sizeof(void *)); }
-
-/* A new branch with one child. */
-static void *branch_new(struct mem *mem, unsigned level, unsigned digit, void *child, unsigned room)
+static size_t branch_bytes(unsigned children)
 {
-    struct branch *branch = mem_alloc(mem, branch_bytes(room));
+    return size_class_ceil(sizeof(struct branch) + children * sizeof(void *));
+}
+
+/* Allocates a branch with one child and returns a reference to it, or NULL if out of memory. */
+static void *branch_new(struct mem *mem, unsigned level, unsigned digit, void *child, unsigned capacity)
+{
+    struct branch *branch = mem_alloc(mem, branch_bytes(capacity));
     if (!branch)
         return NULL;
     branch->present = (uint64_t)1 << digit;
@@ -79,13 +80,13 @@ static void *branch_new(struct mem *mem, unsigned level, unsigned digit, void *c
 
 static void branch_put(struct branch *branch, unsigned digit, void *child)
 {
-    unsigned place = child_place(branch, digit), count = child_count(branch);
-    memmove(&branch->child[place + 1], &branch->child[place], (count - place) * sizeof(void *));
-    branch->child[place] = child;
+    unsigned index = child_index(branch, digit), count = child_count(branch);
+    memmove(&branch->child[index + 1], &branch->child[index], (count - index) * sizeof(void *));
+    branch->child[index] = child;
     branch->present |= (uint64_t)1 << digit;
 }
 
-/* Adds a child to the branch at *where, for a digit that has none. -ENOMEM. */
+/* Adds a child for an absent digit to the branch at *where. Returns -ENOMEM on failure. */
 static int branch_add(void **where, struct mem *mem, unsigned digit, void *child)
 {
     struct branch *branch = branch_at(*where);
@@ -107,9 +108,8 @@ static int branch_add(void **where, struct mem *mem, unsigned digit, void *child
     return 0;
 }
 
-/* Removes a child from the branch at *where. Frees the branch if it is then empty, and removes its level if that is no
- * longer needed. */
-static void branch_drop(void **where, struct mem *mem, unsigned digit)
+/* Removes a child from the branch at *where. Frees the branch if it becomes empty or its level can be omitted. */
+static void branch_remove(void **where, struct mem *mem, unsigned digit)
 {
     struct branch *branch = branch_at(*where);
     unsigned level = level_of(*where);
@@ -120,8 +120,8 @@ static void branch_drop(void **where, struct mem *mem, unsigned digit)
         *where = make_ref(branch, 0);
         return;
     }
-    unsigned place = child_place(branch, digit), left = child_count(branch) - 1;
-    memmove(&branch->child[place], &branch->child[place + 1], (left - place) * sizeof(void *));
+    unsigned index = child_index(branch, digit), left = child_count(branch) - 1;
+    memmove(&branch->child[index], &branch->child[index + 1], (left - index) * sizeof(void *));
     branch->present &= ~((uint64_t)1 << digit);
     if (left == 0 || (level > 0 && branch->present == 1)) {
         *where = left ? branch->child[0] : NULL;
@@ -133,13 +133,13 @@ static void branch_drop(void **where, struct mem *mem, unsigned digit)
     }
 }
 
-static void free_below(void *ref, struct mem *mem)
+static void free_subtree(void *ref, struct mem *mem)
 {
     struct branch *branch = branch_at(ref);
     if (level_of(ref) > 0) {
         unsigned count = child_count(branch);
         for (unsigned i = 0; i < count; i++)
-            free_below(branch->child[i], mem);
+            free_subtree(branch->child[i], mem);
     }
     mem_free(mem, branch);
 }
@@ -147,7 +147,7 @@ static void free_below(void *ref, struct mem *mem)
 void radix_close(struct radix *radix, struct mem *mem)
 {
     if (radix->root)
-        free_below(radix->root, mem);
+        free_subtree(radix->root, mem);
     *radix = (struct radix){0};
 }
 
@@ -164,7 +164,7 @@ void *radix_find(const struct radix *radix, uint64_t key)
             return ((void **)branch)[digit];
         if (!has_child(branch, digit))
             return NULL;
-        void *child = branch->child[child_place(branch, digit)];
+        void *child = branch->child[child_index(branch, digit)];
         if (level == 0)
             return child;
         ref = child;
@@ -173,7 +173,7 @@ void *radix_find(const struct radix *radix, uint64_t key)
     return NULL;
 }
 
-/* Makes the branches that lead to one value, for the lowest `levels` digits of its key. NULL: out of memory. */
+/* Allocates the chain of branches from the key's lowest `levels` digits to `value`. Returns NULL if out of memory. */
 static void *path_new(struct mem *mem, uint64_t key, unsigned levels, void *value)
 {
     void *path = branch_new(mem, 0, digit_of(key, 0), value, 1);
@@ -182,14 +182,15 @@ static void *path_new(struct mem *mem, uint64_t key, unsigned levels, void *valu
             continue;
         void *longer = branch_new(mem, level, digit_of(key, level), path, 1);
         if (!longer)
-            free_below(path, mem);
+            free_subtree(path, mem);
         path = longer;
     }
     return path;
 }
 
-/* Puts a branch above *where, at the level of the key's highest digit, for which *where assumed a zero. -ENOMEM. */
-static int fork_above(void **where, struct mem *mem, uint64_t key, void *value)
+/* Inserts a branch above *where, at the level of the key's highest nonzero digit, which was omitted so far. Returns
+ * -ENOMEM on failure. */
+static int insert_parent(void **where, struct mem *mem, uint64_t key, void *value)
 {
     unsigned level = (unsigned)(63 - __builtin_clzll(key)) / DIGIT_BITS;
     void *path = path_new(mem, digits_below(key, level), level, value);
@@ -197,7 +198,7 @@ static int fork_above(void **where, struct mem *mem, uint64_t key, void *value)
         return -ENOMEM;
     void *fork = branch_new(mem, level, 0, *where, 2);
     if (!fork) {
-        free_below(path, mem);
+        free_subtree(path, mem);
         return -ENOMEM;
     }
     branch_put(branch_at(fork), digit_of(key, level), path);
@@ -205,8 +206,8 @@ static int fork_above(void **where, struct mem *mem, uint64_t key, void *value)
     return 0;
 }
 
-/* Adds a child to *where, with all branches that the key needs below it. -ENOMEM. */
-static int grow_below(void **where, struct mem *mem, uint64_t key, void *value)
+/* Adds the key to the branch at *where, together with any lower branches that it needs. Returns -ENOMEM on failure. */
+static int add_path(void **where, struct mem *mem, uint64_t key, void *value)
 {
     unsigned level = level_of(*where), digit = digit_of(key, level);
     if (level == 0)
@@ -216,7 +217,7 @@ static int grow_below(void **where, struct mem *mem, uint64_t key, void *value)
         return -ENOMEM;
     int rc = branch_add(where, mem, digit, path);
     if (rc < 0)
-        free_below(path, mem);
+        free_subtree(path, mem);
     return rc;
 }
 
@@ -229,8 +230,9 @@ static int add_first(void **where, struct mem *mem, uint64_t key, void *value)
     return 0;
 }
 
-/* The place of a key's value. NULL: there is none, and *ret_where is the reference at which the key is missing. */
-static void **value_place(struct radix *radix, uint64_t *key, void ***ret_where)
+/* Returns the address at which the key's value is stored. If the key is absent, returns NULL, sets *ret_where to the
+ * reference at which the search ended, and leaves the unconsumed digits in *key. */
+static void **find_value_cell(struct radix *radix, uint64_t *key, void ***ret_where)
 {
     void **where = &radix->root;
     while (*where) {
@@ -243,7 +245,7 @@ static void **value_place(struct radix *radix, uint64_t *key, void ***ret_where)
             return (void **)branch + digit;
         if (!has_child(branch, digit))
             break;
-        void **child = &branch->child[child_place(branch, digit)];
+        void **child = &branch->child[child_index(branch, digit)];
         if (level == 0)
             return child;
         where = child;
@@ -257,24 +259,24 @@ int radix_set(struct radix *radix, struct mem *mem, uint64_t key, void *value)
 {
     CHECK(value);
     void **where = NULL;
-    void **place = value_place(radix, &key, &where);
-    if (place) {
-        *place = value;
+    void **cell = find_value_cell(radix, &key, &where);
+    if (cell) {
+        *cell = value;
         return 0;
     }
     int rc;
     if (!*where)
         rc = add_first(where, mem, key, value);
     else if (digits_from(key, level_of(*where)) >= FANOUT)
-        rc = fork_above(where, mem, key, value);
+        rc = insert_parent(where, mem, key, value);
     else
-        rc = grow_below(where, mem, key, value);
+        rc = add_path(where, mem, key, value);
     if (rc == 0)
         radix->count++;
     return rc;
 }
 
-static void *remove_below(void **where, struct mem *mem, uint64_t key)
+static void *subtree_remove(void **where, struct mem *mem, uint64_t key)
 {
     unsigned level = level_of(*where);
     uint64_t digit = digits_from(key, level);
@@ -282,27 +284,27 @@ static void *remove_below(void **where, struct mem *mem, uint64_t key)
     if (digit >= FANOUT || (!is_full(*where) && !has_child(branch, digit)))
         return NULL;
     if (level == 0) {
-        void *value = is_full(*where) ? ((void **)branch)[digit] : branch->child[child_place(branch, digit)];
-        branch_drop(where, mem, (unsigned)digit);
+        void *value = is_full(*where) ? ((void **)branch)[digit] : branch->child[child_index(branch, digit)];
+        branch_remove(where, mem, (unsigned)digit);
         return value;
     }
-    unsigned place = child_place(branch, digit);
-    void *value = remove_below(&branch->child[place], mem, digits_below(key, level));
-    if (!branch->child[place])
-        branch_drop(where, mem, (unsigned)digit);
+    unsigned index = child_index(branch, digit);
+    void *value = subtree_remove(&branch->child[index], mem, digits_below(key, level));
+    if (!branch->child[index])
+        branch_remove(where, mem, (unsigned)digit);
     return value;
 }
 
 void *radix_remove(struct radix *radix, struct mem *mem, uint64_t key)
 {
-    void *value = radix->root ? remove_below(&radix->root, mem, key) : NULL;
+    void *value = radix->root ? subtree_remove(&radix->root, mem, key) : NULL;
     if (value)
         radix->count--;
     return value;
 }
 
-/* The value below `ref` with the lowest key >= from. Adds the key's digits to *key. */
-static void *next_below(void *ref, uint64_t from, uint64_t *key)
+/* Returns the value with the lowest key >= `from` in the subtree `ref`, or NULL. ORs that key's digits into *key. */
+static void *subtree_next(void *ref, uint64_t from, uint64_t *key)
 {
     unsigned level = level_of(ref);
     uint64_t digit = digits_from(from, level);
@@ -313,12 +315,12 @@ static void *next_below(void *ref, uint64_t from, uint64_t *key)
         *key |= digit;
         return ((void **)branch)[digit];
     }
-    uint64_t ahead = branch->present & (UINT64_MAX << digit);
-    for (; ahead; ahead &= ahead - 1) {
-        unsigned at = (unsigned)__builtin_ctzll(ahead);
-        void *child = branch->child[child_place(branch, at)];
+    uint64_t remaining = branch->present & (UINT64_MAX << digit);
+    for (; remaining; remaining &= remaining - 1) {
+        unsigned at = (unsigned)__builtin_ctzll(remaining);
+        void *child = branch->child[child_index(branch, at)];
         uint64_t tail = 0;
-        void *value = level == 0 ? child : next_below(child, at == digit ? digits_below(from, level) : 0, &tail);
+        void *value = level == 0 ? child : subtree_next(child, at == digit ? digits_below(from, level) : 0, &tail);
         if (value) {
             *key |= (uint64_t)at << (DIGIT_BITS * level) | tail;
             return value;
@@ -330,7 +332,7 @@ static void *next_below(void *ref, uint64_t from, uint64_t *key)
 void *radix_next(const struct radix *radix, uint64_t from, uint64_t *ret_key)
 {
     uint64_t key = 0;
-    void *value = radix->root ? next_below(radix->root, from, &key) : NULL;
+    void *value = radix->root ? subtree_next(radix->root, from, &key) : NULL;
     if (value)
         *ret_key = key;
     return value;

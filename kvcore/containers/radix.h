@@ -1,10 +1,13 @@
-/* An ordered map from 64-bit numbers to pointers: node ids to nodes, chunk numbers to chunks.
+/* An ordered map from 64-bit integers to pointers. It maps inode ids to inodes, and chunk numbers to chunks.
  *
- * A trie with 6 bits a level. Each branch has a 64-bit bitmap of its children and an array of only those (popcount
- * finds the place), which grows by the allocator's size classes. A full branch at the bottom needs no bitmap. So each
- * id of a sequence costs little more than 8 bytes, and a lone survivor of a deleted run costs a few small branches, not
- * a page. Runs of zero bits take no levels: an id is found in as many steps as its slot and sequence have digits,
- * however far apart these are. A walk in slices (snapshots) needs no cursor but the last key.
+ * The map is a trie with 6 bits per level. Each branch has a 64-bit bitmap of the children present and a dense array of
+ * those children, indexed by popcount, which grows by allocator size class. A full branch at the lowest level omits the
+ * bitmap. Sequential ids therefore cost little more than 8 bytes each, and the last survivor of a deleted range costs a
+ * few small branches rather than a page.
+ *
+ * Levels whose digit is zero are skipped, so looking up an id takes one step per digit of its hash slot and sequence
+ * number, regardless of the zero bits between them. An incremental scan, such as a snapshot, needs only the last key as
+ * its cursor.
  */
 #ifndef KV_CONTAINERS_RADIX_H
 #define KV_CONTAINERS_RADIX_H
@@ -14,23 +17,24 @@
 #include <stdbool.h>
 
 struct radix {
-    void *root;   /* internal; NULL when empty */
-    size_t count; /* keys present */
+    void *root;   /* private; NULL if the map is empty */
+    size_t count; /* number of keys */
 };
 
-/* A zeroed struct is an empty map. Frees the branches, not what the pointers point to. */
+/* Frees the branches, but not the values. A zeroed struct is an empty map. */
 void radix_close(struct radix *radix, struct mem *mem);
 
-/* NULL: there is no such key. */
+/* Returns the key's value, or NULL if the key is absent. */
 void *radix_find(const struct radix *radix, uint64_t key);
 
-/* Sets the value (not NULL) of a key, new or not. -ENOMEM: the map is unchanged; never for an existing key. */
+/* Inserts or replaces the key's value, which must not be NULL. Returns -ENOMEM, with the map unchanged, on failure.
+ * Replacing never fails. */
 int radix_set(struct radix *radix, struct mem *mem, uint64_t key, void *value);
 
-/* Removes a key and returns its value; NULL: there was none. Never fails. */
+/* Removes a key and returns its value, or NULL if the key was absent. Never fails. */
 void *radix_remove(struct radix *radix, struct mem *mem, uint64_t key);
 
-/* The value with the lowest key >= `from`, and that key in *ret_key. NULL: there is none. */
+/* Returns the value with the lowest key >= `from` and stores that key in *ret_key. Returns NULL if there is none. */
 void *radix_next(const struct radix *radix, uint64_t from, uint64_t *ret_key);
 
 #endif

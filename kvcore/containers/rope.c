@@ -1,27 +1,27 @@
-/* A rope is a row of chunks (chunk.h), number n for the bytes from n * CHUNK_BYTES on; one that is absent is a hole.
- * A rope of up to CHUNK_BYTES has only number 0, held without a map and called its block; it turns from the one form
- * into the other by moving that pointer. Invariants between calls:
+/* Chunk n (chunk.h) stores the bytes from offset n * CHUNK_BYTES, and an absent chunk is a hole. A rope of up to
+ * CHUNK_BYTES has only chunk 0, called its block, and no map; converting between the two forms just moves that pointer.
+ * Invariants between calls:
  *
- *   chunked                        exactly when size > CHUNK_BYTES
- *   1 <= length of a chunk         an empty one is a hole, and dropped
+ *   chunked                        if and only if size > CHUNK_BYTES
+ *   1 <= length of a chunk         an empty chunk is a hole, and is dropped
  *   n * CHUNK_BYTES + length <= size
  *
- * The last invariant keeps cut-off bytes from coming back: a truncate shortens the chunk in which the value now ends,
- * or takes a shortened copy when it is shared, and growth reads as zeros because nothing is stored there.
+ * The last invariant keeps truncated bytes from reappearing. A truncate shortens the new last chunk, or a copy of it if
+ * it is shared, so nothing is stored in the range that a later extension exposes.
  *
- * Failure. A change has two halves. The first does all that can fail, and does nothing that a reader could tell:
- * it copies shared chunks, moves chunks into longer ones, puts empty chunks into holes. When it fails half way, only
- * the empty chunks need to go again. The second half changes bytes, lengths and the size, and cannot fail. (Copying a
- * shared chunk that is about to be overwritten from end to end is the price; a list of replacements on the side would
- * save it, and need an allocation of its own.)
+ * Atomicity: every update has two phases. The prepare phase does everything that can fail, with no visible effect: it
+ * copies shared chunks, reallocates short ones, and fills holes with empty chunks. If it fails, only the empty chunks
+ * have to be removed. The commit phase changes bytes, lengths and the size, and cannot fail. The price is that a shared
+ * chunk is copied even if it is about to be overwritten completely. A separate list of replacement chunks would avoid
+ * that, but would need an allocation of its own.
  *
- * A copy from another rope takes the same two steps. Where a chunk will be shared, one empty chunk, allocated once,
- * holds the place. A copy within one rope would overwrite what it still has to read. So the caller first shares the
- * source range as another rope, and copies from that.
+ * A copy from another rope has the same two phases, with a single empty chunk as the placeholder for all chunks that
+ * will be shared. A copy within one rope would overwrite bytes that it has yet to read, so the caller first shares the
+ * source range into a temporary rope.
  *
- * Room. A new chunk is as long as what is written into it, so a value that is set once wastes nothing, not even behind
- * its last chunk. A chunk that grows again is probably being appended to: a block takes a quarter more than it has, a
- * chunk of a long value becomes whole.
+ * Capacity: a new chunk is only as large as the data written to it, so a value that is written once wastes no memory,
+ * even in its last chunk. A chunk that has to grow is probably being appended to, so a block grows by a quarter, and a
+ * chunk of a larger value grows to CHUNK_BYTES.
  */
 #include "kvcore/containers/rope.h"
 
@@ -30,29 +30,29 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/chunk.h"
 
-/* Data end at a page boundary, as on local file systems. Programs that look for holes expect that. */
+/* Data ends at a page boundary, as on local file systems, because programs that search for holes expect that. */
 enum { PAGE_BYTES = 4096 };
 
-/* Every hole reads from here. */
+/* The contents of every hole. */
 static const char zeros[CHUNK_BYTES];
 
-/* A part of one chunk: [from, to). */
-struct span {
+/* The range [from, to) within one chunk. */
+struct chunk_span {
     size_t from;
     size_t to;
 };
 
-/* The part of [offset, end) that lies in the chunk `number`. */
-static struct span span_in(uint64_t number, uint64_t offset, uint64_t end)
+/* Returns the part of [offset, end) that falls in chunk `number`. */
+static struct chunk_span span_in(uint64_t number, uint64_t offset, uint64_t end)
 {
     uint64_t start = number * CHUNK_BYTES;
-    return (struct span){
+    return (struct chunk_span){
         .from = offset > start ? (size_t)(offset - start) : 0,
         .to = end - start < CHUNK_BYTES ? (size_t)(end - start) : CHUNK_BYTES,
     };
 }
 
-/* The end of a range, cut at the end of the value; `offset` lies within the value. */
+/* Returns the end of a range, clipped to the size. `offset` must be within the value. */
 static uint64_t range_end(const struct rope *rope, uint64_t offset, uint64_t length)
 {
     return length < rope->size - offset ? offset + length : rope->size;
@@ -65,7 +65,7 @@ static struct chunk *chunk_at(const struct rope *rope, uint64_t number)
     return number == 0 ? rope->block : NULL;
 }
 
-/* The first chunk from number `from` on, and its number in *ret_number; NULL: only holes follow. */
+/* Returns the first chunk with a number >= `from` and stores the number in *ret_number, or returns NULL. */
 static struct chunk *chunk_next(const struct rope *rope, uint64_t from, uint64_t *ret_number)
 {
     if (rope->chunked)
@@ -87,24 +87,25 @@ static void drop_chunk(struct rope *rope, struct mem *mem, uint64_t number)
     chunk_release(chunk, mem);
 }
 
-/* Puts `chunk` in its place, and releases the old one. -ENOMEM: `chunk` is released; never if there was one already. */
+/* Stores `chunk` under `number`, and releases the chunk that it replaces. On failure, releases `chunk` and returns
+ * -ENOMEM. Replacing never fails. */
 static int put_chunk(struct rope *rope, struct mem *mem, uint64_t number, struct chunk *chunk)
 {
-    struct chunk *was = chunk_at(rope, number);
+    struct chunk *old = chunk_at(rope, number);
     int rc = 0;
     if (rope->chunked)
         rc = radix_set(&rope->chunks, mem, number, chunk);
     else
         rope->block = chunk;
-    struct chunk *dropped = rc < 0 ? chunk : was;
+    struct chunk *dropped = rc < 0 ? chunk : old;
     if (rc == 0)
-        rope->stored = rope->stored + chunk->capacity - (was ? was->capacity : 0);
+        rope->stored = rope->stored + chunk->capacity - (old ? old->capacity : 0);
     if (dropped)
         chunk_release(dropped, mem);
     return rc;
 }
 
-/* Turns a block into chunks if the rope will grow beyond one. -ENOMEM: unchanged. */
+/* Converts a block to the chunked form if `size` requires it. Returns -ENOMEM, with the rope unchanged, on failure. */
 static int to_chunks(struct rope *rope, struct mem *mem, uint64_t size)
 {
     if (rope->chunked || size <= CHUNK_BYTES)
@@ -120,7 +121,7 @@ static int to_chunks(struct rope *rope, struct mem *mem, uint64_t size)
     return 0;
 }
 
-/* Turns chunks into a block if the size allows it and only the first chunk is left. */
+/* Converts the chunked form to a block if the size allows it. Only chunk 0 may be left in that case. */
 static void to_block(struct rope *rope, struct mem *mem)
 {
     if (!rope->chunked || rope->size > CHUNK_BYTES)
@@ -132,8 +133,8 @@ static void to_block(struct rope *rope, struct mem *mem)
     rope->chunked = false;
 }
 
-/* The capacity for a chunk that must hold `need` bytes and replaces `chunk` (may be NULL). */
-static size_t room_for(const struct rope *rope, const struct chunk *chunk, size_t need)
+/* Returns the capacity for a chunk that must store `need` bytes and replaces `chunk`, which may be NULL. */
+static size_t capacity_for(const struct rope *rope, const struct chunk *chunk, size_t need)
 {
     if (!chunk)
         return need;
@@ -143,18 +144,19 @@ static size_t room_for(const struct rope *rope, const struct chunk *chunk, size_
     return more < need ? need : more < CHUNK_BYTES ? more : CHUNK_BYTES;
 }
 
-/* Makes the chunk `number` unshared, with room for `need` bytes. Puts an empty chunk into a hole. -ENOMEM. */
+/* Ensures that chunk `number` exists, is not shared, and has a capacity of at least `need`. Fills a hole with an empty
+ * chunk. Returns -ENOMEM on failure. */
 static int make_writable(struct rope *rope, struct mem *mem, uint64_t number, size_t need)
 {
     struct chunk *chunk = chunk_at(rope, number);
     if (chunk && !chunk_is_shared(chunk) && need <= chunk->capacity)
         return 0;
-    size_t room = room_for(rope, chunk, need);
-    struct chunk *writable = chunk ? chunk_copy(chunk, mem, chunk->length, room) : chunk_new(mem, room);
+    size_t capacity = capacity_for(rope, chunk, need);
+    struct chunk *writable = chunk ? chunk_copy(chunk, mem, chunk->length, capacity) : chunk_new(mem, capacity);
     return writable ? put_chunk(rope, mem, number, writable) : -ENOMEM;
 }
 
-/* Removes the empty chunks from `first` to before `end` again. */
+/* Removes the empty chunks numbered [first, end), to roll back a prepare phase. */
 static void drop_empty(struct rope *rope, struct mem *mem, uint64_t first, uint64_t end)
 {
     for (uint64_t number = first; number < end; number++) {
@@ -164,8 +166,8 @@ static void drop_empty(struct rope *rope, struct mem *mem, uint64_t first, uint6
     }
 }
 
-/* The half of a write that can fail. -ENOMEM: the value is unchanged. */
-static int make_room(struct rope *rope, struct mem *mem, uint64_t offset, uint64_t end)
+/* Runs the prepare phase of a write. Returns -ENOMEM, with the value unchanged, on failure. */
+static int prepare_write(struct rope *rope, struct mem *mem, uint64_t offset, uint64_t end)
 {
     int rc = to_chunks(rope, mem, end);
     if (rc < 0)
@@ -182,7 +184,7 @@ static int make_room(struct rope *rope, struct mem *mem, uint64_t offset, uint64
     return 0;
 }
 
-/* Cuts the chunk `number` to `length` > 0, if it exists and is longer. -ENOMEM only for a shared chunk. */
+/* Truncates chunk `number` to `length` > 0, if it exists and is longer. Can fail (-ENOMEM) only for a shared chunk. */
 static int shorten(struct rope *rope, struct mem *mem, uint64_t number, size_t length)
 {
     struct chunk *chunk = chunk_at(rope, number);
@@ -200,26 +202,26 @@ static int shorten(struct rope *rope, struct mem *mem, uint64_t number, size_t l
     return 0;
 }
 
-/* Would zeroing `span` change the chunk (may be NULL) but leave a part of it? */
-static bool is_cut(const struct chunk *chunk, struct span span)
+/* Returns whether zeroing `span` would remove some, but not all, of the chunk's data. `chunk` may be NULL. */
+static bool is_partly_zeroed(const struct chunk *chunk, struct chunk_span span)
 {
     return chunk && span.from < chunk->length && (span.from > 0 || span.to < chunk->length);
 }
 
-/* The half of a punch that can fail, for one end of the range. -ENOMEM: the value is unchanged. */
-static int unshare_if_cut(struct rope *rope, struct mem *mem, uint64_t number, struct span span)
+/* Runs the prepare phase of a punch for one end of the range. Returns -ENOMEM, with the value unchanged, on failure. */
+static int prepare_punch(struct rope *rope, struct mem *mem, uint64_t number, struct chunk_span span)
 {
     struct chunk *chunk = chunk_at(rope, number);
-    return is_cut(chunk, span) ? make_writable(rope, mem, number, chunk->length) : 0;
+    return is_partly_zeroed(chunk, span) ? make_writable(rope, mem, number, chunk->length) : 0;
 }
 
-/* The half of a punch that cannot fail, for each chunk. */
-static void punch_chunk(struct rope *rope, struct mem *mem, uint64_t number, struct span span)
+/* Runs the commit phase of a punch for one chunk. */
+static void punch_chunk(struct rope *rope, struct mem *mem, uint64_t number, struct chunk_span span)
 {
     struct chunk *chunk = chunk_at(rope, number);
     if (span.from >= chunk->length)
         return;
-    if (!is_cut(chunk, span)) {
+    if (!is_partly_zeroed(chunk, span)) {
         drop_chunk(rope, mem, number);
     } else if (span.to < chunk->length) {
         memset(chunk->bytes + span.from, 0, span.to - span.from);
@@ -229,13 +231,13 @@ static void punch_chunk(struct rope *rope, struct mem *mem, uint64_t number, str
     }
 }
 
-/* The end of the data in the chunk `number`, as an offset in the value. */
+/* Returns the offset in the value at which the data of chunk `number` ends. */
 static uint64_t data_end(const struct chunk *chunk, uint64_t number)
 {
     return number * CHUNK_BYTES + ((uint64_t)chunk->length + PAGE_BYTES - 1) / PAGE_BYTES * PAGE_BYTES;
 }
 
-/* The first data from `offset` on; UINT64_MAX: there is none. */
+/* Returns the offset of the first data at or after `offset`, or UINT64_MAX if there is none. */
 static uint64_t data_from(const struct rope *rope, uint64_t offset)
 {
     struct chunk *chunk;
@@ -249,7 +251,7 @@ static uint64_t data_from(const struct rope *rope, uint64_t offset)
     return UINT64_MAX;
 }
 
-/* The first hole from `offset` on; may lie behind the end of the value. */
+/* Returns the offset of the first hole at or after `offset`, which may be beyond the end of the value. */
 static uint64_t hole_from(const struct rope *rope, uint64_t offset)
 {
     struct chunk *chunk;
@@ -267,19 +269,19 @@ static uint64_t hole_from(const struct rope *rope, uint64_t offset)
 
 /* --- copying from another rope --- */
 
-/* A copy: [offset, end) of a rope gets the bytes that `source` has from source_offset on. */
-struct transfer {
+/* A copy from `source`, starting at source_offset, to [offset, end) of the destination. */
+struct range_copy {
     const struct rope *source;
     uint64_t source_offset;
     uint64_t offset;
     uint64_t end;
 };
 
-/* How a chunk, or a part of one, gets the source's bytes. The answer stays the same during the copy, since chunks that
- * the source shares with the rope are copied, not overwritten. */
-enum way { WAY_SHARE, WAY_HOLE, WAY_BYTES };
+/* How to copy into one chunk. Both phases choose the same method, because chunks that the source shares with the
+ * destination are never overwritten in place. */
+enum copy_method { COPY_SHARE, COPY_HOLE, COPY_BYTES };
 
-/* Is the whole range a hole? */
+/* Returns whether the whole range is a hole. */
 static bool is_hole(const struct rope *rope, uint64_t offset, size_t len)
 {
     for (uint64_t number = offset / CHUNK_BYTES; number * CHUNK_BYTES < offset + len; number++) {
@@ -290,56 +292,57 @@ static bool is_hole(const struct rope *rope, uint64_t offset, size_t len)
     return true;
 }
 
-static uint64_t transfer_source(const struct transfer *transfer, uint64_t number, struct span span)
+static uint64_t copy_source_offset(const struct range_copy *copy, uint64_t number, struct chunk_span span)
 {
-    return number * CHUNK_BYTES + span.from - transfer->offset + transfer->source_offset;
+    return number * CHUNK_BYTES + span.from - copy->offset + copy->source_offset;
 }
 
-static enum way transfer_way(const struct rope *rope, const struct transfer *transfer, uint64_t number,
-                             struct span span)
+static enum copy_method choose_copy_method(const struct rope *rope, const struct range_copy *copy, uint64_t number,
+                                           struct chunk_span span)
 {
-    uint64_t from = transfer_source(transfer, number, span);
-    if (is_hole(transfer->source, from, span.to - span.from))
-        return WAY_HOLE;
+    uint64_t from = copy_source_offset(copy, number, span);
+    if (is_hole(copy->source, from, span.to - span.from))
+        return COPY_HOLE;
     if (span.from > 0 || from % CHUNK_BYTES)
-        return WAY_BYTES;
-    const struct chunk *theirs = chunk_at(transfer->source, from / CHUNK_BYTES), *ours = chunk_at(rope, number);
-    return theirs->length <= span.to && (!ours || ours->length <= span.to) ? WAY_SHARE : WAY_BYTES;
+        return COPY_BYTES;
+    const struct chunk *theirs = chunk_at(copy->source, from / CHUNK_BYTES), *ours = chunk_at(rope, number);
+    return theirs->length <= span.to && (!ours || ours->length <= span.to) ? COPY_SHARE : COPY_BYTES;
 }
 
-/* The half of a copy that can fail, for one chunk. `empty` holds the place of a chunk that will be shared. -ENOMEM. */
-static int transfer_prepare(struct rope *rope, struct mem *mem, const struct transfer *transfer, uint64_t number,
-                            struct chunk *empty)
+/* Runs the prepare phase of a copy for one chunk. `empty` is the placeholder for a chunk that will be shared. Returns
+ * -ENOMEM on failure. */
+static int prepare_chunk_copy(struct rope *rope, struct mem *mem, const struct range_copy *copy, uint64_t number,
+                              struct chunk *empty)
 {
-    struct span span = span_in(number, transfer->offset, transfer->end);
-    switch (transfer_way(rope, transfer, number, span)) {
-    case WAY_SHARE:
+    struct chunk_span span = span_in(number, copy->offset, copy->end);
+    switch (choose_copy_method(rope, copy, number, span)) {
+    case COPY_SHARE:
         return chunk_at(rope, number) ? 0 : put_chunk(rope, mem, number, chunk_share(empty, mem));
-    case WAY_HOLE:
-        return unshare_if_cut(rope, mem, number, span);
-    case WAY_BYTES:
+    case COPY_HOLE:
+        return prepare_punch(rope, mem, number, span);
+    case COPY_BYTES:
         break;
     }
     return make_writable(rope, mem, number, span.to);
 }
 
-/* The half of a copy that cannot fail, for one chunk. */
-static void transfer_chunk(struct rope *rope, struct mem *mem, const struct transfer *transfer, uint64_t number)
+/* Runs the commit phase of a copy for one chunk. */
+static void commit_chunk_copy(struct rope *rope, struct mem *mem, const struct range_copy *copy, uint64_t number)
 {
-    struct span span = span_in(number, transfer->offset, transfer->end);
-    uint64_t from = transfer_source(transfer, number, span), got;
-    struct bytes pieces[4]; /* data and zeros of two chunks */
+    struct chunk_span span = span_in(number, copy->offset, copy->end);
+    uint64_t from = copy_source_offset(copy, number, span), got;
+    struct bytes pieces[4]; /* data and zeros from each of two chunks */
     size_t count;
-    switch (transfer_way(rope, transfer, number, span)) {
-    case WAY_SHARE:
-        CHECK(put_chunk(rope, mem, number, chunk_share(chunk_at(transfer->source, from / CHUNK_BYTES), mem)) == 0);
+    switch (choose_copy_method(rope, copy, number, span)) {
+    case COPY_SHARE:
+        CHECK(put_chunk(rope, mem, number, chunk_share(chunk_at(copy->source, from / CHUNK_BYTES), mem)) == 0);
         return;
-    case WAY_HOLE:
+    case COPY_HOLE:
         if (chunk_at(rope, number))
             punch_chunk(rope, mem, number, span);
         return;
-    case WAY_BYTES:
-        count = rope_pieces(transfer->source, from, span.to - span.from, pieces, 4, &got);
+    case COPY_BYTES:
+        count = rope_pieces(copy->source, from, span.to - span.from, pieces, 4, &got);
         CHECK(got == span.to - span.from);
         for (size_t i = 0; i < count; span.from += pieces[i++].len)
             chunk_write(chunk_at(rope, number), span.from, pieces[i]);
@@ -360,14 +363,14 @@ void rope_close(struct rope *rope, struct mem *mem)
 int rope_write(struct rope *rope, struct mem *mem, uint64_t offset, struct bytes data)
 {
     CHECK(offset <= VALUE_BYTES_MAX && data.len <= VALUE_BYTES_MAX - offset);
-    if (data.len == 0) /* as pwrite(2): an empty write does not grow the value */
+    if (data.len == 0) /* as in pwrite(2), an empty write does not extend the value */
         return 0;
     uint64_t end = offset + data.len;
-    int rc = make_room(rope, mem, offset, end);
+    int rc = prepare_write(rope, mem, offset, end);
     if (rc < 0)
         return rc;
     for (uint64_t number = offset / CHUNK_BYTES; data.len > 0; number++) {
-        struct span span = span_in(number, offset, end);
+        struct chunk_span span = span_in(number, offset, end);
         size_t len = span.to - span.from;
         chunk_write(chunk_at(rope, number), span.from, bytes_make(data.data, len));
         data = bytes_make(data.data + len, data.len - len);
@@ -402,10 +405,10 @@ int rope_punch(struct rope *rope, struct mem *mem, uint64_t offset, uint64_t len
         return 0;
     uint64_t end = range_end(rope, offset, length);
     uint64_t first = offset / CHUNK_BYTES, last = (end - 1) / CHUNK_BYTES;
-    int rc = unshare_if_cut(rope, mem, first, span_in(first, offset, end));
+    int rc = prepare_punch(rope, mem, first, span_in(first, offset, end));
     if (rc < 0)
         return rc;
-    rc = unshare_if_cut(rope, mem, last, span_in(last, offset, end));
+    rc = prepare_punch(rope, mem, last, span_in(last, offset, end));
     if (rc < 0)
         return rc;
     for (uint64_t number = first; chunk_next(rope, number, &number) && number <= last; number++)
@@ -420,7 +423,7 @@ size_t rope_pieces(const struct rope *rope, uint64_t offset, uint64_t length, st
     size_t count = 0;
     while (at < end && count < max) {
         const struct chunk *chunk = chunk_at(rope, at / CHUNK_BYTES);
-        struct span span = span_in(at / CHUNK_BYTES, at, end);
+        struct chunk_span span = span_in(at / CHUNK_BYTES, at, end);
         if (chunk && span.from < chunk->length) {
             span.to = span.to < chunk->length ? span.to : chunk->length;
             pieces[count] = bytes_make(chunk->bytes + span.from, span.to - span.from);
@@ -449,9 +452,9 @@ uint64_t rope_write_cost(const struct rope *rope, uint64_t offset, uint64_t leng
     uint64_t end = offset + length, cost = 0;
     for (uint64_t number = offset / CHUNK_BYTES; number * CHUNK_BYTES < end; number++) {
         const struct chunk *chunk = chunk_at(rope, number);
-        size_t room = room_for(rope, chunk, span_in(number, offset, end).to);
-        size_t held = chunk && chunk->references == 1 ? chunk->capacity : 0;
-        cost += room > held ? chunk_cost(room) - chunk_cost(held) : 0;
+        size_t capacity = capacity_for(rope, chunk, span_in(number, offset, end).to);
+        size_t owned = chunk && chunk->references == 1 ? chunk->capacity : 0;
+        cost += capacity > owned ? chunk_cost(capacity) - chunk_cost(owned) : 0;
     }
     return cost;
 }
@@ -471,7 +474,7 @@ uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared)
     return bytes;
 }
 
-uint64_t rope_cut_cost(const struct rope *rope, uint64_t offset)
+uint64_t rope_truncate_cost(const struct rope *rope, uint64_t offset)
 {
     const struct chunk *chunk = chunk_at(rope, offset / CHUNK_BYTES);
     return chunk && offset % CHUNK_BYTES && chunk->references > 1 ? chunk->length : 0;
@@ -484,14 +487,14 @@ int rope_copy(struct rope *rope, struct mem *mem, uint64_t offset, const struct 
     CHECK(offset <= VALUE_BYTES_MAX && length <= VALUE_BYTES_MAX - offset);
     if (length == 0)
         return 0;
-    const struct transfer transfer = {source, source_offset, offset, offset + length};
-    uint64_t first = offset / CHUNK_BYTES, last = (transfer.end - 1) / CHUNK_BYTES, number;
+    const struct range_copy copy = {source, source_offset, offset, offset + length};
+    uint64_t first = offset / CHUNK_BYTES, last = (copy.end - 1) / CHUNK_BYTES, number;
     struct chunk *empty = chunk_new(mem, 1);
     if (!empty)
         return -ENOMEM;
-    int rc = to_chunks(rope, mem, transfer.end);
+    int rc = to_chunks(rope, mem, copy.end);
     for (number = first; rc == 0 && number <= last; number++)
-        rc = transfer_prepare(rope, mem, &transfer, number, empty);
+        rc = prepare_chunk_copy(rope, mem, &copy, number, empty);
     if (rc < 0) {
         drop_empty(rope, mem, first, number);
         to_block(rope, mem);
@@ -499,9 +502,9 @@ int rope_copy(struct rope *rope, struct mem *mem, uint64_t offset, const struct 
         return rc;
     }
     for (number = first; number <= last; number++)
-        transfer_chunk(rope, mem, &transfer, number);
-    if (transfer.end > rope->size)
-        rope->size = transfer.end;
+        commit_chunk_copy(rope, mem, &copy, number);
+    if (copy.end > rope->size)
+        rope->size = copy.end;
     chunk_release(empty, mem);
     return 0;
 }

@@ -1,11 +1,11 @@
-/* A value too long to lie in its node: a sparse run of bytes.
+/* A sparse byte array that stores a file's contents when they are too large to be inline in the inode.
  *
- *   up to CHUNK_BYTES  one block, as long as the value (rounded up by the allocator)
- *   above              chunks of CHUNK_BYTES in a radix map by number; a chunk that is not there is a hole
+ *   up to CHUNK_BYTES  a single block, as long as the value (rounded up by the allocator)
+ *   larger             chunks of CHUNK_BYTES in a radix map, keyed by chunk number; an absent chunk is a hole
  *
- * Blocks and chunks are reference-counted, so that copies and snapshots can share them. A shared one is copied before
- * it is changed. Bytes between the old and the new end of a grown value read as zeros; bytes cut off by a truncate
- * never come back. A failed change leaves the value as it was.
+ * Blocks and chunks are reference-counted and copied on write, so file copies and snapshots can share them. When a
+ * value grows, the bytes between its old and new end read as zeros; truncated bytes never reappear. A failed operation
+ * leaves the value unchanged.
  */
 #ifndef KV_CONTAINERS_ROPE_H
 #define KV_CONTAINERS_ROPE_H
@@ -18,76 +18,79 @@ struct chunk;
 
 struct rope {
     uint64_t size;   /* logical length, holes included */
-    uint64_t stored; /* memory of the chunks */
+    uint64_t stored; /* total capacity of the chunks */
     bool chunked;
     union {
-        struct chunk *block; /* !chunked; NULL: all hole */
-        struct radix chunks; /* chunked: number -> struct chunk * */
+        struct chunk *block; /* if !chunked; NULL if the value is one hole */
+        struct radix chunks; /* if chunked: chunk number -> struct chunk * */
     };
 };
 
-/* A zeroed struct is an empty rope. */
+/* Releases all chunks. A zeroed struct is an empty rope. */
 void rope_close(struct rope *rope, struct mem *mem);
 
-/* Writes `data` at `offset`, growing the value if needed. The caller checks that `offset + data.len` <=
- * VALUE_BYTES_MAX. -ENOMEM: unchanged. */
+/* Writes `data` at `offset`, extending the value if needed. Requires offset + data.len <= VALUE_BYTES_MAX. Returns
+ * -ENOMEM on failure. */
 int rope_write(struct rope *rope, struct mem *mem, uint64_t offset, struct bytes data);
 
-/* Cuts the value, or extends it by a hole, to `size` <= VALUE_BYTES_MAX. -ENOMEM: unchanged. */
+/* Truncates the value, or extends it with a hole, to `size` <= VALUE_BYTES_MAX. Returns -ENOMEM on failure. */
 int rope_truncate(struct rope *rope, struct mem *mem, uint64_t size);
 
-/* Makes [offset, offset + length) a hole; the size stays. Frees whole chunks and zeroes parts of others. -ENOMEM:
- * unchanged. */
+/* Punches a hole in [offset, offset + length) without changing the size: frees the chunks inside the range and zeroes
+ * partial chunks. Returns -ENOMEM on failure. */
 int rope_punch(struct rope *rope, struct mem *mem, uint64_t offset, uint64_t length);
 
-/* The bytes of [offset, offset + length), up to the end of the value, as at most `max` borrowed pieces in order. They
- * are valid until the rope changes; holes point to a shared run of zeros. Returns the number of pieces. *ret_bytes is
- * their sum, which is less than requested if `max` was too small. */
+/* Reads [offset, offset + length), clipped to the size, without copying: stores up to `max` consecutive slices in
+ * `pieces` and returns their number. The slices are valid until the rope changes; those of holes point to a static
+ * buffer of zeros. *ret_bytes is their total length, which is short if `max` was too small. */
 size_t rope_pieces(const struct rope *rope, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                    uint64_t *ret_bytes);
 
-/* Copies [source_offset, source_offset + length), which must lie within `source`, to `offset` of another rope, growing
- * it if needed. Whole chunks are shared if both offsets have the same distance from a chunk's start; otherwise bytes
- * are copied. Holes stay holes, unless their chunk also has data. `offset + length` <= VALUE_BYTES_MAX. -ENOMEM:
- * unchanged. */
+/* Copies [source_offset, source_offset + length), which must be within `source`, to `offset` in a different rope,
+ * extending it if needed. Whole chunks are shared if the two offsets are equal modulo CHUNK_BYTES; otherwise the bytes
+ * are copied. Holes are preserved, except in chunks that also contain data. Requires offset + length <=
+ * VALUE_BYTES_MAX. Returns -ENOMEM on failure. */
 int rope_copy(struct rope *rope, struct mem *mem, uint64_t offset, const struct rope *source, uint64_t source_offset,
               uint64_t length);
 
-/* lseek(2) with SEEK_DATA and SEEK_HOLE: the first offset >= `offset` that is data, or a hole. Data begins at the start
- * of a chunk and ends with its last stored page; the end of the value counts as a hole. -ENXIO as for lseek. */
+/* Implements lseek(2) with SEEK_DATA or SEEK_HOLE: finds the first data or hole at or after `offset`. Data extends from
+ * the start of a chunk to the end of its last stored page, and the end of the value counts as a hole. Returns -ENXIO
+ * where lseek does. */
 int rope_seek(const struct rope *rope, uint64_t offset, bool hole, uint64_t *ret_offset);
 
-/* Memory that the value takes, as st_blocks shows it. A shared chunk counts in full. */
+/* Returns the allocated size to report in st_blocks. Shared chunks count in full. */
 static inline uint64_t rope_stored_bytes(const struct rope *rope) { return rope->stored; }
 
-/* Memory that a new value of this length takes. */
+/* Returns the memory that a new value of this length would occupy. */
 uint64_t rope_cost(uint64_t length);
 
-/* Memory of the chunks as the allocator rounds it. Chunks that other files share count only with `with_shared`, and
- * then with this file's share. */
+/* Returns the memory of the chunks, including allocator rounding. A chunk shared with other files counts proportionally
+ * if `with_shared` is set, and not at all otherwise. */
 uint64_t rope_memory_bytes(const struct rope *rope, bool with_shared);
 
-/* Memory that a write of this range would add. 0: the range is stored already, and no other file shares it. A chunk
- * that is copied because a snapshot has pinned it costs nothing: the old one becomes retained memory (mem.h). */
+/* Returns the memory that a write to this range would add, which is 0 if the range is allocated and not shared with
+ * another file. Copying a chunk that is pinned by a snapshot costs nothing, because the old chunk is then accounted as
+ * retained memory (mem.h). */
 uint64_t rope_write_cost(const struct rope *rope, uint64_t offset, uint64_t length);
 
-/* Memory that a truncate to `offset`, or a punch that begins or ends there, would add, since a shared chunk must be
- * copied. */
-uint64_t rope_cut_cost(const struct rope *rope, uint64_t offset);
+/* Returns the memory that a truncate to `offset`, or a punch that starts or ends there, would add by copying a shared
+ * chunk. */
+uint64_t rope_truncate_cost(const struct rope *rope, uint64_t offset);
 
-/* Makes *ret_copy, which must be zeroed, an equal value that shares the chunks of `rope`. -ENOMEM. */
+/* Makes *ret_copy, which must be zeroed, a copy of `rope` that shares its chunks. Returns -ENOMEM on failure. */
 int rope_share(const struct rope *rope, struct mem *mem, struct rope *ret_copy);
 
-/* The same for [offset, offset + length) alone. The copy is as long as `rope`, but may have holes outside this
+/* Like rope_share, for [offset, offset + length) only. The copy has the size of `rope`, but may have holes outside this
  * range. */
 int rope_share_part(const struct rope *rope, struct mem *mem, uint64_t offset, uint64_t length, struct rope *ret_copy);
 
-/* CHUNK BY CHUNK, as snapshots save a value. The first chunk with a number >= `from`, and its number in *ret_number;
- * NULL: there is none. Borrowed; chunk_share keeps it. */
+/* Iterates over the chunks, for saving a snapshot. Returns the first chunk with a number >= `from` and stores the
+ * number in *ret_number, or returns NULL if there is none. The chunk is borrowed; use chunk_share to keep it. */
 struct chunk *rope_next_chunk(const struct rope *rope, uint64_t from, uint64_t *ret_number);
 
-/* Adds a missing chunk with these bytes. The rope must have its final size (rope_truncate). -EINVAL: there can be no
- * such chunk; -ENOMEM: unchanged. */
+/* Adds a chunk with these bytes, for loading a snapshot. The rope must already have its final size (rope_truncate).
+ * Returns -EINVAL if the chunk exists, is empty or too long, or extends beyond the size, and -ENOMEM if out of memory.
+ */
 int rope_restore(struct rope *rope, struct mem *mem, uint64_t number, struct bytes data);
 
 #endif

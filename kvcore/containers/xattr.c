@@ -1,14 +1,14 @@
-/* The list is one allocation with the entries one after the other, in name order. Each entry is
+/* A list is a single allocation of consecutive entries in name order. Each entry is:
  *
  *   4 bytes           1 byte          name_len    value_len
  *   value_len         name_len        name        value
  *
- * A search walks from the front, since most nodes have only a handful of attributes. A change that adds
- * bytes builds a new list and then drops the old one, so a failure leaves everything as it was and the value may be
- * borrowed from the list itself. A removal closes the gap in place and therefore cannot fail.
+ * The search is linear, because most inodes have only a few attributes. Setting an attribute builds a new list before
+ * it frees the old one, so a failure changes nothing, and the new value may point into the old list. Removal closes the
+ * gap in place and cannot fail.
  *
- * The limits allow tens of thousands of attributes. So a list of more than LIST_ENTRIES_MAX is split, and the node gets
- * an INDEX: an array of lists in name order, for a binary search. A list that becomes empty leaves the index.
+ * The limits allow tens of thousands of attributes, so a list of more than LIST_ENTRIES_MAX entries is split. The inode
+ * then has an index: a sorted array of lists, which is binary-searched. An empty list is removed from the index.
  */
 #include "kvcore/containers/xattr.h"
 
@@ -16,50 +16,51 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 
-struct entry {
+struct xattr_entry {
     uint32_t value_len;
     uint8_t name_len;
     char bytes[]; /* the name, then the value */
 } __attribute__((packed));
 
 struct xattrs {
-    uint32_t len;         /* bytes of `entries` */
-    uint32_t total_bytes; /* names and values in it, for XATTR_TOTAL_BYTES_MAX */
+    uint32_t len;         /* length of `entries` in bytes */
+    uint32_t total_bytes; /* total length of the names and values, for XATTR_TOTAL_BYTES_MAX */
     char entries[];
 };
 
 enum { LIST_ENTRIES_MAX = 64 };
 
-struct index {
-    uint32_t zero; /* in the place of xattrs.len, which is never 0 */
+struct xattr_index {
+    uint32_t zero; /* overlays xattrs.len, which is never 0, to identify an index */
     uint32_t total_bytes;
     size_t count;
     struct xattrs *lists[];
 };
 
-/* The position of xattrs_next: the list's number in the index, and the offset in that list. */
+/* The cursor of xattrs_next combines a list's position in the index with an offset in that list. */
 enum { OFFSET_BITS = 21 };
-static_assert(SIZE_MAX >> OFFSET_BITS > XATTR_TOTAL_BYTES_MAX, "room for the number");
-static_assert(XATTR_TOTAL_BYTES_MAX * (sizeof(struct entry) + 1) < 1 << OFFSET_BITS, "also with names of one byte");
+static_assert(SIZE_MAX >> OFFSET_BITS > XATTR_TOTAL_BYTES_MAX, "the list number fits in the cursor");
+static_assert(XATTR_TOTAL_BYTES_MAX * (sizeof(struct xattr_entry) + 1) < 1 << OFFSET_BITS,
+              "the offset fits in the cursor, even with one-byte names");
 
-static_assert(XATTR_NAME_BYTES_MAX <= UINT8_MAX, "a name's length fits its byte");
+static_assert(XATTR_NAME_BYTES_MAX <= UINT8_MAX, "a name's length fits in one byte");
 
-static const struct entry *entry_at(const struct xattrs *xattrs, size_t at)
+static const struct xattr_entry *entry_at(const struct xattrs *xattrs, size_t at)
 {
-    return (const struct entry *)(xattrs->entries + at);
+    return (const struct xattr_entry *)(xattrs->entries + at);
 }
 
-static struct bytes entry_name(const struct entry *entry) { return bytes_make(entry->bytes, entry->name_len); }
+static struct bytes entry_name(const struct xattr_entry *entry) { return bytes_make(entry->bytes, entry->name_len); }
 
-static struct bytes entry_value(const struct entry *entry)
+static struct bytes entry_value(const struct xattr_entry *entry)
 {
     return bytes_make(entry->bytes + entry->name_len, entry->value_len);
 }
 
-static size_t payload_bytes(const struct entry *entry) { return (size_t)entry->name_len + entry->value_len; }
-static size_t entry_bytes(const struct entry *entry) { return sizeof *entry + payload_bytes(entry); }
+static size_t payload_bytes(const struct xattr_entry *entry) { return (size_t)entry->name_len + entry->value_len; }
+static size_t entry_bytes(const struct xattr_entry *entry) { return sizeof *entry + payload_bytes(entry); }
 
-/* Finds the entry with this name, or the place where it belongs. True: the entry exists. */
+/* Stores the offset at which the name is, or would be inserted, in *ret_at. Returns whether the name exists. */
 static bool find(const struct xattrs *xattrs, struct bytes name, size_t *ret_at)
 {
     int order = 1;
@@ -92,36 +93,36 @@ static bool list_get(const struct xattrs *xattrs, struct bytes name, struct byte
     return true;
 }
 
-/* `other_bytes`: names and values in the other lists of the index. */
+/* `other_bytes` is the total length of the names and values in the index's other lists. */
 static int list_set(struct xattrs **xattrs, struct mem *mem, struct bytes name, struct bytes value, size_t other_bytes)
 {
     CHECK(name.len > 0 && name.len <= XATTR_NAME_BYTES_MAX && value.len <= XATTR_VALUE_BYTES_MAX);
-    struct xattrs *was = *xattrs;
-    size_t at, len = was ? was->len : 0, total_bytes = was ? was->total_bytes : 0, replaced = 0;
-    if (find(was, name, &at)) {
-        replaced = entry_bytes(entry_at(was, at));
-        total_bytes -= payload_bytes(entry_at(was, at));
+    struct xattrs *old = *xattrs;
+    size_t at, len = old ? old->len : 0, total_bytes = old ? old->total_bytes : 0, replaced = 0;
+    if (find(old, name, &at)) {
+        replaced = entry_bytes(entry_at(old, at));
+        total_bytes -= payload_bytes(entry_at(old, at));
     }
     total_bytes += name.len + value.len;
     if (other_bytes + total_bytes > XATTR_TOTAL_BYTES_MAX)
         return -ENOSPC;
 
-    struct entry entry = {.value_len = (uint32_t)value.len, .name_len = (uint8_t)name.len};
-    size_t now_len = len - replaced + entry_bytes(&entry);
-    struct xattrs *now = mem_alloc(mem, sizeof *now + now_len);
-    if (!now)
+    struct xattr_entry entry = {.value_len = (uint32_t)value.len, .name_len = (uint8_t)name.len};
+    size_t new_len = len - replaced + entry_bytes(&entry);
+    struct xattrs *new_list = mem_alloc(mem, sizeof *new_list + new_len);
+    if (!new_list)
         return -ENOMEM;
-    *now = (struct xattrs){.len = (uint32_t)now_len, .total_bytes = (uint32_t)total_bytes};
-    char *to = now->entries;
-    if (was)
-        to = append(to, was->entries, at);
+    *new_list = (struct xattrs){.len = (uint32_t)new_len, .total_bytes = (uint32_t)total_bytes};
+    char *to = new_list->entries;
+    if (old)
+        to = append(to, old->entries, at);
     to = append(to, &entry, sizeof entry);
     to = append(to, name.data, name.len);
     to = append(to, value.data, value.len);
-    if (was)
-        append(to, was->entries + at + replaced, len - at - replaced);
-    mem_free(mem, was);
-    *xattrs = now;
+    if (old)
+        append(to, old->entries + at + replaced, len - at - replaced);
+    mem_free(mem, old);
+    *xattrs = new_list;
     return 0;
 }
 
@@ -131,22 +132,22 @@ static int list_remove(struct xattrs **xattrs, struct mem *mem, struct bytes nam
     size_t at;
     if (!find(list, name, &at))
         return -ENODATA;
-    size_t gone = entry_bytes(entry_at(list, at));
-    if (gone == list->len) {
+    size_t removed_bytes = entry_bytes(entry_at(list, at));
+    if (removed_bytes == list->len) {
         mem_free(mem, list);
         *xattrs = NULL;
         return 0;
     }
     list->total_bytes -= (uint32_t)payload_bytes(entry_at(list, at));
-    list->len -= (uint32_t)gone;
-    memmove(list->entries + at, list->entries + at + gone, list->len - at);
+    list->len -= (uint32_t)removed_bytes;
+    memmove(list->entries + at, list->entries + at + removed_bytes, list->len - at);
     struct xattrs *shrunk = mem_realloc(mem, list, sizeof *list + list->len);
-    if (shrunk) /* if that fails, the list stays in its old, too large block */
+    if (shrunk) /* if shrinking fails, the list keeps its larger allocation */
         *xattrs = shrunk;
     return 0;
 }
 
-/* A copy of the entries between two offsets. NULL: out of memory. */
+/* Returns a new list with the entries between two offsets, or NULL if out of memory. */
 static struct xattrs *list_slice(const struct xattrs *list, struct mem *mem, size_t from, size_t to)
 {
     struct xattrs *slice = mem_alloc(mem, sizeof *slice + to - from);
@@ -159,7 +160,7 @@ static struct xattrs *list_slice(const struct xattrs *list, struct mem *mem, siz
     return slice;
 }
 
-/* The offset at which a list has to be split. 0: it is short enough. */
+/* Returns the offset at which to split the list, or 0 if it is short enough. */
 static size_t list_split_offset(const struct xattrs *list)
 {
     size_t middle = 0, count = 0;
@@ -171,14 +172,14 @@ static size_t list_split_offset(const struct xattrs *list)
 
 /* --- the index --- */
 
-/* NULL: the attributes are one list. */
-static struct index *index_of(const struct xattrs *xattrs)
+/* Returns the index, or NULL if the attributes are a single list. */
+static struct xattr_index *index_of(const struct xattrs *xattrs)
 {
-    return xattrs && xattrs->len == 0 ? (struct index *)(uintptr_t)xattrs : NULL;
+    return xattrs && xattrs->len == 0 ? (struct xattr_index *)(uintptr_t)xattrs : NULL;
 }
 
-/* The number of the list that has this name, or would get it. */
-static size_t index_find(const struct index *index, struct bytes name)
+/* Returns the position of the list in which `name` belongs. */
+static size_t index_find(const struct xattr_index *index, struct bytes name)
 {
     size_t low = 0, high = index->count;
     while (high - low > 1) {
@@ -191,24 +192,24 @@ static size_t index_find(const struct index *index, struct bytes name)
     return low;
 }
 
-/* Splits a list that has become too long. Without memory for that it stays long, which only costs time. */
+/* Splits a list that has become too long. If out of memory, leaves it unsplit, which only slows down searches. */
 static void split_if_long(struct xattrs **xattrs, struct mem *mem, size_t number)
 {
-    struct index *index = index_of(*xattrs);
+    struct xattr_index *index = index_of(*xattrs);
     struct xattrs *list = index ? index->lists[number] : *xattrs;
     size_t middle = list_split_offset(list), count = index ? index->count : 1;
     if (!middle)
         return;
     struct xattrs *low = list_slice(list, mem, 0, middle), *high = list_slice(list, mem, middle, list->len);
     size_t bytes = sizeof *index + (count + 1) * sizeof *index->lists;
-    struct index *grown = !low || !high ? NULL : index ? mem_realloc(mem, index, bytes) : mem_alloc(mem, bytes);
+    struct xattr_index *grown = !low || !high ? NULL : index ? mem_realloc(mem, index, bytes) : mem_alloc(mem, bytes);
     if (!grown) {
         mem_free(mem, low);
         mem_free(mem, high);
         return;
     }
     if (!index)
-        *grown = (struct index){.total_bytes = list->total_bytes};
+        *grown = (struct xattr_index){.total_bytes = list->total_bytes};
     memmove(&grown->lists[number + 2], &grown->lists[number + 1], (count - number - 1) * sizeof *grown->lists);
     grown->lists[number] = low;
     grown->lists[number + 1] = high;
@@ -221,7 +222,7 @@ static void split_if_long(struct xattrs **xattrs, struct mem *mem, size_t number
 
 void xattrs_free(struct xattrs *xattrs, struct mem *mem)
 {
-    const struct index *index = index_of(xattrs);
+    const struct xattr_index *index = index_of(xattrs);
     for (size_t i = 0; index && i < index->count; i++)
         mem_free(mem, index->lists[i]);
     mem_free(mem, xattrs);
@@ -229,13 +230,13 @@ void xattrs_free(struct xattrs *xattrs, struct mem *mem)
 
 bool xattrs_get(const struct xattrs *xattrs, struct bytes name, struct bytes *ret_value)
 {
-    const struct index *index = index_of(xattrs);
+    const struct xattr_index *index = index_of(xattrs);
     return list_get(index ? index->lists[index_find(index, name)] : xattrs, name, ret_value);
 }
 
 int xattrs_set(struct xattrs **xattrs, struct mem *mem, struct bytes name, struct bytes value)
 {
-    struct index *index = index_of(*xattrs);
+    struct xattr_index *index = index_of(*xattrs);
     size_t number = index ? index_find(index, name) : 0;
     struct xattrs **list = index ? &index->lists[number] : xattrs;
     uint32_t other_bytes = index ? index->total_bytes - (*list)->total_bytes : 0;
@@ -250,7 +251,7 @@ int xattrs_set(struct xattrs **xattrs, struct mem *mem, struct bytes name, struc
 
 int xattrs_remove(struct xattrs **xattrs, struct mem *mem, struct bytes name)
 {
-    struct index *index = index_of(*xattrs);
+    struct xattr_index *index = index_of(*xattrs);
     if (!index)
         return list_remove(xattrs, mem, name);
     size_t number = index_find(index, name);
@@ -269,12 +270,12 @@ int xattrs_remove(struct xattrs **xattrs, struct mem *mem, struct bytes name)
 
 bool xattrs_next(const struct xattrs *xattrs, size_t *at, struct bytes *ret_name, struct bytes *ret_value)
 {
-    const struct index *index = index_of(xattrs);
+    const struct xattr_index *index = index_of(xattrs);
     size_t number = *at >> OFFSET_BITS, offset = *at - (number << OFFSET_BITS);
     if (!xattrs || number >= (index ? index->count : 1))
         return false;
     const struct xattrs *list = index ? index->lists[number] : xattrs;
-    const struct entry *entry = entry_at(list, offset);
+    const struct xattr_entry *entry = entry_at(list, offset);
     *ret_name = entry_name(entry);
     *ret_value = entry_value(entry);
     *at = offset + entry_bytes(entry) < list->len ? *at + entry_bytes(entry) : (number + 1) << OFFSET_BITS;

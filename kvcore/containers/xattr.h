@@ -1,5 +1,6 @@
-/* The extended attributes of one node: a list sorted by name, usually in one allocation. Names carry their
- * namespace prefix ("user.color"); limits as in xattr(7). */
+/* The extended attributes of one inode, as a list sorted by name, usually in a single allocation. Names include their
+ * namespace prefix ("user.color"). The limits are those of xattr(7).
+ */
 #ifndef KV_CONTAINERS_XATTR_H
 #define KV_CONTAINERS_XATTR_H
 
@@ -8,16 +9,16 @@
 
 struct xattrs; /* NULL is the empty list */
 
-/* In all of these functions xattrs may be NULL. */
+/* All functions accept NULL as the empty list. */
 void xattrs_free(struct xattrs *xattrs, struct mem *mem);
-/* False: there is no such name. The value is borrowed until the list changes. */
+/* Looks up an attribute. Returns false if it is absent. The value is borrowed until the list changes. */
 bool xattrs_get(const struct xattrs *xattrs, struct bytes name, struct bytes *ret_value);
-/* Adds or replaces an attribute. -ENOMEM; -ENOSPC: more than XATTR_TOTAL_BYTES_MAX. After an error the list is
- * unchanged. */
+/* Adds or replaces an attribute. Returns -ENOSPC if the total would exceed XATTR_TOTAL_BYTES_MAX, or -ENOMEM. On error
+ * the list is unchanged. */
 int xattrs_set(struct xattrs **xattrs, struct mem *mem, struct bytes name, struct bytes value);
-/* -ENODATA: there is no such name. */
+/* Removes an attribute. Returns -ENODATA if it is absent. */
 int xattrs_remove(struct xattrs **xattrs, struct mem *mem, struct bytes name);
-/* Walks in name order: *at starts at 0. False at the end. */
+/* Iterates in name order, starting with *at set to 0. Returns false at the end. */
 bool xattrs_next(const struct xattrs *xattrs, size_t *at, struct bytes *ret_name, struct bytes *ret_value);
 
 #endif

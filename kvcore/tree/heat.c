@@ -14,8 +14,8 @@ void heat_init(struct heat *heat, enum heat_kind kind)
     *heat = (struct heat){.kind = kind, .ticks = FIRST_TICK, .random = 0x9e3779b9u};
 }
 
-static unsigned get(const struct node *node) { return node->dentry.heat; }
-static void set(struct node *node, uint64_t value) { node->dentry.heat = value & HEAT_MAX; }
+static unsigned get(const struct node *node) { return node->dentry.lrulfu; }
+static void set(struct node *node, uint64_t value) { node->dentry.lrulfu = value & HEAT_MAX; }
 static unsigned age_of(const struct heat *heat, const struct node *node)
 {
     return (heat->ticks - get(node)) & HEAT_MAX;

@@ -76,24 +76,24 @@ static size_t node_bytes(size_t name_len, bool ext, size_t inline_len)
 
 static uint64_t dir_link_cost(size_t name_len)
 {
-    return step_up(offsetof(struct link, dentry) + offsetof(struct dentry, name) + name_len) + INDEX_COST_BYTES;
+    return size_class_ceil(offsetof(struct link, dentry) + offsetof(struct dentry, name) + name_len) + INDEX_COST_BYTES;
 }
 
 uint64_t node_link_cost(size_t name_len) { return dir_link_cost(name_len + sizeof(struct link **)); }
 
 uint64_t node_ext_cost(const struct node *node)
 {
-    return node && node->flags & NODE_EXT ? 0 : step_up(sizeof(struct node_ext)) + sizeof(struct node_ext *);
+    return node && node->flags & NODE_EXT ? 0 : size_class_ceil(sizeof(struct node_ext)) + sizeof(struct node_ext *);
 }
 
 uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
 {
     if (S_ISDIR(mode))
-        return step_up(node_bytes(0, true, 0)) + node_ext_cost(NULL) + dir_link_cost(name_len) + DIR_COST_BYTES;
+        return size_class_ceil(node_bytes(0, true, 0)) + node_ext_cost(NULL) + dir_link_cost(name_len) + DIR_COST_BYTES;
     bool is_inline = value_len <= INLINE_BYTES_MAX,
          has_ext = !is_inline || expires || !(S_ISREG(mode) || S_ISLNK(mode));
-    return step_up(node_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
-           (has_ext ? step_up(sizeof(struct node_ext)) : 0) + (is_inline ? 0 : rope_cost(value_len)) +
+    return size_class_ceil(node_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
+           (has_ext ? size_class_ceil(sizeof(struct node_ext)) : 0) + (is_inline ? 0 : rope_cost(value_len)) +
            (expires ? EXPIRY_COST_BYTES : 0);
 }
 
@@ -102,8 +102,8 @@ uint64_t node_memory_bytes(const struct node *node)
     const struct dentry *name = node_first_dentry(node);
     if (node_is_dir(node))
         return node_cost(node->mode, name ? name->name_len : 0, 0, false);
-    return step_up(node_bytes(node->dentry.name_len, node->flags & NODE_EXT, node->inline_len)) + INDEX_COST_BYTES +
-           (node->flags & NODE_EXT ? step_up(sizeof(struct node_ext)) : 0) +
+    return size_class_ceil(node_bytes(node->dentry.name_len, node->flags & NODE_EXT, node->inline_len)) +
+           INDEX_COST_BYTES + (node->flags & NODE_EXT ? size_class_ceil(sizeof(struct node_ext)) : 0) +
            (node->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(node)->rope, true) : 0);
 }
 
@@ -115,7 +115,7 @@ struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes 
         return NULL;
     *node = (struct node){.id = id, .mode = mode, .inline_len = (uint8_t)inline_len};
     node->dentry.name_len = (uint8_t)name.len;
-    node->dentry.kind = DENTRY_INSIDE;
+    node->dentry.kind = DENTRY_EMBEDDED;
     if (name.len)
         memcpy(node->dentry.name, name.data, name.len);
     return node;

@@ -84,7 +84,7 @@ static inline bool node_is_file(const struct node *node) { return S_ISREG(node->
 /* The node that a dentry names. */
 static inline struct node *dentry_node(const struct dentry *dentry)
 {
-    if (dentry->kind == DENTRY_INSIDE)
+    if (dentry->kind == DENTRY_EMBEDDED)
         return container_of(dentry, struct node, dentry);
     return container_of(dentry, struct link, dentry)->node;
 }

@@ -303,7 +303,7 @@ void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left)
     for (;;) {
         const char *slash = key.len ? memchr(key.data, '/', key.len) : NULL;
         if (!slash) {
-            dir_fetch(node_dir(dir), key, steps_left);
+            dir_prefetch(node_dir(dir), key, steps_left);
             return;
         }
         struct bytes name = bytes_make(key.data, (size_t)(slash - key.data));
@@ -429,5 +429,5 @@ uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t leng
 
 uint64_t tree_cut_cost(const struct node *node, uint64_t offset)
 {
-    return node->flags & NODE_ROPE ? rope_cut_cost(&node_ext(node)->rope, offset) : 0;
+    return node->flags & NODE_ROPE ? rope_truncate_cost(&node_ext(node)->rope, offset) : 0;
 }

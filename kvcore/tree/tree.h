@@ -123,7 +123,7 @@ struct tree_guard {
 int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
                       bool follow, int64_t now_ns, struct tree_place *ret_place);
 
-/* dir_fetch for the last component of a key. Does nothing if there is a symlink on the way. */
+/* dir_prefetch for the last component of a key. Does nothing if there is a symlink on the way. */
 void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left);
 
 /* BULK: for loading a tree. Between begin and end, names are entered without keeping directories in order. Meanwhile
@@ -158,7 +158,8 @@ size_t tree_value(const struct node *node, uint64_t offset, uint64_t length, str
 /* As rope_seek, for a file's value. */
 int tree_seek(const struct node *node, uint64_t offset, bool hole, uint64_t *ret_offset);
 
-/* Memory that a new value, a write, or a cut at `offset` (see rope_cut_cost) would add to a file. For admission. */
+/* Memory that a new value, a write, or a cut at `offset` (see rope_truncate_cost) would add to a file. For
+ * admission. */
 uint64_t tree_set_cost(const struct node *node, uint64_t length);
 uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t length);
 uint64_t tree_cut_cost(const struct node *node, uint64_t offset);

@@ -26,7 +26,7 @@ static uint32_t verify_dir(const struct tree *tree, const struct node *dir)
         seen += count;
     }
     CHECK(seen == dir_count(node_dir(dir)));
-    struct dir_found found[PAGE];
+    struct dir_scan_entry found[PAGE];
     for (uint64_t after = 0; (count = dir_scan(node_dir(dir), after, found, PAGE)); seen -= count)
         after = found[count - 1].cookie;
     CHECK(seen == 0);

@@ -43,7 +43,7 @@ static void dump_dir(FILE *out, const struct node *node)
 {
     const struct dir *dir = node_dir(node);
     struct dentry *page[PAGE];
-    struct dir_found found[PAGE];
+    struct dir_scan_entry found[PAGE];
     size_t count;
     for (uint64_t after = 0; (count = dir_scan(dir, after, found, PAGE)); after = found[count - 1].cookie)
         for (size_t i = 0; i < count; i++)

@@ -128,12 +128,12 @@ size_t view_list(const struct exec *exec, const struct node *dir, struct bytes a
 
 enum { GIVEN_UP = 1 };
 
-static size_t count_of(const struct buf *page) { return page->len / sizeof(struct dir_found); }
+static size_t count_of(const struct buf *page) { return page->len / sizeof(struct dir_scan_entry); }
 
 /* Gathers more than `max` visible entries, or all, unless that takes more than `steps`. */
 static int gather_by_scan(struct view *view, uint64_t after, size_t max, size_t steps, struct buf *page)
 {
-    struct dir_found batch[BATCH];
+    struct dir_scan_entry batch[BATCH];
     size_t count;
     page->len = 0;
     for (size_t taken = 0; count_of(page) <= max && (count = dir_scan(view->dir, after, batch, BATCH));
@@ -150,7 +150,7 @@ static int gather_by_scan(struct view *view, uint64_t after, size_t max, size_t 
 
 static int compare_cookies(const void *a, const void *b)
 {
-    const struct dir_found *one = a, *other = b;
+    const struct dir_scan_entry *one = a, *other = b;
     return (one->cookie > other->cookie) - (one->cookie < other->cookie);
 }
 
@@ -165,21 +165,21 @@ static int gather_by_name(struct view *view, uint64_t after, size_t steps, struc
         if (taken >= steps)
             return GIVEN_UP;
         for (size_t i = 0; i < count; i++) {
-            struct dir_found found = {dir_cookie(view->dir, dentry_name(batch[i])), batch[i]};
+            struct dir_scan_entry found = {dir_cookie(view->dir, dentry_name(batch[i])), batch[i]};
             if (found.cookie > after && buf_append(page, &found, sizeof found) < 0)
                 return -ENOMEM;
         }
         last = dentry_name(batch[count - 1]);
     }
     if (page->len)
-        qsort(page->data, count_of(page), sizeof(struct dir_found), compare_cookies);
+        qsort(page->data, count_of(page), sizeof(struct dir_scan_entry), compare_cookies);
     return 0;
 }
 
 /* How many of the gathered entries fit, without parting equal cookies. */
 static size_t fitting(const struct buf *page, size_t max)
 {
-    const struct dir_found *all = (const struct dir_found *)(const void *)page->data;
+    const struct dir_scan_entry *all = (const struct dir_scan_entry *)(const void *)page->data;
     if (count_of(page) <= max)
         return count_of(page);
     size_t count = max;
@@ -188,7 +188,7 @@ static size_t fitting(const struct buf *page, size_t max)
     return count ? count : max;
 }
 
-int view_scan(const struct exec *exec, const struct node *dir, uint64_t after, struct dir_found *found, size_t max,
+int view_scan(const struct exec *exec, const struct node *dir, uint64_t after, struct dir_scan_entry *found, size_t max,
               size_t *ret_count)
 {
     struct view view;

@@ -14,7 +14,7 @@ void view_attr(const struct exec *exec, const struct node *dir, struct kv_attr *
  * number of hidden entries, for view_scan at most with its square root. -ENOMEM. */
 size_t view_list(const struct exec *exec, const struct node *dir, struct bytes after, struct dentry **found,
                  size_t max);
-int view_scan(const struct exec *exec, const struct node *dir, uint64_t after, struct dir_found *found, size_t max,
+int view_scan(const struct exec *exec, const struct node *dir, uint64_t after, struct dir_scan_entry *found, size_t max,
               size_t *ret_count);
 
 #endif

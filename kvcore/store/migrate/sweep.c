@@ -46,7 +46,7 @@ static int remove_or_enter(struct exec *exec, const struct dentry *dentry)
 static int sweep_root(struct exec *exec)
 {
     struct cluster *cluster = &exec->store->cluster;
-    struct dir_found found[PAGE];
+    struct dir_scan_entry found[PAGE];
     size_t count = dir_scan(node_dir(exec->tree->root), cluster->swept_cookie, found, PAGE);
     cluster->is_swept = count == 0;
     for (size_t i = 0; i < count; i++) {

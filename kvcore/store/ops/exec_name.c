@@ -360,7 +360,7 @@ int exec_LS(struct exec *exec)
 
 /* Loads entries some places ahead into the processor's cache, since nodes are scattered in memory: first the node, then
  * the parts that only its attributes need. */
-static void fetch_ahead(const struct dir_found *found, size_t i, size_t count, bool whole)
+static void fetch_ahead(const struct dir_scan_entry *found, size_t i, size_t count, bool whole)
 {
     if (i + 2 * AHEAD < count)
         fetch_line(dentry_node(found[i + 2 * AHEAD].dentry));
@@ -381,7 +381,7 @@ int exec_READDIR(struct exec *exec)
         return 0;
     }
     size_t max = page_size(exec->request, COOKIE_GROUP_MIN), filled = 0;
-    struct dir_found *found = page(exec, max, sizeof *found);
+    struct dir_scan_entry *found = page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
     if (!entries)
         return -ENOMEM;

@@ -307,7 +307,7 @@ void export_restore(struct exporter *exporter, uint64_t id)
 
 static void walk_page(struct exporter *exporter, const struct node *dir, struct work work)
 {
-    struct dir_found found[PAGE];
+    struct dir_scan_entry found[PAGE];
     size_t count = dir_scan(node_dir(dir), work.at, found, PAGE);
     if (count)
         add_work(exporter, work.id, found[count - 1].cookie, 0);

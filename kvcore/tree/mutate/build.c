@@ -1,7 +1,7 @@
 /* Each node is made directly in its final place: a small file takes one allocation, and an entry in the id map. Only
  * its name takes a detour. Finding a name's place in a large directory waits for memory three times. So that memory is
- * loaded step by step while the next nodes come (dir_fetch), and the name is entered BUILD_AHEAD names later. The order
- * by name is made at the end (tree_bulk_end).
+ * loaded step by step while the next nodes come (dir_prefetch), and the name is entered BUILD_AHEAD names later. The
+ * order by name is made at the end (tree_bulk_end).
  *
  * Directories are also kept in a list, for the checks at the end. Nothing else uses a directory's heat, so it holds the
  * state of these checks.
@@ -56,7 +56,7 @@ static void fetch(const struct build *build, unsigned back, unsigned steps_left)
     if (build->arrived - build->entered < back)
         return;
     const struct dentry *dentry = entering(build, build->arrived - back);
-    dir_fetch(node_dir(dentry->dir), dentry_name(dentry), steps_left);
+    dir_prefetch(node_dir(dentry->dir), dentry_name(dentry), steps_left);
 }
 
 static int enter_oldest(struct build *build)
@@ -96,7 +96,7 @@ static int remember_dir(struct build *build, struct node *dir)
         build->dir_capacity = capacity;
     }
     build->dirs[build->dir_count++] = dir;
-    dir->dentry.heat = DIR_AWAITED;
+    dir->dentry.lrulfu = DIR_AWAITED;
     build->awaited++;
     return 0;
 }
@@ -266,13 +266,13 @@ static int add_node(struct build *build, const struct image *image)
 static int add_dir(struct build *build, const struct image *image)
 {
     struct node *dir = tree_find(build->tree, image->id);
-    if (dir && (!node_is_dir(dir) || dir->dentry.heat != DIR_AWAITED))
+    if (dir && (!node_is_dir(dir) || dir->dentry.lrulfu != DIR_AWAITED))
         return wrong(build, "a node comes twice");
     int rc = dir ? 0 : make_dir(build, image->id, &dir);
     if (rc < 0)
         return rc;
     set_attributes(dir, image);
-    dir->dentry.heat = DIR_CAME;
+    dir->dentry.lrulfu = DIR_CAME;
     build->awaited--;
     build->node = dir;
     build->names = image->names;
@@ -351,11 +351,11 @@ static int check_connected(struct build *build)
         const struct dentry *up;
         size_t steps = 0;
         struct node *top = build->dirs[i];
-        for (; top->dentry.heat != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
+        for (; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
             if (steps++ > build->dir_count)
                 return wrong(build, "a directory lies in itself");
-        for (top = build->dirs[i]; top->dentry.heat != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
-            top->dentry.heat = DIR_CONNECTED;
+        for (top = build->dirs[i]; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
+            top->dentry.lrulfu = DIR_CONNECTED;
     }
     return 0;
 }
@@ -365,7 +365,7 @@ static void settle_held(struct build *build)
 {
     for (size_t i = 0; i < build->dir_count; i++) {
         struct node *dir = build->dirs[i];
-        dir->dentry.heat = 0;
+        dir->dentry.lrulfu = 0;
         if (!node_dir_dentry(dir) && dir->id != ROOT_ID)
             node_ext(dir)->nlink = 0;
     }

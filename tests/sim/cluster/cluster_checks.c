@@ -136,7 +136,7 @@ static void check_ballast(const struct primary *primary, const char *top)
 static uint32_t digest_below(const struct node *node, const char *side)
 {
     uint32_t digest = node ? digest_node(node) : 0;
-    struct dir_found found;
+    struct dir_scan_entry found;
     if (node)
         universe_say("    %s has %" PRIx64 ", version %" PRIu64 ", mtime %" PRId64 ", ctime %" PRId64 ", digest %08x",
                      side, node->id, node->version, node->mtime_ns, node_ctime_ns(node), digest);

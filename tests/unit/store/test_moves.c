@@ -16,7 +16,7 @@
 static void describe(struct buf *out, const struct node *node)
 {
     struct bytes name, value;
-    struct dir_found found[512];
+    struct dir_scan_entry found[512];
     uint64_t bytes, hash = 0;
     for (uint64_t at = 0; node_is_file(node) && tree_value(node, at, UINT64_MAX, &value, 1, &bytes); at += bytes)
         for (size_t i = 0; i < value.len; i++)

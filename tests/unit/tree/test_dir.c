@@ -119,7 +119,7 @@ static void model_init(struct model *model, struct chance *chance, name_hash *ha
         else
             model->dentries[model->count++] = model->dentries[i];
     }
-    model->dir = dir_new_hashed_by(&model->mem, chance_next(chance), hash);
+    model->dir = dir_new_with_hash(&model->mem, chance_next(chance), hash);
     assert_non_null(model->dir);
 }
 
@@ -186,7 +186,7 @@ static void expect_listing(const struct model *model, size_t page)
 /* One page; every entry is there, beyond `after` and in order. Returns the position for the next, 0 at the end. */
 static uint64_t scan_page(struct model *model, uint64_t after, size_t max)
 {
-    static struct dir_found found[PAGE_MAX];
+    static struct dir_scan_entry found[PAGE_MAX];
     size_t count = dir_scan(model->dir, after, found, max);
     assert_true(count <= max);
     uint64_t cookie = after;
@@ -228,7 +228,7 @@ static void an_empty_directory_holds_nothing(void **state)
     struct mem mem = {0};
     struct dir *dir = dir_new(&mem, 1);
     struct dentry *found[64];
-    struct dir_found scanned[64];
+    struct dir_scan_entry scanned[64];
     assert_int_equal(dir_count(dir), 0);
     assert_null(dir_find(dir, bytes_of("a")));
     assert_int_equal(dir_scan(dir, 0, scanned, 64), 0);
@@ -423,7 +423,7 @@ static void equal_cookies_beyond_a_page_end_the_scan_rather_than_repeat(void **s
     (void)state;
     struct chance chance = chance_start(__func__);
     static struct model model;
-    static struct dir_found found[PAGE_MAX];
+    static struct dir_scan_entry found[PAGE_MAX];
     model_init(&model, &chance, hash_one_value);
     for (size_t i = 0; i < 200; i++)
         add(&model, i);
@@ -445,8 +445,8 @@ static void cookies_keep_to_their_range(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct dir *dir = dir_new_hashed_by(&mem, 0, hash_zero_to_seven_or_most);
-    struct dir_found found[64];
+    struct dir *dir = dir_new_with_hash(&mem, 0, hash_zero_to_seven_or_most);
+    struct dir_scan_entry found[64];
     assert_int_equal(dir_cookie(dir, bytes_of("0")), DIR_COOKIE_FIRST);
     assert_int_equal(dir_cookie(dir, bytes_of("5")), DIR_COOKIE_FIRST);
     assert_int_equal(dir_cookie(dir, bytes_of("x")), INT64_MAX);

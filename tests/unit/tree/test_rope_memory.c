@@ -117,8 +117,8 @@ static void a_copy_takes_no_memory_until_it_changes(void **state)
     assert_in_range(mem.used - used, 0, 1024);
     assert_int_equal(rope_stored_bytes(&copy), LONG_BYTES);
     assert_int_equal(rope_write_cost(&copy, 7, 1), rope_cost(CHUNK_BYTES));
-    assert_int_equal(rope_cut_cost(&copy, 7), CHUNK_BYTES);
-    assert_int_equal(rope_cut_cost(&copy, CHUNK_BYTES), 0);
+    assert_int_equal(rope_truncate_cost(&copy, 7), CHUNK_BYTES);
+    assert_int_equal(rope_truncate_cost(&copy, CHUNK_BYTES), 0);
     assert_int_equal(rope_write(&copy, &mem, 7, bytes_of("x")), 0);
     assert_in_range(mem.used - used, CHUNK_BYTES, CHUNK_BYTES + 1024);
     assert_int_equal(rope_write_cost(&copy, 7, CHUNK_BYTES - 7), 0);
