@@ -18,7 +18,7 @@ struct dentry {
     struct node *dir; /* the parent directory; NULL for the root and for an unlinked inode */
     uint8_t name_len;
     uint8_t kind : 1;   /* enum dentry_kind */
-    uint8_t lrulfu : 7; /* the inode's LRU/LFU counter (heat.h); used only in the dentry embedded in the inode */
+    uint8_t lrulfu : 7; /* the inode's LRU/LFU counter (lrulfu.h); used only in the dentry embedded in the inode */
     char name[];        /* not NUL-terminated */
 } __attribute__((packed, aligned(4)));
 

@@ -1,13 +1,14 @@
-/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it (kvcore/store/exec/eviction.c).
+/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it
+ * (kvcore/store/exec/eviction.c).
  *
  * CANDIDATES are regular files, units (dir_policy.h), and empty directories that expiry or eviction has emptied or that
  * a key operation has created. Symlinks, special files and other empty directories are CLUTTER: programs count on them,
  * so they become candidates only when they take a quarter of the memory, and never at the top level.
  *
- * LRU AND LFU. A hand passes over all inodes by id, as in CLOCK, and counts the candidates by coldness (heat.h). At the
- * end of a pass the coldest sixteenth of them gives the CUTOFF, and the next pass evicts those at or beyond it. So a
- * victim costs about 16 steps, and a long run of hot files loses none. Rejected: random samples, as in Redis, since ids
- * have gaps; and a pool of the coldest inodes seen, which runs empty in such a run.
+ * LRU AND LFU. A hand passes over all inodes by id, as in CLOCK, and counts the candidates by coldness (lrulfu.h). At
+ * the end of a pass the coldest sixteenth of them gives the CUTOFF, and the next pass evicts those at or beyond it. So
+ * a victim costs about 16 steps, and a long run of hot files loses none. Rejected: random samples, as in Redis, since
+ * ids have gaps; and a pool of the coldest inodes seen, which runs empty in such a run.
  *
  * PROBES. A kernel that has cached a file reads it without a request, so the file cools although it is in use. When a
  * cached file has reached a third of the cutoff age, its lease is recalled, and the next read is visible. A cached file
@@ -22,7 +23,7 @@
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
 
-#include "kvcore/tree/heat.h"
+#include "kvcore/tree/lrulfu.h"
 
 enum evict_policy {
     EVICT_NONE, /* a full store rejects writes that need memory */

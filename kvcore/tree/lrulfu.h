@@ -11,8 +11,8 @@
  *
  * Rejected: an exact list in order of use, which would take 16 bytes a key, and write to two neighbours at each read.
  */
-#ifndef KV_TREE_HEAT_H
-#define KV_TREE_HEAT_H
+#ifndef KV_TREE_LRULFU_H
+#define KV_TREE_LRULFU_H
 
 #include "kvcore/tree/tree.h"
 

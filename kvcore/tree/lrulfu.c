@@ -1,4 +1,4 @@
-#include "kvcore/tree/heat.h"
+#include "kvcore/tree/lrulfu.h"
 
 enum {
     TICK_SHARE = 16, /* a tick ends when this part of the inodes has been used */
