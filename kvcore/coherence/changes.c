@@ -40,7 +40,7 @@ static void rights(struct list *list, const struct node *node)
 size_t changes_of(const struct effect *effect, struct kv_change *changes)
 {
     struct list list = {changes, 0};
-    if (effect->flags & EFFECT_MOVED)
+    if (effect->flags & EFFECT_MIGRATING)
         return 0;
     switch (effect->kind) {
     case EFFECT_LINK:
@@ -61,8 +61,8 @@ size_t changes_of(const struct effect *effect, struct kv_change *changes)
     case EFFECT_RENAME:
         entry(&list, effect->dir, effect->name);
         entry(&list, effect->to_dir, effect->to_name);
-        if (effect->ret_node)
-            inode(&list, effect->ret_node->id, false);
+        if (effect->ret_inode)
+            inode(&list, effect->ret_inode->id, false);
         if (effect->ret_other) /* the node that was replaced or exchanged */
             inode(&list, effect->ret_other, false);
         break;
@@ -76,7 +76,7 @@ size_t changes_of(const struct effect *effect, struct kv_change *changes)
     case EFFECT_ATTR:
         inode(&list, effect->id, false);
         if (effect->mask & (EFFECT_MODE | EFFECT_UID | EFFECT_GID))
-            rights(&list, effect->ret_node);
+            rights(&list, effect->ret_inode);
         break;
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
@@ -84,9 +84,9 @@ size_t changes_of(const struct effect *effect, struct kv_change *changes)
         inode(&list, effect->id, false);
         break;
     case EFFECT_RELEASE:
-    case EFFECT_STAMP:
+    case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         break;
     }
     return list.count;

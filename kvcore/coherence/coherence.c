@@ -313,9 +313,9 @@ static const struct node *linked_inode(const struct tree *tree, const struct eff
                                        const struct kv_change *entry)
 {
     if (effect->kind != EFFECT_RENAME)
-        return effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK ? effect->ret_node : NULL;
+        return effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK ? effect->ret_inode : NULL;
     if (entry->id == effect->to_dir && bytes_equal(entry->name, effect->to_name))
-        return effect->ret_node;
+        return effect->ret_inode;
     return effect->flags & EFFECT_EXCHANGE ? tree_find(tree, effect->ret_other) : NULL;
 }
 
@@ -449,8 +449,8 @@ static void await_keys(struct coherence *coherence, const struct tree *tree, con
     for (size_t i = 0; i < count; i++) {
         if (kv_change_is_named(&changes[i]))
             continue;
-        bool is_result = effect->ret_node && effect->ret_node->id == changes[i].id;
-        const struct node *node = is_result ? effect->ret_node : tree_find(tree, changes[i].id);
+        bool is_result = effect->ret_inode && effect->ret_inode->id == changes[i].id;
+        const struct node *node = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
         if (node)
             await_paths(coherence, effect, node, by);
     }
@@ -468,7 +468,7 @@ void coherence_effect(struct coherence *coherence, const struct tree *tree, stru
     if (!coherence->leases.holder_count && !coherence->unknown)
         return;
     coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
-    if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MOVED))
+    if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING))
         recall_below(coherence, effect->ret_other);
     struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
     size_t count = changes_of(effect, changes);

@@ -38,7 +38,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         if (rc < 0)
             return rc;
         held = effect.ret_held ? effect.ret_held : held;
-        effect.found = NULL; /* the effect may have moved or freed the node */
+        effect.cached_inode = NULL; /* the effect may have moved or freed the node */
         if (changed.bounded)
             footprint_add_effect(&changed, &effect);
         tell(sinks, &effect);

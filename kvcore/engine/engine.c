@@ -82,7 +82,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     if (effect->kind == EFFECT_ALIGN && engine->follower.member)
         watches_rename(&engine->watches, engine_history_id(engine));
     if (effect->kind == EFFECT_CREATE && engine->store.follows) /* so that a promoted replica evicts the oldest first */
-        evict_born(&engine->store.evict, engine->store.state.tree, effect->ret_node);
+        evict_record_create(&engine->store.evict, engine->store.state.tree, effect->ret_inode);
     if (effect->kind == EFFECT_DETACH && effect->flags & EFFECT_EVICTED)
         set_expiry_timer(engine, 0);
     if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.follows)
@@ -124,7 +124,8 @@ static int make_store(struct engine *engine, const struct engine_options *option
     int rc = store_init(&engine->store, &store);
     if (rc < 0)
         return rc;
-    tree_begin_ids(engine->store.state.tree, epoch_place(0, chance)); /* an earlier store in memory had other ids */
+    /* an earlier store in memory had other ids */
+    tree_set_base_sequence(engine->store.state.tree, epoch_place(0, chance));
     rc = make_history(engine, options->history_bytes);
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);

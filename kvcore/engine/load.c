@@ -72,9 +72,9 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
     history_want(&state->history); /* for watchers from before the restart */
-    uint64_t origin = tree->origin;
+    uint64_t origin = tree->base_sequence;
     int rc = apply_record(state, record, NULL);
-    if (tree->origin != origin)
+    if (tree->base_sequence != origin)
         add_former_origin(loading_of(target), origin);
     return rc;
 }
@@ -289,7 +289,7 @@ static uint64_t history_id_at(const struct engine *engine, uint64_t origin)
 
 uint64_t engine_history_id(const struct engine *engine)
 {
-    return history_id_at(engine, engine->store.state.tree->origin);
+    return history_id_at(engine, engine->store.state.tree->base_sequence);
 }
 
 /* A slot migration can change the tree's origin, and so the history's id. Watchers may still have a former one. */

@@ -1,5 +1,5 @@
-/* Keeps the marks of node.conf (kvcore/persist/aof/epoch.h) ahead of the ids and indexes that a running store gives: an id or
- * index is given only below a mark that is on disk.
+/* Keeps the marks of node.conf (kvcore/persist/aof/epoch.h) ahead of the ids and indexes that a running store gives: an
+ * id or index is given only below a mark that is on disk.
  *
  *   given ........ due ........ mark        from `due` on the mark is moved, in libuv's pool
  *
@@ -59,7 +59,7 @@ static inline void marks_note(struct marks *marks, const struct effect *effect)
                                                        : 0;
     if (sequence <= marks->sequence)
         return;
-    if (effect->flags & EFFECT_MOVED) /* another shard has given these */
+    if (effect->flags & EFFECT_MIGRATING) /* another shard has given these */
         marks->first_sequence += sequence - marks->sequence;
     marks->sequence = sequence;
 }

@@ -21,7 +21,8 @@ int start_identify(struct engine_loading *loading, struct disk *disk)
 static struct origin origin_of(const struct tree *tree)
 {
     const struct node *root = tree->root;
-    return (struct origin){tree->hash_seed, tree->origin, root->btime_ns, root->uid, root->gid, root->mode & 07777u};
+    return (struct origin){tree->hash_seed, tree->base_sequence, root->btime_ns,
+                           root->uid,       root->gid,           root->mode & 07777u};
 }
 
 /* For a directory whose node.conf does not know the store's origin: takes it from the tree as it is now. The ids of an
@@ -29,8 +30,8 @@ static struct origin origin_of(const struct tree *tree)
 static void originate(struct engine_loading *loading, uint64_t chance)
 {
     struct tree *tree = loading->recovery.tree;
-    if (loading->recovery.index == 0 && tree->node_count == 1)
-        tree_begin_ids(tree, epoch_place(0, chance));
+    if (loading->recovery.index == 0 && tree->inode_count == 1)
+        tree_set_base_sequence(tree, epoch_place(0, chance));
     else
         loading->conf.is_copy = loading->is_new;
     loading->conf.first_sequence = tree->first_sequence;

@@ -78,7 +78,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 {
     struct server *server = container_of(sink, struct server, sink);
     (void)from;
-    if (effect->kind == EFFECT_PLACE && !server->closing)
+    if (effect->kind == EFFECT_SLOT_OWNERSHIP && !server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
 }
 

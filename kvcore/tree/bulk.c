@@ -1,7 +1,7 @@
-/* A directory that grows during a bulk loses its order, which is built once at the end. Whether to drop an order is
- * decided whenever the directory's count passes a power of two. So a new directory has no order from the start, a large
- * one that gets a few more names usually keeps it, and one that gets many soon loses it. Directories without an order
- * are listed by id, since they may be gone at the end.
+/* A directory that grows during a bulk load drops its name index, which is rebuilt once at the end. The index is
+ * dropped when the entry count is zero or a power of two. A new directory thus starts without one, a large directory
+ * that gains a few names usually keeps its index, and one that gains many soon drops it. These directories are recorded
+ * by id, because they may be removed before the load ends.
  */
 #include "kvcore/tree/bulk.h"
 
@@ -22,7 +22,7 @@ int tree_bulk_begin(struct tree *tree)
     return tree->bulk ? 0 : -ENOMEM;
 }
 
-void bulk_touch(struct tree *tree, struct node *dir)
+void bulk_before_insert(struct tree *tree, struct node *dir)
 {
     struct bulk *bulk = tree->bulk;
     if (!bulk || !dir_has_order(node_dir(dir)))
@@ -34,7 +34,7 @@ void bulk_touch(struct tree *tree, struct node *dir)
         size_t capacity = bulk->capacity ? 2 * bulk->capacity : 64;
         uint64_t *ids = mem_realloc(&tree->mem, bulk->ids, capacity * sizeof *ids);
         if (!ids)
-            return; /* the directory keeps its order, which only costs time */
+            return; /* the directory keeps its name index, which is only slower */
         bulk->ids = ids;
         bulk->capacity = capacity;
     }

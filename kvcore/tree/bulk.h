@@ -1,12 +1,12 @@
-/* The directories that have no order by name while a tree is being loaded. See tree_bulk_begin. */
+/* Tracks the directories whose name index is dropped during a bulk load. See tree_bulk_begin. */
 #ifndef KV_TREE_BULK_H
 #define KV_TREE_BULK_H
 
 struct node;
 struct tree;
 
-/* Call it before a name is entered in `dir`: during a bulk this may drop the directory's order. */
-void bulk_touch(struct tree *tree, struct node *dir);
+/* Must be called before a name is inserted into `dir`. During a bulk load, may drop the directory's name index. */
+void bulk_before_insert(struct tree *tree, struct node *dir);
 
 void bulk_free(struct tree *tree);
 

@@ -61,7 +61,7 @@ static void descend(const struct tree *tree, struct dir_path *path, const struct
     }
 }
 
-/* Empties the cache if the directory has a setting, since the next one above it is unknown. */
+/* Moves the cache to the parent. Empties it if the directory has a setting, because the next setting up is unknown. */
 static void ascend(struct dir_path *path)
 {
     const struct dentry *name = node_dir_dentry(path->dir);

@@ -46,29 +46,29 @@ bool dir_policy_has_setting(const struct node *dir)
     return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value);
 }
 
-unsigned dir_policy_marks(const struct node *dir)
+unsigned dir_policy_flags(const struct node *dir)
 {
     struct bytes value;
-    return get(dir, XATTR_MARKS, &value) && value.len ? (unsigned char)value.data[0] : 0;
+    return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : 0;
 }
 
-bool dir_policy_has_other_xattrs(const struct node *node)
+bool dir_policy_has_other_xattrs(const struct node *inode)
 {
-    const struct node_ext *ext = node_ext(node);
+    const struct node_ext *ext = node_ext(inode);
     struct bytes name, value;
     for (size_t at = 0; ext && ext->xattrs && xattrs_next(ext->xattrs, &at, &name, &value);)
-        if (!bytes_equal(name, bytes_of(XATTR_MARKS)))
+        if (!bytes_equal(name, bytes_of(XATTR_DIR_FLAGS)))
             return true;
     return false;
 }
 
-void dir_policy_index(struct tree *tree, const struct node *node)
+void dir_policy_index(struct tree *tree, const struct node *inode)
 {
-    if (!node_is_dir(node))
+    if (!node_is_dir(inode))
         return;
-    tree->has_settings |= dir_policy_has_setting(node);
-    if (dir_policy_marks(node) & DIR_EMPTIED)
-        (void)radix_set(&tree->emptied, &tree->mem, node->id, tree);
+    tree->has_settings |= dir_policy_has_setting(inode);
+    if (dir_policy_flags(inode) & DIR_EMPTIED)
+        (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
 }
 
 static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct node **ret_unit)
@@ -76,7 +76,7 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
     if (!name->dir)
         return SCOPE_DEFAULT;
     const struct dir_path *path = dir_path_of(tree, name->dir);
-    const struct node *node = dentry_node(name), *child = path->setting_child ? path->setting_child : node;
+    const struct node *inode = dentry_node(name), *child = path->setting_child ? path->setting_child : inode;
     struct bytes value;
     for (const struct node *dir = path->setting_dir; dir; child = dir, dir = parent_of(dir)) {
         if (!get(dir, XATTR_EVICT, &value))
@@ -84,22 +84,22 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
         if (!bytes_equal(value, bytes_of("unit")))
             return SCOPE_NEVER;
         *ret_unit = child;
-        return child == node ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
+        return child == inode ? SCOPE_UNIT : SCOPE_UNIT_MEMBER;
     }
     return SCOPE_DEFAULT;
 }
 
-enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *node, const struct node **ret_unit)
+enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *inode, const struct node **ret_unit)
 {
     enum evict_scope scope = SCOPE_DEFAULT;
     struct bytes value;
-    *ret_unit = node;
+    *ret_unit = inode;
     if (!tree->has_settings)
         return SCOPE_DEFAULT;
-    if (node_is_dir(node) && get(node, XATTR_EVICT, &value))
+    if (node_is_dir(inode) && get(inode, XATTR_EVICT, &value))
         return SCOPE_NEVER;
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        const struct node *unit = node;
+    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
+        const struct node *unit = inode;
         enum evict_scope of_name = scope_of_name(tree, name, &unit);
         if (of_name > scope) {
             scope = of_name;

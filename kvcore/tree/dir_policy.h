@@ -1,53 +1,55 @@
-/* What a directory says about eviction and expiry of its contents, and about its own removal. Pure.
+/* Per-directory policy: how the contents are evicted and expired, and when the directory itself may be removed. No I/O.
  *
- * All of it is stored in xattrs of the directory, so the log, snapshots, replicas and slot migrations carry it without
- * a format of their own, and nodes of an earlier version keep it.
+ * The policy is stored in the directory's xattrs. The AOF, snapshots, replication and slot migration therefore carry it
+ * without a dedicated format, and nodes of an earlier version preserve it.
  *
- *   user.kv.evict        never: nothing below is evicted. unit: each child is evicted whole
- *   user.kv.default-ttl  a duration (duration.h): the time to live of files that are created or replaced below
- *   user.kv.marks        one byte of enum dir_mark. Set by the store; no client can read, set or list it
+ *   user.kv.evict        "never": nothing in the subtree is evicted. "unit": each child is evicted as a whole
+ *   user.kv.default-ttl  a duration (duration.h): the TTL of files that are created or replaced in the subtree
+ *   user.kv.marks        one byte of enum dir_flag, set by the store; clients cannot read, set or list it
  *
- * Of the two settings, the one on the nearest directory above an inode applies.
+ * The first two are called settings. For each of them, the value on an inode's nearest ancestor applies.
  */
 #ifndef KV_TREE_DIR_POLICY_H
 #define KV_TREE_DIR_POLICY_H
 
 #include "kvcore/tree/tree.h"
 
-#define XATTR_MARKS "user.kv.marks"
+#define XATTR_DIR_FLAGS "user.kv.marks"
 
-enum dir_mark {
-    DIR_IMPLICIT = 1, /* a key operation created the directory as a missing parent */
-    DIR_EMPTIED = 2,  /* expiry or eviction has removed its last entry at least once */
+enum dir_flag {
+    DIR_IMPLICIT = 1, /* created as a missing parent by a key operation */
+    DIR_EMPTIED = 2,  /* emptied by expiry or eviction at least once */
 };
 
-/* How the setting user.kv.evict treats an inode. For a file with several names the last of these counts. */
+/* How user.kv.evict applies to an inode. For a file with several links, the highest value applies. */
 enum evict_scope {
     SCOPE_DEFAULT,     /* no setting applies */
-    SCOPE_UNIT,        /* a child of a directory with `unit` */
-    SCOPE_UNIT_MEMBER, /* below such a child */
-    SCOPE_NEVER,       /* below `never`, or a directory that has user.kv.evict itself */
+    SCOPE_UNIT,        /* a child of a directory set to "unit" */
+    SCOPE_UNIT_MEMBER, /* a descendant of such a child */
+    SCOPE_NEVER,       /* in a subtree set to "never", or a directory that has user.kv.evict itself */
 };
 
-/* Is `name` one of the two settings? */
+/* Returns whether the xattr `name` is one of the two settings. */
 bool dir_policy_is_setting(struct bytes name);
-/* Is the value valid for that setting? Surrounding white space must have been removed. */
+/* Returns whether `value` is valid for the setting `name`. The caller must trim surrounding white space. */
 bool dir_policy_is_valid(struct bytes name, struct bytes value);
 bool dir_policy_has_setting(const struct node *dir);
 
-/* A set of enum dir_mark. */
-unsigned dir_policy_marks(const struct node *dir);
-/* Has the inode an xattr other than the marks? */
-bool dir_policy_has_other_xattrs(const struct node *node);
+/* Returns the directory's flags (enum dir_flag). */
+unsigned dir_policy_flags(const struct node *dir);
+/* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
+bool dir_policy_has_other_xattrs(const struct node *inode);
 
-/* Updates tree->has_settings and tree->emptied. Call it when an inode has got an xattr, and when a marked directory has
- * become empty again. Without memory the directory is left out of tree->emptied. */
-void dir_policy_index(struct tree *tree, const struct node *node);
+/* Updates tree->has_settings and tree->emptied. Must be called after an xattr is set on an inode, and when a directory
+ * with DIR_EMPTIED becomes empty again. If out of memory, omits the directory from tree->emptied. */
+void dir_policy_index(struct tree *tree, const struct node *inode);
 
-/* For SCOPE_UNIT and SCOPE_UNIT_MEMBER, *ret_unit is the child to be evicted whole; otherwise it is `node`. */
-enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *node, const struct node **ret_unit);
+/* Returns the inode's eviction scope. Sets *ret_unit to the enclosing unit for SCOPE_UNIT and SCOPE_UNIT_MEMBER, and to
+ * `inode` otherwise. */
+enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *inode, const struct node **ret_unit);
 
-/* The nearest directory from `dir` upwards that has user.kv.default-ttl, and its value. NULL: there is none. */
+/* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
+ * Returns NULL if there is none. */
 const struct node *dir_policy_default_ttl(const struct tree *tree, const struct node *dir, int64_t *ret_ms);
 
 #endif

@@ -4,44 +4,44 @@
 #include "kvcore/tree/dir_policy.h"
 
 enum {
-    CUTOFF_UNKNOWN = HEAT_MAX + 1,
+    CUTOFF_UNKNOWN = LRULFU_MAX + 1,
     PROBE_AGE_MIN = 2,
-    LFU_PROBE_PERIOD = 4, /* passes between two probes of a file, on average */
-    DECAY_TURNOVERS = 2,  /* LFU: inodes cool by one while the whole cache is replaced this often */
-    SHARERS_MAX = 1024,   /* a directory's share among so many inodes is less than a byte */
-    CLUTTER_SHARE = 4,
-    /* Passes of one search. It may begin in the middle of one, and need one more each to count, to probe, to count
-     * again and to evict. */
+    LFU_PROBE_PERIOD = 4, /* average number of passes between two probes of a file */
+    DECAY_TURNOVERS = 2,  /* LFU counters drop by one while the whole cache is replaced this many times */
+    SHARERS_MAX = 1024,   /* a directory's memory divided among this many inodes is less than a byte */
+    SECONDARY_SHARE = 4,
+    /* Passes per search before EVICT_LAST inodes are considered. A search may start in the middle of a pass, and then
+     * need one pass each to count, probe, count again and evict. */
     PASSES_BEFORE_LAST = 5,
     PASSES_MAX = PASSES_BEFORE_LAST + 2,
-    EMPTIED_SHARE = 8,    /* volatile-ttl: emptied directories go before files when they are this part of the inodes */
-    EXPIRING_SORTED = 31, /* the top five levels of the heap are compared by time, the rest is taken in heap order */
+    EMPTIED_SHARE = 8,    /* volatile-ttl evicts emptied directories first once they exceed 1/8 of the inodes */
+    EXPIRING_SORTED = 31, /* the top five levels of the heap are compared by time; the rest are taken in heap order */
 };
 
 enum inode_class {
     CLASS_CANDIDATE,
-    CLASS_CLUTTER,
+    CLASS_SECONDARY,
     CLASS_UNIT_MEMBER,
     CLASS_PROTECTED,
-    CLASS_OTHER, /* a directory with entries */
+    CLASS_OTHER, /* a non-empty directory */
 };
 
-enum check { CHECK_READY, CHECK_PROBED, CHECK_BLOCKED };
+enum victim_check { CHECK_READY, CHECK_PROBED, CHECK_BLOCKED };
 
-/* One call of evict_next or evict_survey. */
-struct search {
+/* The state of one call to evict_next or evict_scan. */
+struct evict_search {
     struct evict *evict;
     const struct tree *tree;
     struct evict_owner *owner;
     bool evicts;
-    bool takes_last; /* EVICT_LAST protects no longer */
+    bool is_last_resort; /* EVICT_LAST inodes may be evicted */
 };
 
 void evict_init(struct evict *evict, enum evict_policy policy)
 {
     *evict = (struct evict){.policy = policy, .cutoff = CUTOFF_UNKNOWN};
-    heat_init(&evict->heat, policy == EVICT_LRU ? HEAT_LRU : policy == EVICT_LFU ? HEAT_LFU : HEAT_NONE);
-    evict->ticks = evict->heat.ticks;
+    lrulfu_init(&evict->lrulfu, policy == EVICT_LRU ? LRULFU_LRU : policy == EVICT_LFU ? LRULFU_LFU : LRULFU_NONE);
+    evict->ticks = evict->lrulfu.ticks;
 }
 
 const char *evict_policy_name(unsigned policy)
@@ -55,68 +55,69 @@ const char *evict_policy_name(unsigned policy)
     return policy < sizeof names / sizeof names[0] ? names[policy] : NULL;
 }
 
-void evict_born(struct evict *evict, const struct tree *tree, struct node *node)
+void evict_record_create(struct evict *evict, const struct tree *tree, struct node *inode)
 {
-    heat_born(&evict->heat, tree, node);
+    lrulfu_record_create(&evict->lrulfu, tree, inode);
 }
 
-void evict_use(struct evict *evict, const struct tree *tree, struct node *node)
+void evict_record_access(struct evict *evict, const struct tree *tree, struct node *inode)
 {
-    if (node->flags & NODE_PROBED)
-        node->flags &= (uint8_t)~NODE_PROBED;
-    heat_use(&evict->heat, tree, node);
+    if (inode->flags & NODE_PROBED)
+        inode->flags &= (uint8_t)~NODE_PROBED;
+    lrulfu_record_access(&evict->lrulfu, tree, inode);
 }
 
-/* --- which inodes may go --- */
+/* --- eligibility --- */
 
-static bool is_empty_dir(const struct node *node) { return node_is_dir(node) && dir_count(node_dir(node)) == 0; }
+static bool is_empty_dir(const struct node *inode) { return node_is_dir(inode) && dir_count(node_dir(inode)) == 0; }
 
-static bool is_top_level(const struct node *node) { return node_first_dentry(node)->dir->id == ROOT_ID; }
+static bool is_top_level(const struct node *inode) { return node_first_dentry(inode)->dir->id == ROOT_ID; }
 
 static enum inode_class classify_empty_dir(const struct evict *evict, const struct node *dir)
 {
-    unsigned marks = dir_policy_marks(dir);
+    unsigned flags = dir_policy_flags(dir);
     if (dir_policy_has_setting(dir))
         return CLASS_PROTECTED;
-    if (marks & DIR_IMPLICIT)
+    if (flags & DIR_IMPLICIT)
         return CLASS_CANDIDATE;
     if (evict->policy == EVICT_NONE || is_top_level(dir))
         return CLASS_PROTECTED;
-    return marks & DIR_EMPTIED ? CLASS_CANDIDATE : CLASS_CLUTTER;
+    return flags & DIR_EMPTIED ? CLASS_CANDIDATE : CLASS_SECONDARY;
 }
 
-static bool is_excluded_by_policy(const struct evict *evict, const struct node *node)
+static bool is_excluded_by_policy(const struct evict *evict, const struct node *inode)
 {
-    return evict->policy == EVICT_TTL && node_is_file(node) && !(node->flags & NODE_EXPIRES);
+    return evict->policy == EVICT_TTL && node_is_file(inode) && !(inode->flags & NODE_EXPIRES);
 }
 
-/* Without LRU or LFU, an emptied directory in a unit is an ordinary one: expiry has broken that unit already. */
-static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct node *node)
+/* Without LRU or LFU, an emptied directory inside a unit is classified like any other, because expiry has already made
+ * the unit incomplete. */
+static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct node *inode)
 {
     const struct node *unit;
-    if (node->id == ROOT_ID)
+    if (inode->id == ROOT_ID)
         return CLASS_OTHER;
-    if (node_nlink(node) == 0)
+    if (node_nlink(inode) == 0)
         return CLASS_PROTECTED;
-    enum evict_scope scope = dir_policy_scope(tree, node, &unit);
-    if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, node))
+    enum evict_scope scope = dir_policy_scope(tree, inode, &unit);
+    if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, inode))
         return CLASS_PROTECTED;
-    if (is_empty_dir(node) && (scope == SCOPE_DEFAULT || evict->heat.kind == HEAT_NONE))
-        return classify_empty_dir(evict, node);
+    if (is_empty_dir(inode) && (scope == SCOPE_DEFAULT || evict->lrulfu.kind == LRULFU_NONE))
+        return classify_empty_dir(evict, inode);
     if (scope == SCOPE_UNIT_MEMBER)
         return CLASS_UNIT_MEMBER;
-    if (scope == SCOPE_UNIT || node_is_file(node))
+    if (scope == SCOPE_UNIT || node_is_file(inode))
         return CLASS_CANDIDATE;
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return CLASS_OTHER;
-    return is_top_level(node) ? CLASS_PROTECTED : CLASS_CLUTTER;
+    return is_top_level(inode) ? CLASS_PROTECTED : CLASS_SECONDARY;
 }
 
-/* The inode's memory and its share of the directories above it, which stay as long as it does. */
-static uint64_t clutter_bytes(const struct node *node)
+/* Returns the inode's memory plus its share of its ancestors, which cannot be removed while the inode exists. */
+static uint64_t secondary_bytes(const struct node *inode)
 {
-    uint64_t bytes = node_memory_bytes(node), sharers = 1;
-    for (const struct dentry *name = node_first_dentry(node); name && sharers < SHARERS_MAX;
+    uint64_t bytes = node_memory_bytes(inode), sharers = 1;
+    for (const struct dentry *name = node_first_dentry(inode); name && sharers < SHARERS_MAX;
          name = node_dir_dentry(name->dir)) {
         sharers *= dir_count(node_dir(name->dir));
         bytes += node_memory_bytes(name->dir) / sharers;
@@ -124,51 +125,52 @@ static uint64_t clutter_bytes(const struct node *node)
     return bytes;
 }
 
-static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct node *node)
+static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct node *inode)
 {
-    return kind == CLASS_PROTECTED || owner->priority(owner, node) == EVICT_LOCKED;
+    return kind == CLASS_PROTECTED || owner->priority(owner, inode) == EVICT_LOCKED;
 }
 
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
-                        const struct node *node)
+                        const struct node *inode)
 {
-    return is_protected(classify(evict, tree, node), owner, node);
+    return is_protected(classify(evict, tree, inode), owner, inode);
 }
 
 uint64_t evict_protected_bytes(const struct evict *evict)
 {
-    uint64_t present = evict->present.protected_bytes, last = evict->last.protected_bytes;
-    return present > last ? present : last;
+    uint64_t current = evict->current.protected_bytes, last = evict->last.protected_bytes;
+    return current > last ? current : last;
 }
 
-static bool is_allowed(const struct search *search, const struct node *node)
+static bool is_allowed(const struct evict_search *search, const struct node *inode)
 {
-    enum evict_priority priority = search->owner->priority(search->owner, node);
-    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->takes_last);
+    enum evict_priority priority = search->owner->priority(search->owner, inode);
+    return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->is_last_resort);
 }
 
-/* Under LRU and LFU a unit that is being written is hot. Under volatile-ttl only its times tell. */
-static bool is_member_allowed(const struct search *search, const struct node *node)
+/* Under LRU and LFU, a unit that is being written has a low idleness. Under volatile-ttl, only its ctimes reveal
+ * that. */
+static bool is_member_allowed(const struct evict_search *search, const struct node *inode)
 {
-    if ((node_is_dir(node) && dir_policy_has_setting(node)) || is_excluded_by_policy(search->evict, node))
+    if ((node_is_dir(inode) && dir_policy_has_setting(inode)) || is_excluded_by_policy(search->evict, inode))
         return false;
-    if (search->evict->policy == EVICT_TTL && !search->takes_last && node_is_file(node) &&
-        node_ctime_ns(node) > search->owner->recent_ns)
+    if (search->evict->policy == EVICT_TTL && !search->is_last_resort && node_is_file(inode) &&
+        node_ctime_ns(inode) > search->owner->recent_ns)
         return false;
-    return is_allowed(search, node);
+    return is_allowed(search, inode);
 }
 
-/* The last check of a victim, and of all inodes in it if it is a unit. Under volatile-ttl use does not count, so only
- * empty directories are probed. */
-static enum check check_victim(const struct search *search, struct node *victim)
+/* Performs the final check of a victim and, for a unit, of all its inodes. volatile-ttl ignores accesses, so it probes
+ * only empty directories. */
+static enum victim_check check_victim(const struct evict_search *search, struct node *victim)
 {
     struct evict_owner *owner = search->owner;
-    bool probes = search->evict->heat.kind != HEAT_NONE || is_empty_dir(victim), probed = false;
+    bool probes = search->evict->lrulfu.kind != LRULFU_NONE || is_empty_dir(victim), probed = false;
     if (!node_is_dir(victim))
         return !is_allowed(search, victim)             ? CHECK_BLOCKED
                : probes && owner->probe(owner, victim) ? CHECK_PROBED
                                                        : CHECK_READY;
-    for (const struct dentry *name = node_dir_dentry(victim); name; name = tree_next_below(victim, name)) {
+    for (const struct dentry *name = node_dir_dentry(victim); name; name = tree_next_in_subtree(victim, name)) {
         if (!is_member_allowed(search, dentry_node(name)))
             return CHECK_BLOCKED;
         probed |= probes && owner->probe(owner, dentry_node(name));
@@ -176,161 +178,162 @@ static enum check check_victim(const struct search *search, struct node *victim)
     return probed ? CHECK_PROBED : CHECK_READY;
 }
 
-/* --- the hand --- */
+/* --- the clock hand --- */
 
-/* Ages the counts and the cutoff by the ticks that have passed, so that they still describe the same inodes. */
-static void follow_ticks(struct evict *evict)
+/* Shifts the histogram and the cutoff by the elapsed ticks, so that they still describe the same inodes. */
+static void advance_ages(struct evict *evict)
 {
-    uint64_t passed = evict->heat.ticks - evict->ticks;
-    evict->ticks = evict->heat.ticks;
-    for (uint64_t i = 0; i < passed && i < HEAT_AGE_MAX; i++) {
-        evict->counts[HEAT_AGE_MAX] += evict->counts[HEAT_AGE_MAX - 1];
-        memmove(evict->counts + 1, evict->counts, (HEAT_AGE_MAX - 1) * sizeof *evict->counts);
+    uint64_t passed = evict->lrulfu.ticks - evict->ticks;
+    evict->ticks = evict->lrulfu.ticks;
+    for (uint64_t i = 0; i < passed && i < LRULFU_AGE_MAX; i++) {
+        evict->counts[LRULFU_AGE_MAX] += evict->counts[LRULFU_AGE_MAX - 1];
+        memmove(evict->counts + 1, evict->counts, (LRULFU_AGE_MAX - 1) * sizeof *evict->counts);
         evict->counts[0] = 0;
-        evict->cutoff += evict->cutoff < HEAT_AGE_MAX;
+        evict->cutoff += evict->cutoff < LRULFU_AGE_MAX;
     }
 }
 
 static void end_pass(struct evict *evict)
 {
-    uint64_t colder = 0, wanted = evict->present.candidates / EVICT_STEPS_PER_VICTIM + 1;
+    uint64_t colder = 0, wanted = evict->current.candidates / EVICT_STEPS_PER_VICTIM + 1;
     evict->cutoff = CUTOFF_UNKNOWN;
-    while (evict->present.candidates && colder < wanted)
+    while (evict->current.candidates && colder < wanted)
         colder += evict->counts[--evict->cutoff];
-    evict->last = evict->present;
-    evict->present = (struct evict_pass){0};
+    evict->last = evict->current;
+    evict->current = (struct evict_pass){0};
     memset(evict->counts, 0, sizeof evict->counts);
     memset(evict->blocked, 0, sizeof evict->blocked);
 }
 
-static bool is_cluttered(const struct search *search)
+static bool has_excess_secondary(const struct evict_search *search)
 {
     const struct evict_pass *last = &search->evict->last;
     uint64_t max = search->owner->memory_bytes_max;
-    return last->clutter_bytes > (max > last->protected_bytes ? max - last->protected_bytes : max) / CLUTTER_SHARE;
+    return last->secondary_bytes > (max > last->protected_bytes ? max - last->protected_bytes : max) / SECONDARY_SHARE;
 }
 
-static bool is_probe_due(struct evict *evict, const struct node *node)
+static bool is_probe_due(struct evict *evict, const struct node *inode)
 {
     if (evict->policy == EVICT_LFU)
-        return heat_one_in(&evict->heat, LFU_PROBE_PERIOD);
-    unsigned age = heat_coldness(&evict->heat, node);
+        return lrulfu_one_in(&evict->lrulfu, LFU_PROBE_PERIOD);
+    unsigned age = lrulfu_idleness(&evict->lrulfu, inode);
     return age >= PROBE_AGE_MIN && (evict->cutoff == CUTOFF_UNKNOWN || age >= evict->cutoff / 3);
 }
 
-/* Gives clients time to use an inode visibly. Under LFU the time until the hand returns must do. */
-static void spare(struct evict *evict, struct node *node)
+/* Gives clients time to access a probed inode. Under LFU they have only until the hand returns. */
+static void defer_eviction(struct evict *evict, struct node *inode)
 {
     if (evict->policy == EVICT_LRU)
-        heat_limit_coldness(&evict->heat, node, evict->cutoff == CUTOFF_UNKNOWN ? 0 : evict->cutoff / 2);
+        lrulfu_cap_idleness(&evict->lrulfu, inode, evict->cutoff == CUTOFF_UNKNOWN ? 0 : evict->cutoff / 2);
 }
 
-static void count_candidate(struct evict *evict, unsigned coldness)
+static void count_candidate(struct evict *evict, unsigned idleness)
 {
-    evict->counts[coldness]++;
-    evict->present.candidates++;
+    evict->counts[idleness]++;
+    evict->current.candidates++;
     evict->exhausted = false;
 }
 
-/* True: the candidate is the victim. A victim is counted as the new file that takes its place, or a pass that evicts
- * many would put the next cutoff among the hot files. */
-static bool visit_candidate(const struct search *search, struct node *node)
+/* Returns whether the candidate is the victim. A victim is counted as the new file that will replace it; otherwise a
+ * pass that evicts many files would move the next cutoff into the hot files. */
+static bool visit_candidate(const struct evict_search *search, struct node *inode)
 {
     struct evict *evict = search->evict;
-    if (search->evicts && (search->takes_last || heat_coldness(&evict->heat, node) >= evict->cutoff)) {
-        enum check check = check_victim(search, node);
+    if (search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff)) {
+        enum victim_check check = check_victim(search, inode);
         if (check != CHECK_PROBED) {
             if (check == CHECK_BLOCKED && evict->policy == EVICT_LRU) /* a locked unit is in use */
-                heat_limit_coldness(&evict->heat, node, 0);
+                lrulfu_cap_idleness(&evict->lrulfu, inode, 0);
             if (check == CHECK_BLOCKED)
                 return false;
-            count_candidate(evict, evict->policy == EVICT_LRU ? 0 : HEAT_MAX - HEAT_BORN);
-            evict->present.victims++;
+            count_candidate(evict, evict->policy == EVICT_LRU ? 0 : LRULFU_MAX - LRULFU_INITIAL);
+            evict->current.victims++;
             return true;
         }
-        spare(evict, node);
-    } else if (!is_allowed(search, node)) {
+        defer_eviction(evict, inode);
+    } else if (!is_allowed(search, inode)) {
         return false;
-    } else if (is_probe_due(evict, node)) {
-        search->owner->probe(search->owner, node);
+    } else if (is_probe_due(evict, inode)) {
+        search->owner->probe(search->owner, inode);
     }
-    count_candidate(evict, heat_coldness(&evict->heat, node));
+    count_candidate(evict, lrulfu_idleness(&evict->lrulfu, inode));
     return false;
 }
 
-/* True: the inode is the victim. */
-static bool visit(const struct search *search, struct node *node)
+/* Returns whether the inode is the victim. */
+static bool visit(const struct evict_search *search, struct node *inode)
 {
     struct evict *evict = search->evict;
-    enum inode_class kind = classify(evict, search->tree, node);
-    if (is_protected(kind, search->owner, node)) {
-        evict->present.protected_bytes += node_memory_bytes(node);
+    enum inode_class kind = classify(evict, search->tree, inode);
+    if (is_protected(kind, search->owner, inode)) {
+        evict->current.protected_bytes += node_memory_bytes(inode);
         return false;
     }
-    if (evict->heat.kind == HEAT_NONE)
+    if (evict->lrulfu.kind == LRULFU_NONE)
         return false;
     if (evict->last.victims)
-        heat_decay(&evict->heat, node, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
-    if (kind == CLASS_CLUTTER)
-        evict->present.clutter_bytes += clutter_bytes(node);
-    if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, node))
-        search->owner->probe(search->owner, node);
-    return (kind == CLASS_CANDIDATE || (kind == CLASS_CLUTTER && is_cluttered(search))) &&
-           visit_candidate(search, node);
+        lrulfu_decay(&evict->lrulfu, inode, (unsigned)(DECAY_TURNOVERS * evict->last.candidates / evict->last.victims));
+    if (kind == CLASS_SECONDARY)
+        evict->current.secondary_bytes += secondary_bytes(inode);
+    if (kind == CLASS_UNIT_MEMBER && is_probe_due(evict, inode))
+        search->owner->probe(search->owner, inode);
+    return (kind == CLASS_CANDIDATE || (kind == CLASS_SECONDARY && has_excess_secondary(search))) &&
+           visit_candidate(search, inode);
 }
 
-void evict_survey(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps)
+void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps)
 {
-    const struct search search = {.evict = evict, .tree = tree, .owner = owner};
-    follow_ticks(evict);
+    const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
+    advance_ages(evict);
     for (; steps > 0; steps--) {
-        struct node *node = tree_cursor_next(tree, &evict->hand);
-        if (node)
-            visit(&search, node);
+        struct node *inode = tree_cursor_next(tree, &evict->hand);
+        if (inode)
+            visit(&search, inode);
         else
             end_pass(evict);
     }
 }
 
-void evict_emptied(struct evict *evict, struct node *dir, bool was_cached)
+void evict_record_emptied(struct evict *evict, struct node *dir, bool was_cached)
 {
-    if (evict->policy == EVICT_LFU) /* the directory's heat was that of its files */
-        heat_reset(dir);
+    if (evict->policy == EVICT_LFU) /* the directory's counter only reflected its files */
+        lrulfu_reset(dir);
     if (was_cached)
-        spare(evict, dir);
+        defer_eviction(evict, dir);
     else
         evict->next_id = dir->id;
 }
 
-/* The directory that the last victim has left empty, if it may go now. So a chain of directories goes in one pass. */
-static struct node *take_emptied(const struct search *search)
+/* Returns the directory emptied by the last eviction, if it can be evicted now. This removes a chain of directories in
+ * a single pass. */
+static struct node *take_emptied(const struct evict_search *search)
 {
     struct evict *evict = search->evict;
     struct node *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
     if (!dir || !is_empty_dir(dir) || classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
-        (evict->policy == EVICT_LRU && heat_coldness(&evict->heat, dir) < evict->cutoff))
+        (evict->policy == EVICT_LRU && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
         return NULL;
-    enum check check = check_victim(search, dir);
+    enum victim_check check = check_victim(search, dir);
     if (check == CHECK_PROBED)
-        spare(evict, dir);
+        defer_eviction(evict, dir);
     return check == CHECK_READY ? dir : NULL;
 }
 
-static struct node *next_by_heat(struct search *search, uint64_t *steps)
+static struct node *next_by_idleness(struct evict_search *search, uint64_t *steps)
 {
     struct evict *evict = search->evict;
     for (unsigned passes = 0; *steps > 0;) {
-        struct node *node = tree_cursor_next(search->tree, &evict->hand);
+        struct node *inode = tree_cursor_next(search->tree, &evict->hand);
         (*steps)--;
-        if (node && visit(search, node))
-            return node;
-        if (node)
+        if (inode && visit(search, inode))
+            return inode;
+        if (inode)
             continue;
         end_pass(evict);
-        if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !is_cluttered(search))
+        if (++passes > 1 && passes < PASSES_BEFORE_LAST && !evict->last.candidates && !has_excess_secondary(search))
             passes = PASSES_BEFORE_LAST;
-        search->takes_last = passes >= PASSES_BEFORE_LAST;
+        search->is_last_resort = passes >= PASSES_BEFORE_LAST;
         if (passes == PASSES_MAX)
             break;
     }
@@ -339,26 +342,27 @@ static struct node *next_by_heat(struct search *search, uint64_t *steps)
 
 /* --- volatile-ttl and noeviction --- */
 
-/* The inode's unit, or the inode if it has none. NULL: it may not go. A blocked unit is remembered for one pass of the
- * hand, or it would be walked once for each of its files. */
-static struct node *victim_for(const struct search *search, struct node *node)
+/* Returns the inode's unit, or the inode itself if it is in none, or NULL if that cannot be evicted. A blocked unit is
+ * remembered for one pass of the hand, to avoid walking it once for each of its files. */
+static struct node *victim_for(const struct evict_search *search, struct node *inode)
 {
     const struct node *unit;
-    if (dir_policy_scope(search->tree, node, &unit) == SCOPE_NEVER)
+    if (dir_policy_scope(search->tree, inode, &unit) == SCOPE_NEVER)
         return NULL;
-    if (unit == node)
-        return check_victim(search, node) == CHECK_READY ? node : NULL;
+    if (unit == inode)
+        return check_victim(search, inode) == CHECK_READY ? inode : NULL;
     uint64_t *blocked =
-        &search->evict->blocked[search->takes_last][(id_slot(unit->id) + id_sequence(unit->id)) % EVICT_BLOCKED_MAX];
-    node = tree_find(search->tree, unit->id);
-    if (*blocked != unit->id && check_victim(search, node) == CHECK_READY)
-        return node;
+        &search->evict
+             ->blocked[search->is_last_resort][(id_slot(unit->id) + id_sequence(unit->id)) % EVICT_BLOCKED_MAX];
+    inode = tree_find(search->tree, unit->id);
+    if (*blocked != unit->id && check_victim(search, inode) == CHECK_READY)
+        return inode;
     *blocked = unit->id;
     return NULL;
 }
 
-/* Takes the directories of tree->emptied in turn. A cached one is probed at its first turn, and goes at its second. */
-static struct node *next_emptied(const struct search *search, struct tree *tree, uint64_t *steps)
+/* Visits tree->emptied round-robin. A cached directory is probed on the first visit and evicted on the second. */
+static struct node *next_emptied(const struct evict_search *search, struct tree *tree, uint64_t *steps)
 {
     struct evict *evict = search->evict;
     for (uint64_t left = 2 * (tree->emptied.count + 1), id; left > 0 && *steps > 0; left--, (*steps)--) {
@@ -380,19 +384,19 @@ static struct node *next_emptied(const struct search *search, struct tree *tree,
     return NULL;
 }
 
-static struct node *expiring_victim(const struct search *search, size_t at)
+static struct node *expiring_victim(const struct evict_search *search, size_t at)
 {
     return victim_for(search, tree_find(search->tree, search->tree->expiry.files.entries[at].id));
 }
 
-static struct node *next_expiring(const struct search *search, uint64_t *steps)
+static struct node *next_expiring(const struct evict_search *search, uint64_t *steps)
 {
     const struct expiry_heap *heap = &search->tree->expiry.files;
-    struct node *victim = NULL, *node;
+    struct node *victim = NULL, *inode;
     int64_t victim_ns = INT64_MAX;
     for (size_t at = 0; at < heap->count && at < EXPIRING_SORTED; at++)
-        if (heap->entries[at].expires_ns < victim_ns && (node = expiring_victim(search, at))) {
-            victim = node;
+        if (heap->entries[at].expires_ns < victim_ns && (inode = expiring_victim(search, at))) {
+            victim = inode;
             victim_ns = heap->entries[at].expires_ns;
         }
     for (size_t left = heap->count; !victim && left > 0 && *steps > 0; left--, (*steps)--)
@@ -400,21 +404,21 @@ static struct node *next_expiring(const struct search *search, uint64_t *steps)
     return victim;
 }
 
-static struct node *next_by_expiry(struct search *search, struct tree *tree, uint64_t *steps)
+static struct node *next_by_expiry(struct evict_search *search, struct tree *tree, uint64_t *steps)
 {
     struct node *victim =
-        tree->emptied.count > tree->node_count / EMPTIED_SHARE ? next_emptied(search, tree, steps) : NULL;
+        tree->emptied.count > tree->inode_count / EMPTIED_SHARE ? next_emptied(search, tree, steps) : NULL;
     if (!victim)
         victim = next_expiring(search, steps);
     if (!victim)
         victim = next_emptied(search, tree, steps);
-    search->takes_last = !victim && *steps > 0;
-    if (search->takes_last) {
+    search->is_last_resort = !victim && *steps > 0;
+    if (search->is_last_resort) {
         memset(search->evict->blocked[true], 0, sizeof search->evict->blocked[true]);
         victim = next_expiring(search, steps);
     }
     if (victim) { /* keeps protected_bytes current */
-        evict_survey(search->evict, tree, search->owner, EVICT_STEPS_PER_VICTIM);
+        evict_scan(search->evict, tree, search->owner, EVICT_STEPS_PER_VICTIM);
         *steps -= *steps < EVICT_STEPS_PER_VICTIM ? *steps : EVICT_STEPS_PER_VICTIM;
     }
     return victim;
@@ -422,13 +426,13 @@ static struct node *next_by_expiry(struct search *search, struct tree *tree, uin
 
 struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps)
 {
-    struct search search = {.evict = evict, .tree = tree, .owner = owner, .evicts = true};
-    follow_ticks(evict);
+    struct evict_search search = {.evict = evict, .tree = tree, .owner = owner, .evicts = true};
+    advance_ages(evict);
     struct node *victim = take_emptied(&search);
     if (!victim && evict->policy == EVICT_NONE)
         victim = next_emptied(&search, tree, steps);
     else if (!victim)
-        victim = evict->policy == EVICT_TTL ? next_by_expiry(&search, tree, steps) : next_by_heat(&search, steps);
+        victim = evict->policy == EVICT_TTL ? next_by_expiry(&search, tree, steps) : next_by_idleness(&search, steps);
     if (victim || *steps > 0)
         evict->exhausted = !victim;
     return victim;

@@ -1,24 +1,26 @@
-/* Eviction: chooses the victim that a full store removes next. Pure; the owner removes it
+/* Eviction: chooses the next inode to remove when the store is out of memory. No I/O; the store removes the victim
  * (kvcore/store/exec/eviction.c).
  *
- * CANDIDATES are regular files, units (dir_policy.h), and empty directories that expiry or eviction has emptied or that
- * a key operation has created. Symlinks, special files and other empty directories are CLUTTER: programs count on them,
- * so they become candidates only when they take a quarter of the memory, and never at the top level.
+ * Candidates are regular files, units (subtrees that are evicted as a whole, see dir_policy.h), and empty directories
+ * that were emptied by expiry or eviction or created implicitly by a key operation. Symlinks, special files and other
+ * empty directories are secondary candidates. Programs rely on them, so they are evicted only when they occupy a
+ * quarter of the memory, and never at the top level.
  *
- * LRU AND LFU. A hand passes over all inodes by id, as in CLOCK, and counts the candidates by coldness (lrulfu.h). At
- * the end of a pass the coldest sixteenth of them gives the CUTOFF, and the next pass evicts those at or beyond it. So
- * a victim costs about 16 steps, and a long run of hot files loses none. Rejected: random samples, as in Redis, since
- * ids have gaps; and a pool of the coldest inodes seen, which runs empty in such a run.
+ * LRU and LFU: as in CLOCK, a hand sweeps over all inodes in id order, and builds a histogram of the candidates'
+ * idleness (lrulfu.h). The idlest sixteenth determines the cutoff, and the next pass evicts the candidates at or beyond
+ * it. Finding a victim thus takes about 16 steps, and nothing is evicted from a long run of hot files. Rejected: random
+ * sampling as in Redis, because ids have gaps; and a pool of the idlest inodes seen, which drains during such a run.
  *
- * PROBES. A kernel that has cached a file reads it without a request, so the file cools although it is in use. When a
- * cached file has reached a third of the cutoff age, its lease is recalled, and the next read is visible. A cached file
- * at the cutoff is probed and spared for the moment. So files and keys are ranked by the same rule.
+ * Probes: a kernel reads a cached file without sending a request, so the file looks idle while it is in use. When a
+ * cached file reaches a third of the cutoff age, its lease is recalled, which makes the next read visible. A file that
+ * is still cached at the cutoff is probed, and its eviction is deferred. Access through a mount and access by key are
+ * thus ranked alike.
  *
- *   use ──────────── probe ─────────────────────── cutoff
- *    reads are invisible | a read heats the file  |  evicted
+ *   access ───────────── probe ──────────────────────── cutoff
+ *     reads are invisible  |  a read counts as an access  |  evicted
  *
- * VOLATILE-TTL evicts the file that expires next, and emptied directories. NOEVICTION removes only emptied directories
- * that a key operation has created. Both find the directories in tree->emptied.
+ * volatile-ttl evicts the file that expires next, and emptied directories. noeviction removes only emptied directories
+ * that were created implicitly. Both find these directories in tree->emptied.
  */
 #ifndef KV_TREE_EVICT_H
 #define KV_TREE_EVICT_H
@@ -36,68 +38,71 @@ enum { EVICT_STEPS_PER_VICTIM = 16, EVICT_BLOCKED_MAX = 61 };
 
 enum evict_priority {
     EVICT_NORMAL,
-    EVICT_LAST,    /* only if there is no other victim */
-    EVICT_NOT_NOW, /* needed for the moment */
-    EVICT_LOCKED,  /* needed until further notice, so it counts as protected */
+    EVICT_LAST,    /* evicted only if there is no other victim */
+    EVICT_NOT_NOW, /* temporarily exempt */
+    EVICT_LOCKED,  /* exempt indefinitely, and counted as protected */
 };
 
-/* What only the tree's owner knows about an inode. The callbacks must not change the tree. */
+/* The store's information about inodes that the tree lacks. The callbacks must not modify the tree. */
 struct evict_owner {
-    enum evict_priority (*priority)(struct evict_owner *owner, const struct node *node);
-    /* If a client has cached the inode: recalls its lease, so that the next use is visible, and returns true. */
-    bool (*probe)(struct evict_owner *owner, struct node *node);
+    enum evict_priority (*priority)(struct evict_owner *owner, const struct node *inode);
+    /* If a client has cached the inode, recalls the lease so that the next access is visible, and returns true. */
+    bool (*probe)(struct evict_owner *owner, struct node *inode);
     uint64_t memory_bytes_max;
-    int64_t recent_ns; /* a file that has changed since then may belong to a unit that is still being written */
+    int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
 };
 
-/* The counts of one pass of the hand. */
+/* Statistics of one pass of the clock hand. */
 struct evict_pass {
     uint64_t candidates, victims;
     uint64_t protected_bytes; /* see evict_protected_bytes */
-    uint64_t clutter_bytes;
+    uint64_t secondary_bytes;
 };
 
 struct evict {
     enum evict_policy policy;
-    struct heat heat;
+    struct lrulfu lrulfu;
     struct tree_cursor hand;
-    struct evict_pass present, last; /* the running pass, and the last complete one */
-    uint64_t counts[HEAT_MAX + 1];   /* the running pass's candidates by coldness */
-    unsigned cutoff;                 /* the least coldness of a victim; above HEAT_MAX: not known */
-    uint64_t ticks;                  /* the tick by which `counts` and `cutoff` give ages */
+    struct evict_pass current, last; /* the pass in progress, and the last complete pass */
+    uint64_t counts[LRULFU_MAX + 1]; /* the current pass's candidates by idleness */
+    unsigned cutoff;                 /* minimum idleness of a victim; above LRULFU_MAX if unknown */
+    uint64_t ticks;                  /* the LRU tick to which `counts` and `cutoff` are relative */
     bool exhausted;                  /* the last search found no victim, and no candidate has appeared since */
-    uint64_t next_id;                /* an inode to consider before the hand moves on; 0: none */
-    uint64_t next_emptied;           /* position in tree->emptied */
-    size_t next_expiring;            /* position in the heap of expiring files */
+    uint64_t next_id;                /* an inode to consider before the hand advances, or 0 */
+    uint64_t next_emptied;           /* cursor in tree->emptied */
+    size_t next_expiring;            /* cursor in the expiry heap of files */
     uint64_t blocked[2]
-                    [EVICT_BLOCKED_MAX]; /* volatile-ttl: ids of units that may not go; [true]: not even as the last */
+                    /* volatile-ttl: ids of exempt units; [true] if exempt even as a last resort */
+                    [EVICT_BLOCKED_MAX];
 };
 
 void evict_init(struct evict *evict, enum evict_policy policy);
 
-/* "noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl", the names of Redis. Static; NULL: no such policy. */
+/* Returns the policy's Redis name as a static string: "noeviction", "allkeys-lru", "allkeys-lfu" or "volatile-ttl".
+ * Returns NULL for an invalid policy. */
 const char *evict_policy_name(unsigned policy);
 
-/* Call these when an inode was created or used. Cheap. */
-void evict_born(struct evict *evict, const struct tree *tree, struct node *node);
-void evict_use(struct evict *evict, const struct tree *tree, struct node *node);
+/* Record that an inode was created or accessed. Both are cheap. */
+void evict_record_create(struct evict *evict, const struct tree *tree, struct node *inode);
+void evict_record_access(struct evict *evict, const struct tree *tree, struct node *inode);
 
-/* Call it when a victim's removal has emptied this directory. `was_cached`: a client may have been using the directory
- * invisibly, so the directory is spared for a while. Otherwise it is considered next. */
-void evict_emptied(struct evict *evict, struct node *dir, bool was_cached);
+/* Records that removing a victim has emptied `dir`, which is then considered next. If `was_cached` is set, a client may
+ * be using the directory without sending requests, so its eviction is deferred instead. */
+void evict_record_emptied(struct evict *evict, struct node *dir, bool was_cached);
 
-/* The next victim; a directory goes with its contents. Takes up to *steps steps, and subtracts them. NULL: there is no
- * victim (evict->exhausted), or *steps has reached 0. The owner clears `exhausted` when an inode may have become a
- * candidate. */
+/* Returns the next victim; a directory is evicted with its contents. Performs at most *steps steps, and subtracts them
+ * from *steps. Returns NULL if the steps ran out or there is no victim. The latter sets evict->exhausted, which the
+ * caller clears when an inode may have become a candidate. */
 struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
 
-/* Advances the hand without evicting: probes cached files, and updates the cutoff and the counts. */
-void evict_survey(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);
+/* Advances the hand without evicting: probes cached files, and updates the cutoff and the statistics. */
+void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);
 
-/* Memory of the inodes that are locked, unlinked, or excluded by a setting or the policy, as the hand has seen them. */
+/* Returns the memory of protected inodes as last measured by the hand. An inode is protected if it is locked, unlinked,
+ * or excluded by a directory setting or the policy. */
 uint64_t evict_protected_bytes(const struct evict *evict);
-/* Does the inode count towards that? */
+/* Returns whether the inode is protected (see evict_protected_bytes). */
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
-                        const struct node *node);
+                        const struct node *inode);
 
 #endif

@@ -5,27 +5,27 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/tree.h"
 
-static struct expiry_heap *heap_of(struct tree *tree, const struct node *node)
+static struct expiry_heap *heap_of(struct tree *tree, const struct node *inode)
 {
-    return node_is_dir(node) ? &tree->expiry.dirs : &tree->expiry.files;
+    return node_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
 }
 
-/* Puts an entry at a place and tells its node. */
-static void place(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
+/* Stores an entry at heap index `at`, and records the index in its inode. */
+static void store_entry(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
 {
     heap->entries[at] = entry;
-    struct node *node = tree_find(tree, entry.id);
-    CHECK(node && node->flags & NODE_EXT);
-    node_ext(node)->expiry_at = (uint32_t)at;
+    struct node *inode = tree_find(tree, entry.id);
+    CHECK(inode && inode->flags & NODE_EXT);
+    node_ext(inode)->expiry_index = (uint32_t)at;
 }
 
 static void sift_up(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
 {
     while (at > 0 && heap->entries[(at - 1) / 2].expires_ns > entry.expires_ns) {
-        place(tree, heap, at, heap->entries[(at - 1) / 2]);
+        store_entry(tree, heap, at, heap->entries[(at - 1) / 2]);
         at = (at - 1) / 2;
     }
-    place(tree, heap, at, entry);
+    store_entry(tree, heap, at, entry);
 }
 
 static void sift_down(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
@@ -38,10 +38,10 @@ static void sift_down(struct tree *tree, struct expiry_heap *heap, size_t at, st
             child++;
         if (heap->entries[child].expires_ns >= entry.expires_ns)
             break;
-        place(tree, heap, at, heap->entries[child]);
+        store_entry(tree, heap, at, heap->entries[child]);
         at = child;
     }
-    place(tree, heap, at, entry);
+    store_entry(tree, heap, at, entry);
 }
 
 static void sift(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
@@ -65,36 +65,36 @@ static int reserve(struct tree *tree, struct expiry_heap *heap)
     return 0;
 }
 
-static void take_out(struct tree *tree, struct expiry_heap *heap, struct node *node)
+static void heap_remove(struct tree *tree, struct expiry_heap *heap, struct node *inode)
 {
-    size_t at = node_ext(node)->expiry_at;
-    CHECK(at < heap->count && heap->entries[at].id == node->id);
-    node->flags &= (uint8_t)~NODE_EXPIRES;
+    size_t at = node_ext(inode)->expiry_index;
+    CHECK(at < heap->count && heap->entries[at].id == inode->id);
+    inode->flags &= (uint8_t)~NODE_EXPIRES;
     struct expiry_entry last = heap->entries[--heap->count];
     if (at < heap->count)
         sift(tree, heap, at, last);
 }
 
-int expiry_set(struct tree *tree, struct node *node, int64_t expires_ns)
+int expiry_set(struct tree *tree, struct node *inode, int64_t expires_ns)
 {
-    struct expiry_heap *heap = heap_of(tree, node);
+    struct expiry_heap *heap = heap_of(tree, inode);
     if (expires_ns == INT64_MAX) {
-        if (node->flags & NODE_EXPIRES)
-            take_out(tree, heap, node);
+        if (inode->flags & NODE_EXPIRES)
+            heap_remove(tree, heap, inode);
         return 0;
     }
-    CHECK(node->flags & NODE_EXT);
-    struct expiry_entry entry = {expires_ns, node->id};
-    if (node->flags & NODE_EXPIRES) {
-        node_ext(node)->expires_ns = expires_ns;
-        sift(tree, heap, node_ext(node)->expiry_at, entry);
+    CHECK(inode->flags & NODE_EXT);
+    struct expiry_entry entry = {expires_ns, inode->id};
+    if (inode->flags & NODE_EXPIRES) {
+        node_ext(inode)->expires_ns = expires_ns;
+        sift(tree, heap, node_ext(inode)->expiry_index, entry);
         return 0;
     }
     int rc = reserve(tree, heap);
     if (rc < 0)
         return rc;
-    node->flags |= NODE_EXPIRES;
-    node_ext(node)->expires_ns = expires_ns;
+    inode->flags |= NODE_EXPIRES;
+    node_ext(inode)->expires_ns = expires_ns;
     sift_up(tree, heap, heap->count++, entry);
     return 0;
 }
@@ -115,33 +115,33 @@ uint64_t expiry_due(const struct tree *tree, int64_t now_ns)
     return heap->count && next_ns(heap) <= now_ns ? heap->entries[0].id : 0;
 }
 
-struct search {
+struct expiry_search {
     int64_t now_ns;
-    bool (*may_go)(const void *user, uint64_t id);
+    bool (*can_remove)(const void *user, uint64_t id);
     const void *user;
     size_t left;
 };
 
-static uint64_t search_below(const struct expiry_heap *heap, struct search *search, size_t at)
+static uint64_t search_subtree(const struct expiry_heap *heap, struct expiry_search *search, size_t at)
 {
     if (at >= heap->count || heap->entries[at].expires_ns > search->now_ns || search->left == 0)
         return 0;
     search->left--;
-    if (search->may_go(search->user, heap->entries[at].id))
+    if (search->can_remove(search->user, heap->entries[at].id))
         return heap->entries[at].id;
-    uint64_t id = search_below(heap, search, 2 * at + 1);
-    return id ? id : search_below(heap, search, 2 * at + 2);
+    uint64_t id = search_subtree(heap, search, 2 * at + 1);
+    return id ? id : search_subtree(heap, search, 2 * at + 2);
 }
 
-uint64_t expiry_due_among(const struct tree *tree, int64_t now_ns, bool (*may_go)(const void *user, uint64_t id),
-                          const void *user, size_t max)
+uint64_t expiry_due_matching(const struct tree *tree, int64_t now_ns, bool (*can_remove)(const void *user, uint64_t id),
+                             const void *user, size_t max)
 {
-    struct search search = {now_ns, may_go, user, max};
+    struct expiry_search search = {now_ns, can_remove, user, max};
     uint64_t id = expiry_due(tree, now_ns);
-    if (!id || may_go(user, id))
+    if (!id || can_remove(user, id))
         return id;
-    id = search_below(&tree->expiry.dirs, &search, 0);
-    return id ? id : search_below(&tree->expiry.files, &search, 0);
+    id = search_subtree(&tree->expiry.dirs, &search, 0);
+    return id ? id : search_subtree(&tree->expiry.files, &search, 0);
 }
 
 uint64_t expiry_next_file(const struct tree *tree)
@@ -150,7 +150,8 @@ uint64_t expiry_next_file(const struct tree *tree)
     return files->count ? files->entries[0].id : 0;
 }
 
-/* Counts the expired directories in `dir` at `at` and below it in the heap. Below an entry that is not due, none is. */
+/* Counts the expired children of `dir` in the subheap rooted at `at`. The heap order ends the search at the first entry
+ * that has not expired. */
 static uint32_t due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t at, size_t *steps)
 {
     const struct expiry_heap *dirs = &tree->expiry.dirs;

@@ -1,5 +1,7 @@
-/* Which node expires next: binary heaps of (time, id), earliest first, one for directories and one for all other nodes.
- * Each node knows its place in its heap (ext->expiry_at), so that a change or a removal costs O(log n).
+/* The expiry index: finds the inode whose TTL ends next.
+ *
+ * It consists of two binary min-heaps of (time, id), one for directories and one for all other inodes. Each inode
+ * stores its heap position (ext->expiry_index), so changing or removing a TTL takes O(log n).
  */
 #ifndef KV_TREE_EXPIRY_H
 #define KV_TREE_EXPIRY_H
@@ -26,29 +28,29 @@ struct expiry {
     struct expiry_heap files, dirs;
 };
 
-/* Sets or changes the expiry of a node that has an ext. -ENOMEM: unchanged. INT64_MAX removes the expiry; that works
- * for any node and never fails. */
-int expiry_set(struct tree *tree, struct node *node, int64_t expires_ns);
+/* Sets or changes the expiry time of an inode, which must have an extension (node_extend). Returns -ENOMEM, with
+ * nothing changed, on failure. INT64_MAX removes the expiry time, which works for any inode and never fails. */
+int expiry_set(struct tree *tree, struct node *inode, int64_t expires_ns);
 
-/* The number of nodes that have an expiry. */
+/* Returns the number of inodes with an expiry time. */
 static inline size_t expiry_count(const struct expiry *expiry) { return expiry->files.count + expiry->dirs.count; }
 
-/* The time at which the next node expires; INT64_MAX: no node does. */
+/* Returns the earliest expiry time, or INT64_MAX if there is none. */
 int64_t expiry_next_ns(const struct expiry *expiry);
 
-/* The id of an expired node, or 0. */
+/* Returns the id of an expired inode, or 0 if there is none. */
 uint64_t expiry_due(const struct tree *tree, int64_t now_ns);
 
-/* The same, of those that `may_go` lets go. Looks at `max` expired nodes at most. */
-uint64_t expiry_due_among(const struct tree *tree, int64_t now_ns, bool (*may_go)(const void *user, uint64_t id),
-                          const void *user, size_t max);
+/* Returns the id of an expired inode that `can_remove` accepts, or 0. Examines at most `max` expired inodes. */
+uint64_t expiry_due_matching(const struct tree *tree, int64_t now_ns, bool (*can_remove)(const void *user, uint64_t id),
+                             const void *user, size_t max);
 
-/* The id of the next node to expire that is not a directory, or 0. */
+/* Returns the id of the non-directory that expires next, or 0 if there is none. */
 uint64_t expiry_next_file(const struct tree *tree);
 
-/* The number of expired subdirectories that this directory still has. Unless the directory is small, it visits the
- * expired directories of the whole tree, and subtracts them from *steps. If the steps run out, the result is too
- * low. */
+/* Returns the number of subdirectories of `dir` that have expired but are not yet removed. Unless `dir` is small, this
+ * visits the expired directories of the whole tree and subtracts their number from *steps. The result is too low if the
+ * steps run out. */
 uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t *steps);
 
 #endif

@@ -1,16 +1,16 @@
-/* Finds nodes by id. The root is not in this map: it is tree->root.
+/* Maps inode ids to inodes. The root is not in the map; it is tree->root.
  *
- * Each slot has a radix map by sequence. In a tree whose ids begin at a random sequence (tree_begin_ids) the map's keys
- * are the distances from there, since a number with few digits is found in few steps.
+ * Each hash slot has a radix map, keyed by the id's sequence number minus tree->base_sequence. The base may be a large
+ * random number (tree_set_base_sequence), and small keys are found in fewer steps.
  */
 #ifndef KV_TREE_ID_MAP_H
 #define KV_TREE_ID_MAP_H
 
 #include "kvcore/tree/tree.h"
 
-/* Enters a node under its id, or replaces the address of a node that has moved. -EEXIST: the id is the root's, or lies
- * before all ids of this tree; -ENOMEM, never for a replacement. */
-int id_map_set(struct tree *tree, struct node *node);
+/* Inserts an inode, or updates the address of a reallocated one. Returns -EEXIST if the id is the root's or is below
+ * the base sequence, and -ENOMEM if out of memory. An update never fails. */
+int id_map_set(struct tree *tree, struct node *inode);
 struct node *id_map_remove(struct tree *tree, uint64_t id);
 void id_map_close(struct tree *tree);
 

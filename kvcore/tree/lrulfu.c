@@ -1,102 +1,103 @@
 #include "kvcore/tree/lrulfu.h"
 
 enum {
-    TICK_SHARE = 16, /* a tick ends when this part of the inodes has been used */
-    FIRST_TICK = 16, /* inodes from a snapshot have the heat 0, and must look older than any that is used afterwards */
+    TICK_SHARE = 16, /* a tick ends when 1/16 of the inodes have been accessed */
+    FIRST_TICK = 16, /* inodes loaded from a snapshot have counter 0, and must look older than any accessed later */
     AGING_BATCH = 16,
-    NAMES_MAX = 64, /* names of one file whose directories are heated */
+    NAMES_MAX = 64, /* maximum number of a file's hard links whose ancestors are updated */
 };
 
-static_assert(HEAT_AGE_MAX + 2 * TICK_SHARE <= HEAT_MAX, "the aging cursor passes each inode before its age wraps");
+static_assert(LRULFU_AGE_MAX + 2 * TICK_SHARE <= LRULFU_MAX, "the aging cursor passes each inode before its age wraps");
 
-void heat_init(struct heat *heat, enum heat_kind kind)
+void lrulfu_init(struct lrulfu *lrulfu, enum lrulfu_kind kind)
 {
-    *heat = (struct heat){.kind = kind, .ticks = FIRST_TICK, .random = 0x9e3779b9u};
+    *lrulfu = (struct lrulfu){.kind = kind, .ticks = FIRST_TICK, .random = 0x9e3779b9u};
 }
 
-static unsigned get(const struct node *node) { return node->dentry.lrulfu; }
-static void set(struct node *node, uint64_t value) { node->dentry.lrulfu = value & HEAT_MAX; }
-static unsigned age_of(const struct heat *heat, const struct node *node)
+static unsigned get(const struct node *inode) { return inode->dentry.lrulfu; }
+static void set(struct node *inode, uint64_t value) { inode->dentry.lrulfu = value & LRULFU_MAX; }
+static unsigned age_of(const struct lrulfu *lrulfu, const struct node *inode)
 {
-    return (heat->ticks - get(node)) & HEAT_MAX;
+    return (lrulfu->ticks - get(inode)) & LRULFU_MAX;
 }
 
 /* xorshift32 (Marsaglia, "Xorshift RNGs", 2003). */
-bool heat_one_in(struct heat *heat, unsigned period)
+bool lrulfu_one_in(struct lrulfu *lrulfu, unsigned period)
 {
-    heat->random ^= heat->random << 13;
-    heat->random ^= heat->random >> 17;
-    heat->random ^= heat->random << 5;
-    return heat->random % period == 0;
+    lrulfu->random ^= lrulfu->random << 13;
+    lrulfu->random ^= lrulfu->random >> 17;
+    lrulfu->random ^= lrulfu->random << 5;
+    return lrulfu->random % period == 0;
 }
 
-unsigned heat_coldness(const struct heat *heat, const struct node *node)
+unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct node *inode)
 {
-    if (heat->kind != HEAT_LRU)
-        return HEAT_MAX - get(node);
-    return age_of(heat, node) < HEAT_AGE_MAX ? age_of(heat, node) : HEAT_AGE_MAX;
+    if (lrulfu->kind != LRULFU_LRU)
+        return LRULFU_MAX - get(inode);
+    return age_of(lrulfu, inode) < LRULFU_AGE_MAX ? age_of(lrulfu, inode) : LRULFU_AGE_MAX;
 }
 
-void heat_limit_coldness(const struct heat *heat, struct node *node, unsigned coldness)
+void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct node *inode, unsigned idleness)
 {
-    if (heat->kind == HEAT_LRU && age_of(heat, node) > coldness)
-        set(node, heat->ticks - coldness);
-    else if (heat->kind == HEAT_LFU && heat_coldness(heat, node) > coldness)
-        set(node, HEAT_MAX - coldness);
+    if (lrulfu->kind == LRULFU_LRU && age_of(lrulfu, inode) > idleness)
+        set(inode, lrulfu->ticks - idleness);
+    else if (lrulfu->kind == LRULFU_LFU && lrulfu_idleness(lrulfu, inode) > idleness)
+        set(inode, LRULFU_MAX - idleness);
 }
 
-void heat_decay(struct heat *heat, struct node *node, unsigned period)
+void lrulfu_decay(struct lrulfu *lrulfu, struct node *inode, unsigned period)
 {
-    if (heat->kind == HEAT_LFU && get(node) > 0 && heat_one_in(heat, period))
-        set(node, get(node) - 1);
+    if (lrulfu->kind == LRULFU_LFU && get(inode) > 0 && lrulfu_one_in(lrulfu, period))
+        set(inode, get(inode) - 1);
 }
 
-void heat_reset(struct node *node) { set(node, HEAT_BORN); }
+void lrulfu_reset(struct node *inode) { set(inode, LRULFU_INITIAL); }
 
-static void heat_ancestors(const struct heat *heat, const struct node *node)
+static void update_ancestors(const struct lrulfu *lrulfu, const struct node *inode)
 {
-    unsigned coldness = heat_coldness(heat, node), left = NAMES_MAX;
-    for (const struct dentry *name = node_first_dentry(node); name && left--; name = node_next_dentry(name))
-        for (const struct dentry *up = name; up && heat_coldness(heat, up->dir) > coldness;
+    unsigned idleness = lrulfu_idleness(lrulfu, inode), left = NAMES_MAX;
+    for (const struct dentry *name = node_first_dentry(inode); name && left--; name = node_next_dentry(name))
+        for (const struct dentry *up = name; up && lrulfu_idleness(lrulfu, up->dir) > idleness;
              up = node_dir_dentry(up->dir))
-            heat_limit_coldness(heat, up->dir, coldness);
+            lrulfu_cap_idleness(lrulfu, up->dir, idleness);
 }
 
-/* Counts one more inode that was used in this tick, and advances the aging cursor at twice that rate, since some of
- * the inodes are new. */
-static void count_use(struct heat *heat, const struct tree *tree)
+/* Counts one more inode accessed in this tick. Advances the aging cursor at twice that rate, because some of the
+ * accessed inodes are new. */
+static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
 {
-    bool tick_ends = ++heat->used > tree->node_count / TICK_SHARE;
-    if (!tick_ends && heat->used % AGING_BATCH)
+    bool tick_ends = ++lrulfu->used > tree->inode_count / TICK_SHARE;
+    if (!tick_ends && lrulfu->used % AGING_BATCH)
         return;
-    for (uint64_t left = 2 * ((heat->used - 1) % AGING_BATCH + 1); left > 0; left--) {
-        struct node *node = tree_cursor_next(tree, &heat->aging);
-        if (node)
-            heat_limit_coldness(heat, node, HEAT_AGE_MAX);
+    for (uint64_t left = 2 * ((lrulfu->used - 1) % AGING_BATCH + 1); left > 0; left--) {
+        struct node *inode = tree_cursor_next(tree, &lrulfu->aging);
+        if (inode)
+            lrulfu_cap_idleness(lrulfu, inode, LRULFU_AGE_MAX);
     }
     if (tick_ends) {
-        heat->used = 0;
-        heat->ticks++;
+        lrulfu->used = 0;
+        lrulfu->ticks++;
     }
 }
 
-void heat_born(struct heat *heat, const struct tree *tree, struct node *node)
+void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode)
 {
-    if (heat->kind == HEAT_NONE)
+    if (lrulfu->kind == LRULFU_NONE)
         return;
-    set(node, heat->kind == HEAT_LRU ? heat->ticks : HEAT_BORN); /* a colder file would go before its first use */
-    heat_ancestors(heat, node);
-    if (heat->kind == HEAT_LRU)
-        count_use(heat, tree);
+    /* an idler file would be evicted before its first access */
+    set(inode, lrulfu->kind == LRULFU_LRU ? lrulfu->ticks : LRULFU_INITIAL);
+    update_ancestors(lrulfu, inode);
+    if (lrulfu->kind == LRULFU_LRU)
+        count_use(lrulfu, tree);
 }
 
-void heat_use(struct heat *heat, const struct tree *tree, struct node *node)
+void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode)
 {
-    if (heat->kind == HEAT_LRU && age_of(heat, node) > 0) {
-        heat_born(heat, tree, node);
-    } else if (heat->kind == HEAT_LFU && get(node) < HEAT_MAX &&
-               heat_one_in(heat, (get(node) > HEAT_BORN ? get(node) - HEAT_BORN : 0) * 10 + 1)) {
-        set(node, get(node) + 1);
-        heat_ancestors(heat, node);
+    if (lrulfu->kind == LRULFU_LRU && age_of(lrulfu, inode) > 0) {
+        lrulfu_record_create(lrulfu, tree, inode);
+    } else if (lrulfu->kind == LRULFU_LFU && get(inode) < LRULFU_MAX &&
+               lrulfu_one_in(lrulfu, (get(inode) > LRULFU_INITIAL ? get(inode) - LRULFU_INITIAL : 0) * 10 + 1)) {
+        set(inode, get(inode) + 1);
+        update_ancestors(lrulfu, inode);
     }
 }

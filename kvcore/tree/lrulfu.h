@@ -1,49 +1,49 @@
-/* Heat: seven bits in each inode that record how recently (LRU) or how often (LFU) it was used. Pure.
+/* The LRU/LFU counter: seven bits per inode that record how recently or how often it was accessed. No I/O.
  *
- *   HEAT_LRU  The tick of the last use. A tick is not a time: it ends when a sixteenth of all inodes have been used in
- *             it, so an idle store forgets nothing. A cursor caps the age of all inodes at HEAT_AGE_MAX before the
- *             counter wraps around.
- *   HEAT_LFU  The logarithm of the number of uses: a use raises the heat with a probability that falls as the heat
- *             rises (about 80,000 uses for the highest; Morris, "Counting large numbers of events in small registers",
- *             1978). heat_decay lowers it, so files that were popular once are evicted eventually.
+ *   LRULFU_LRU  The tick of the last access. Ticks measure activity, not time: a tick ends when a sixteenth of all
+ *               inodes have been accessed in it, so an idle store loses no information. A cursor caps every inode's
+ *               age at LRULFU_AGE_MAX before the counter wraps around.
+ *   LRULFU_LFU  A logarithmic access count: an access increments the counter with a probability that falls as the
+ *               counter rises (Morris, "Counting large numbers of events in small registers", 1978). The maximum
+ *               takes about 80,000 accesses. lrulfu_decay lowers it, so formerly popular files are evicted eventually.
  *
- * A directory is at least as hot as the inodes below it, so a subtree can be ranked by its top directory.
+ * A directory is never idler than its descendants, so a subtree can be ranked by its top directory.
  *
- * Rejected: an exact list in order of use, which would take 16 bytes a key, and write to two neighbours at each read.
+ * Rejected: an exact LRU list, which would take 16 bytes per key and write to two neighbours on every read.
  */
 #ifndef KV_TREE_LRULFU_H
 #define KV_TREE_LRULFU_H
 
 #include "kvcore/tree/tree.h"
 
-enum heat_kind { HEAT_NONE, HEAT_LRU, HEAT_LFU };
+enum lrulfu_kind { LRULFU_NONE, LRULFU_LRU, LRULFU_LFU };
 
-enum { HEAT_MAX = 127, HEAT_AGE_MAX = 95, HEAT_BORN = 5 };
+enum { LRULFU_MAX = 127, LRULFU_AGE_MAX = 95, LRULFU_INITIAL = 5 };
 
-struct heat {
-    enum heat_kind kind;
-    uint64_t ticks;           /* HEAT_LRU: the present tick; inodes store its lowest seven bits */
-    uint64_t used;            /* inodes that were used in the present tick */
-    struct tree_cursor aging; /* the next inode whose age is capped */
-    uint32_t random;          /* state of a small random generator, which need not be secret */
+struct lrulfu {
+    enum lrulfu_kind kind;
+    uint64_t ticks;           /* LRU: the current tick; inodes store its low seven bits */
+    uint64_t used;            /* inodes accessed in the current tick */
+    struct tree_cursor aging; /* the next inode whose age will be capped */
+    uint32_t random;          /* state of a non-cryptographic random generator */
 };
 
-void heat_init(struct heat *heat, enum heat_kind kind);
+void lrulfu_init(struct lrulfu *lrulfu, enum lrulfu_kind kind);
 
-/* Call these when an inode was created or used. Cheap; with HEAT_NONE they do nothing. */
-void heat_born(struct heat *heat, const struct tree *tree, struct node *node);
-void heat_use(struct heat *heat, const struct tree *tree, struct node *node);
+/* Record that an inode was created or accessed. Both are cheap, and do nothing with LRULFU_NONE. */
+void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode);
+void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode);
 
-/* 0 to HEAT_MAX; the highest is evicted first. With HEAT_LRU it is the age in ticks. */
-unsigned heat_coldness(const struct heat *heat, const struct node *node);
-/* Lowers the inode's coldness to at most this value. */
-void heat_limit_coldness(const struct heat *heat, struct node *node, unsigned coldness);
+/* Returns the inode's idleness, from 0 to LRULFU_MAX; the highest is evicted first. For LRU it is the age in ticks. */
+unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct node *inode);
+/* Lowers the inode's idleness to at most `idleness`. */
+void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct node *inode, unsigned idleness);
 
-/* HEAT_LFU: lowers the heat by one, once in `period` calls on average. */
-void heat_decay(struct heat *heat, struct node *node, unsigned period);
-/* HEAT_LFU: gives the inode the heat of a new one. */
-void heat_reset(struct node *node);
-/* True once in `period` calls on average. */
-bool heat_one_in(struct heat *heat, unsigned period);
+/* LFU only: decrements the counter with probability 1/period. */
+void lrulfu_decay(struct lrulfu *lrulfu, struct node *inode, unsigned period);
+/* LFU only: resets the counter to that of a new inode. */
+void lrulfu_reset(struct node *inode);
+/* Returns true with probability 1/period. */
+bool lrulfu_one_in(struct lrulfu *lrulfu, unsigned period);
 
 #endif

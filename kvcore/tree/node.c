@@ -9,61 +9,61 @@
 #include <malloc.h>
 
 static_assert(offsetof(struct node, dentry) == 44,
-              "a small file's fixed part: docs/internals/overview.md counts on it");
+              "docs/internals/overview.md states the size of a small file's fixed part");
 static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 
-/* The size of a directory as ls shows it: one block, as on most file systems. */
+/* The st_size of a directory: one block, as on most file systems. */
 enum { DIR_SIZE_BYTES = 4096 };
 
 enum { MOVABLE_LINKS_MAX = 16 };
 
-/* For estimates: an inode's share of its directory's indexes and of the id map; an entry of the expiry heap, which
- * grows by doubling; the index of a directory with one entry, and the directory's marks (dir_policy.h). */
+/* Constants for memory estimates: an inode's share of its parent's indexes and of the id map; an entry in the expiry
+ * heap, which grows by doubling; and a one-entry directory index plus the directory's flags (dir_policy.h). */
 enum { INDEX_COST_BYTES = 32, EXPIRY_COST_BYTES = 32, DIR_COST_BYTES = 160 };
 
-uint64_t node_size(const struct node *node)
+uint64_t node_size(const struct node *inode)
 {
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return DIR_SIZE_BYTES;
-    return node->flags & NODE_ROPE ? node_ext(node)->rope.size : node->inline_len;
+    return inode->flags & NODE_ROPE ? node_ext(inode)->rope.size : inode->inline_len;
 }
 
-uint64_t node_stored_bytes(const struct node *node)
+uint64_t node_stored_bytes(const struct node *inode)
 {
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return DIR_SIZE_BYTES;
-    return node->flags & NODE_ROPE ? rope_stored_bytes(&node_ext(node)->rope) : node->inline_len;
+    return inode->flags & NODE_ROPE ? rope_stored_bytes(&node_ext(inode)->rope) : inode->inline_len;
 }
 
-int64_t node_ctime_ns(const struct node *node)
+int64_t node_ctime_ns(const struct node *inode)
 {
-    return node->flags & NODE_EXT ? node_ext(node)->ctime_ns : node->mtime_ns;
+    return inode->flags & NODE_EXT ? node_ext(inode)->ctime_ns : inode->mtime_ns;
 }
 
-int64_t node_atime_ns(const struct node *node)
+int64_t node_atime_ns(const struct node *inode)
 {
-    return node->flags & NODE_EXT ? node_ext(node)->atime_ns : node->btime_ns;
+    return inode->flags & NODE_EXT ? node_ext(inode)->atime_ns : inode->btime_ns;
 }
 
-uint32_t node_nlink(const struct node *node) { return node->flags & NODE_EXT ? node_ext(node)->nlink : 1; }
+uint32_t node_nlink(const struct node *inode) { return inode->flags & NODE_EXT ? node_ext(inode)->nlink : 1; }
 
-int64_t node_expires_ns(const struct node *node)
+int64_t node_expires_ns(const struct node *inode)
 {
-    return node->flags & NODE_EXPIRES ? node_ext(node)->expires_ns : INT64_MAX;
+    return inode->flags & NODE_EXPIRES ? node_ext(inode)->expires_ns : INT64_MAX;
 }
 
-const struct dentry *node_first_dentry(const struct node *node)
+const struct dentry *node_first_dentry(const struct node *inode)
 {
-    if (!(node->flags & NODE_LINKED))
-        return &node->dentry;
-    const struct link *links = node_ext(node)->links;
+    if (!(inode->flags & NODE_LINKED))
+        return &inode->dentry;
+    const struct link *links = node_ext(inode)->links;
     return links ? &links->dentry : NULL;
 }
 
-struct dentry *node_dir_dentry(const struct node *node)
+struct dentry *node_dir_dentry(const struct node *inode)
 {
-    CHECK(node_is_dir(node));
-    struct link *link = node_ext(node)->links;
+    CHECK(node_is_dir(inode));
+    struct link *link = node_ext(inode)->links;
     return link ? &link->dentry : NULL;
 }
 
@@ -81,9 +81,9 @@ static uint64_t dir_link_cost(size_t name_len)
 
 uint64_t node_link_cost(size_t name_len) { return dir_link_cost(name_len + sizeof(struct link **)); }
 
-uint64_t node_ext_cost(const struct node *node)
+uint64_t node_ext_cost(const struct node *inode)
 {
-    return node && node->flags & NODE_EXT ? 0 : size_class_ceil(sizeof(struct node_ext)) + sizeof(struct node_ext *);
+    return inode && inode->flags & NODE_EXT ? 0 : size_class_ceil(sizeof(struct node_ext)) + sizeof(struct node_ext *);
 }
 
 uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
@@ -97,61 +97,61 @@ uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expi
            (expires ? EXPIRY_COST_BYTES : 0);
 }
 
-uint64_t node_memory_bytes(const struct node *node)
+uint64_t node_memory_bytes(const struct node *inode)
 {
-    const struct dentry *name = node_first_dentry(node);
-    if (node_is_dir(node))
-        return node_cost(node->mode, name ? name->name_len : 0, 0, false);
-    return size_class_ceil(node_bytes(node->dentry.name_len, node->flags & NODE_EXT, node->inline_len)) +
-           INDEX_COST_BYTES + (node->flags & NODE_EXT ? size_class_ceil(sizeof(struct node_ext)) : 0) +
-           (node->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(node)->rope, true) : 0);
+    const struct dentry *name = node_first_dentry(inode);
+    if (node_is_dir(inode))
+        return node_cost(inode->mode, name ? name->name_len : 0, 0, false);
+    return size_class_ceil(node_bytes(inode->dentry.name_len, inode->flags & NODE_EXT, inode->inline_len)) +
+           INDEX_COST_BYTES + (inode->flags & NODE_EXT ? size_class_ceil(sizeof(struct node_ext)) : 0) +
+           (inode->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(inode)->rope, true) : 0);
 }
 
 struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len)
 {
     CHECK(name.len <= NAME_BYTES_MAX && inline_len <= INLINE_BYTES_MAX);
-    struct node *node = mem_alloc(mem, node_bytes(name.len, false, inline_len));
-    if (!node)
+    struct node *inode = mem_alloc(mem, node_bytes(name.len, false, inline_len));
+    if (!inode)
         return NULL;
-    *node = (struct node){.id = id, .mode = mode, .inline_len = (uint8_t)inline_len};
-    node->dentry.name_len = (uint8_t)name.len;
-    node->dentry.kind = DENTRY_EMBEDDED;
+    *inode = (struct node){.id = id, .mode = mode, .inline_len = (uint8_t)inline_len};
+    inode->dentry.name_len = (uint8_t)name.len;
+    inode->dentry.kind = DENTRY_EMBEDDED;
     if (name.len)
-        memcpy(node->dentry.name, name.data, name.len);
-    return node;
+        memcpy(inode->dentry.name, name.data, name.len);
+    return inode;
 }
 
-void node_free(struct node *node, struct mem *mem)
+void node_free(struct node *inode, struct mem *mem)
 {
-    struct node_ext *ext = node_ext(node);
+    struct node_ext *ext = node_ext(inode);
     if (ext) {
         CHECK(!ext->links);
-        if (node_is_dir(node))
+        if (node_is_dir(inode))
             dir_free(ext->dir, mem);
-        else if (node->flags & NODE_ROPE)
+        else if (inode->flags & NODE_ROPE)
             rope_close(&ext->rope, mem);
         xattrs_free(ext->xattrs, mem);
         mem_free(mem, ext);
     }
-    mem_free(mem, node);
+    mem_free(mem, inode);
 }
 
-/* Can the old block hold `bytes` without wasting memory? */
-static bool fits(const struct node *node, size_t bytes)
+/* Returns whether the existing allocation can store `bytes` without wasting half of its size. */
+static bool fits(const struct node *inode, size_t bytes)
 {
-    size_t usable = malloc_usable_size((void *)node);
+    size_t usable = malloc_usable_size((void *)inode);
     return bytes <= usable && bytes > usable / 2;
 }
 
-/* Writes `node` to the block `into`, which may be the same, with another name, ext or inline length. */
-static void lay_out(struct node *into, const struct node *node, struct bytes name, struct node_ext *ext,
-                    size_t inline_len)
+/* Copies `inode` to `into`, which may be the same address, with a new name, extension or inline length. */
+static void write_layout(struct node *into, const struct node *inode, struct bytes name, struct node_ext *ext,
+                         size_t inline_len)
 {
     char value[INLINE_BYTES_MAX];
-    size_t keep = inline_len < node->inline_len ? inline_len : node->inline_len;
-    memcpy(value, node_inline(node), keep);
-    if (into != node)
-        memcpy(into, node, offsetof(struct node, dentry) + offsetof(struct dentry, name));
+    size_t keep = inline_len < inode->inline_len ? inline_len : inode->inline_len;
+    memcpy(value, node_inline(inode), keep);
+    if (into != inode)
+        memcpy(into, inode, offsetof(struct node, dentry) + offsetof(struct dentry, name));
     if (name.len)
         memmove(into->dentry.name, name.data, name.len);
     into->dentry.name_len = (uint8_t)name.len;
@@ -163,69 +163,70 @@ static void lay_out(struct node *into, const struct node *node, struct bytes nam
     memcpy(node_inline(into), value, keep);
 }
 
-static struct node *relay(struct node *node, struct mem *mem, struct bytes name, struct node_ext *ext,
-                          size_t inline_len)
+static struct node *resize(struct node *inode, struct mem *mem, struct bytes name, struct node_ext *ext,
+                           size_t inline_len)
 {
     size_t bytes = node_bytes(name.len, ext, inline_len);
-    /* A move updates every link. So a file with many links moves once more at most, into a block for any value. */
-    bool is_pinned = ext && !node_is_dir(node) && ext->nlink > MOVABLE_LINKS_MAX;
-    bool stays = is_pinned ? bytes <= malloc_usable_size(node) : fits(node, bytes);
-    struct node *into = stays ? node : mem_alloc(mem, is_pinned ? node_bytes(name.len, ext, INLINE_BYTES_MAX) : bytes);
+    /* Reallocation has to update every link. A file with many links is therefore reallocated at most once more, with
+     * space for the largest inline value. */
+    bool is_pinned = ext && !node_is_dir(inode) && ext->nlink > MOVABLE_LINKS_MAX;
+    bool stays = is_pinned ? bytes <= malloc_usable_size(inode) : fits(inode, bytes);
+    struct node *into = stays ? inode : mem_alloc(mem, is_pinned ? node_bytes(name.len, ext, INLINE_BYTES_MAX) : bytes);
     if (!into)
         return NULL;
-    lay_out(into, node, name, ext, inline_len);
-    if (into != node)
-        mem_free(mem, node);
+    write_layout(into, inode, name, ext, inline_len);
+    if (into != inode)
+        mem_free(mem, inode);
     return into;
 }
 
-struct node *node_reshape(struct node *node, struct mem *mem, struct bytes name, size_t inline_len)
+struct node *node_reshape(struct node *inode, struct mem *mem, struct bytes name, size_t inline_len)
 {
     CHECK(name.len <= NAME_BYTES_MAX && inline_len <= INLINE_BYTES_MAX);
-    if (name.len == node->dentry.name_len && inline_len == node->inline_len) {
+    if (name.len == inode->dentry.name_len && inline_len == inode->inline_len) {
         if (name.len)
-            memmove(node->dentry.name, name.data, name.len);
-        return node;
+            memmove(inode->dentry.name, name.data, name.len);
+        return inode;
     }
-    return relay(node, mem, name, node_ext(node), inline_len);
+    return resize(inode, mem, name, node_ext(inode), inline_len);
 }
 
-struct node *node_extend(struct node *node, struct mem *mem)
+struct node *node_extend(struct node *inode, struct mem *mem)
 {
-    if (node->flags & NODE_EXT)
-        return node;
+    if (inode->flags & NODE_EXT)
+        return inode;
     struct node_ext *ext = mem_calloc(mem, sizeof *ext);
     if (!ext)
         return NULL;
-    ext->ctime_ns = node_ctime_ns(node);
-    ext->atime_ns = node_atime_ns(node);
-    ext->nlink = node_nlink(node);
-    struct node *moved = relay(node, mem, dentry_name(&node->dentry), ext, node->inline_len);
+    ext->ctime_ns = node_ctime_ns(inode);
+    ext->atime_ns = node_atime_ns(inode);
+    ext->nlink = node_nlink(inode);
+    struct node *moved = resize(inode, mem, dentry_name(&inode->dentry), ext, inode->inline_len);
     if (!moved)
         mem_free(mem, ext);
     return moved;
 }
 
-struct node *node_copy(const struct node *node, struct mem *mem, struct node *dir, struct bytes name)
+struct node *node_copy(const struct node *inode, struct mem *mem, struct node *dir, struct bytes name)
 {
-    struct node_ext *ext = node_ext(node);
-    struct node *copy = mem_alloc(mem, node_bytes(name.len, ext, node->inline_len));
+    struct node_ext *ext = node_ext(inode);
+    struct node *copy = mem_alloc(mem, node_bytes(name.len, ext, inode->inline_len));
     if (!copy)
         return NULL;
-    lay_out(copy, node, name, ext, node->inline_len);
+    write_layout(copy, inode, name, ext, inode->inline_len);
     copy->dentry.dir = dir;
     return copy;
 }
 
-struct link *link_new(struct mem *mem, struct node *node, struct node *dir, struct bytes name)
+struct link *link_new(struct mem *mem, struct node *inode, struct node *dir, struct bytes name)
 {
     CHECK(name.len <= NAME_BYTES_MAX);
     size_t bytes = offsetof(struct link, dentry) + offsetof(struct dentry, name) + name.len +
-                   (node_is_dir(node) ? 0 : sizeof(struct link **));
+                   (node_is_dir(inode) ? 0 : sizeof(struct link **));
     struct link *link = mem_alloc(mem, bytes > sizeof *link ? bytes : sizeof *link);
     if (!link)
         return NULL;
-    *link = (struct link){.node = node};
+    *link = (struct link){.node = inode};
     link->dentry.dir = dir;
     link->dentry.name_len = (uint8_t)name.len;
     link->dentry.kind = DENTRY_LINK;

@@ -1,21 +1,21 @@
-/* Nodes and dentries as they lie in memory.
+/* The in-memory layout of inodes and their dentries.
  *
- * The bulk of a store is small files with one name, so such a file is ONE allocation:
+ * Most of a store consists of small files with one link, so such a file is a single allocation:
  *
- *   struct node                                     | struct dentry, its tail | [ext] | [inline value]
+ *   fixed fields                                    | embedded dentry          | [ext] | [inline value]
  *   id version mtime btime uid gid mode flags inline| dir name_len kind name.. | 8     | inline_len bytes
  *   44 bytes                                        | 10 bytes and the name    |       |
  *
- * so a 10-byte name with a 64-byte value takes 128 bytes. Whatever a plain small file does not need (ctime or atime
- * that differ from mtime and btime, a long value, xattrs, several links, expiry, a directory's index) lives in struct
- * node_ext, allocated on first need.
+ * A file with a 10-byte name and a 64-byte value takes 128 bytes. Everything that such a file does not need is in the
+ * extension, struct node_ext, which is allocated on demand: a ctime or atime that differs from the mtime or btime, a
+ * large value, xattrs, hard links, an expiry time, and a directory's index.
  *
- * WHO MOVES. A node with its dentry inside is reallocated when its name or inline value changes length. Then every
- * `struct node *` and `struct dentry *` to it is invalid. Only value.c and names.c do this, and they update the two
- * places that point to the node (the id map and the directory). A directory never moves: its dentry is a separate
- * struct link, as are all dentries of a node with several links or none.
+ * Reallocation: an inode with an embedded dentry may be reallocated when its name or inline value changes length, which
+ * invalidates all pointers to the inode and its dentry. Only value.c and names.c do this, and they update the id map
+ * and the parent directory. A directory is never reallocated: its dentry is a separate struct link. So are the dentries
+ * of an inode with several links.
  *
- * Times are ns since 1970 in 64 bits: 1677 to 2262.
+ * Timestamps are 64-bit nanoseconds since 1970, which covers the years 1677 to 2262.
  */
 #ifndef KV_TREE_NODE_H
 #define KV_TREE_NODE_H
@@ -32,13 +32,13 @@ struct dir;
 struct xattrs;
 
 enum node_flag {
-    NODE_EXT = 1 << 0, /* a struct node_ext * follows the name */
-    /* All names of the node, if any, are struct links (ext->links); the dentry inside is unused. */
+    NODE_EXT = 1 << 0, /* a pointer to the extension follows the name */
+    /* The inode's names, if any, are in the list ext->links, and the embedded dentry is unused. */
     NODE_LINKED = 1 << 1,
     NODE_ROPE = 1 << 2, /* the value is ext->rope, not inline */
     NODE_EXPIRES = 1 << 3,
-    NODE_UNNAMED = 1 << 4, /* made without a name, and has had none yet: link(2) may still give it one */
-    NODE_PROBED = 1 << 5,  /* an embedded mount was told to drop the attributes, and has not used the inode since */
+    NODE_TMPFILE = 1 << 4, /* created unlinked (O_TMPFILE) and never linked, so link(2) is still allowed */
+    NODE_PROBED = 1 << 5,  /* eviction invalidated the attributes in an embedded mount; not accessed since */
 };
 
 struct node {
@@ -48,14 +48,14 @@ struct node {
     int64_t btime_ns;
     uint32_t uid;
     uint32_t gid;
-    uint16_t mode; /* type and permissions, as st_mode */
+    uint16_t mode; /* file type and permissions, as in st_mode */
     uint8_t flags; /* enum node_flag */
     uint8_t inline_len;
-    struct dentry dentry; /* must be last: its name, the ext pointer and the inline value follow */
+    struct dentry dentry; /* must be last: followed by the name, the extension pointer and the inline value */
 };
 
-/* One name of a node that has several, or of a directory. Unless the node is a directory, which has only one, the name
- * is followed by the address of the pointer to this link, so that a link leaves its list in constant time. */
+/* A separately allocated dentry, for a directory or an inode with several hard links. Except for a directory, which has
+ * only one link, the name is followed by a back pointer into the list, so that removal takes constant time. */
 struct link {
     struct node *node;
     struct link *next;    /* the node's next link */
@@ -65,23 +65,23 @@ struct link {
 struct node_ext {
     int64_t ctime_ns;
     int64_t atime_ns;
-    int64_t expires_ns; /* with NODE_EXPIRES */
-    uint32_t expiry_at; /* place in the tree's expiry heap */
+    int64_t expires_ns;    /* valid with NODE_EXPIRES */
+    uint32_t expiry_index; /* index in the expiry heap */
     uint32_t nlink;
-    uint32_t holds; /* how many times the node is held; it lives on without a name while this is not 0 (EFFECT_HOLD) */
-    struct link *links; /* with NODE_LINKED */
+    uint32_t holds;     /* references that keep the inode allocated while it is unlinked (EFFECT_HOLD) */
+    struct link *links; /* valid with NODE_LINKED */
     struct xattrs *xattrs;
     union {
-        struct rope rope; /* with NODE_ROPE: files and symlinks */
+        struct rope rope; /* files and symlinks with NODE_ROPE */
         struct dir *dir;  /* directories */
         uint64_t rdev;    /* devices */
     };
 };
 
-static inline bool node_is_dir(const struct node *node) { return S_ISDIR(node->mode); }
-static inline bool node_is_file(const struct node *node) { return S_ISREG(node->mode); }
+static inline bool node_is_dir(const struct node *inode) { return S_ISDIR(inode->mode); }
+static inline bool node_is_file(const struct node *inode) { return S_ISREG(inode->mode); }
 
-/* The node that a dentry names. */
+/* Returns the inode that a dentry refers to. */
 static inline struct node *dentry_node(const struct dentry *dentry)
 {
     if (dentry->kind == DENTRY_EMBEDDED)
@@ -89,81 +89,83 @@ static inline struct node *dentry_node(const struct dentry *dentry)
     return container_of(dentry, struct link, dentry)->node;
 }
 
-/* NULL: a plain node without an ext. */
-static inline struct node_ext *node_ext(const struct node *node)
+/* Returns the inode's extension, or NULL if it has none. */
+static inline struct node_ext *node_ext(const struct node *inode)
 {
     struct node_ext *ext = NULL;
-    if (node->flags & NODE_EXT)
-        memcpy(&ext, node->dentry.name + node->dentry.name_len, sizeof ext);
+    if (inode->flags & NODE_EXT)
+        memcpy(&ext, inode->dentry.name + inode->dentry.name_len, sizeof ext);
     return ext;
 }
 
-/* The inline value's bytes. */
-static inline char *node_inline(const struct node *node)
+/* Returns the address of the inline value. */
+static inline char *node_inline(const struct node *inode)
 {
-    size_t ext_bytes = node->flags & NODE_EXT ? sizeof(struct node_ext *) : 0;
-    return (char *)node->dentry.name + node->dentry.name_len + ext_bytes;
+    size_t ext_bytes = inode->flags & NODE_EXT ? sizeof(struct node_ext *) : 0;
+    return (char *)inode->dentry.name + inode->dentry.name_len + ext_bytes;
 }
 
-static inline struct dir *node_dir(const struct node *node) { return node_ext(node)->dir; }
+static inline struct dir *node_dir(const struct node *inode) { return node_ext(inode)->dir; }
 
-/* These work wherever the node keeps the number. */
-uint64_t node_size(const struct node *node);
-uint64_t node_stored_bytes(const struct node *node);
-int64_t node_ctime_ns(const struct node *node);
-int64_t node_atime_ns(const struct node *node);
-uint32_t node_nlink(const struct node *node);
-/* INT64_MAX: never. */
-int64_t node_expires_ns(const struct node *node);
+/* Attribute accessors that work with and without an extension. */
+uint64_t node_size(const struct node *inode);
+uint64_t node_stored_bytes(const struct node *inode);
+int64_t node_ctime_ns(const struct node *inode);
+int64_t node_atime_ns(const struct node *inode);
+uint32_t node_nlink(const struct node *inode);
+/* Returns the expiry time, or INT64_MAX if the inode does not expire. */
+int64_t node_expires_ns(const struct node *inode);
 
-static inline bool node_has_expired(const struct node *node, int64_t now_ns)
+static inline bool node_has_expired(const struct node *inode, int64_t now_ns)
 {
-    return node->flags & NODE_EXPIRES && node_ext(node)->expires_ns <= now_ns;
+    return inode->flags & NODE_EXPIRES && node_ext(inode)->expires_ns <= now_ns;
 }
 
-/* About the memory that the inode takes with its value and one name, without its xattrs and a directory's entries. */
-uint64_t node_memory_bytes(const struct node *node);
-/* The same for an inode that would be created with this mode, name and value. */
+/* Estimates the memory of the inode, its value and one name, excluding xattrs and a directory's entries. */
+uint64_t node_memory_bytes(const struct node *inode);
+/* Returns the same estimate for an inode that has yet to be created. */
 uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires);
-/* The memory that one more name takes; the most that an ext adds to an inode. */
+/* Return the memory of one more hard link, and the most that adding an extension costs, respectively. */
 uint64_t node_link_cost(size_t name_len);
-uint64_t node_ext_cost(const struct node *node);
+uint64_t node_ext_cost(const struct node *inode);
 
-/* The node's first name; NULL: it has none. */
-const struct dentry *node_first_dentry(const struct node *node);
+/* Returns the inode's first dentry, or NULL if it is unlinked. */
+const struct dentry *node_first_dentry(const struct node *inode);
 
-/* A directory's only name; NULL: the root, or a directory that has lost its name. Only for directories. */
-struct dentry *node_dir_dentry(const struct node *node);
+/* Returns a directory's only dentry, or NULL for the root or an unlinked directory. `inode` must be a directory. */
+struct dentry *node_dir_dentry(const struct node *inode);
 
-/* Makes a plain node with its name inside and room for an inline value of inline_len bytes, which the caller fills. The
- * node is not entered anywhere. NULL: out of memory. */
+/* Allocates an inode with an embedded name and space for an inline value of inline_len bytes, which the caller fills.
+ * Does not add it to any index. Returns NULL if out of memory. */
 struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len);
 
-/* Frees the node with its ext, value and xattrs. The node must have no links and no children. */
-void node_free(struct node *node, struct mem *mem);
+/* Frees the inode with its extension, value and xattrs. The inode must have no links and no children. */
+void node_free(struct node *inode, struct mem *mem);
 
-/* Gives the node another name inside and another inline length. Keeps the first bytes of the value; added bytes are
- * undefined. Returns the node's new address, often the old one. NULL: out of memory, nothing has changed. */
-struct node *node_reshape(struct node *node, struct mem *mem, struct bytes name, size_t inline_len);
+/* Changes the embedded name and the length of the inline value. Preserves the leading bytes of the value; added bytes
+ * are undefined. Returns the inode's address, which may have changed, or NULL if out of memory, in which case nothing
+ * has changed. */
+struct node *node_reshape(struct node *inode, struct mem *mem, struct bytes name, size_t inline_len);
 
-/* Gives the node an ext, which takes over some of its times. Returns as node_reshape does. */
-struct node *node_extend(struct node *node, struct mem *mem);
+/* Adds an extension, unless the inode has one, and initializes its ctime, atime and nlink. Returns like
+ * node_reshape. */
+struct node *node_extend(struct node *inode, struct mem *mem);
 
-/* Makes a second block for the same node, with another name inside, in directory `dir`. Both blocks share the ext, so
- * one of them must later be freed by mem_free, not by node_free. NULL: out of memory. */
-struct node *node_copy(const struct node *node, struct mem *mem, struct node *dir, struct bytes name);
+/* Allocates a copy of the inode whose embedded dentry is `name` in `dir`. The two share the extension, so one of them
+ * must be freed with mem_free instead of node_free. Returns NULL if out of memory. */
+struct node *node_copy(const struct node *inode, struct mem *mem, struct node *dir, struct bytes name);
 
-/* Makes a separate dentry for `node`, which the caller adds to the node's list. NULL: out of memory. */
-struct link *link_new(struct mem *mem, struct node *node, struct node *dir, struct bytes name);
+/* Allocates a separate dentry for `inode`, which the caller adds to the inode's list. Returns NULL if out of memory. */
+struct link *link_new(struct mem *mem, struct node *inode, struct node *dir, struct bytes name);
 
-/* Adds a link to its node's list. `at` is ext->links, or `next` of a link in that list. */
+/* Inserts a link into its inode's list. `at` points to ext->links, or to the `next` field of a link in that list. */
 void link_insert(struct link **at, struct link *link);
-/* Removes a link from its node's list, and frees it. */
+/* Removes a link from its inode's list, and frees it. */
 void link_free(struct link *link, struct mem *mem);
 
 static inline struct link *link_of(const struct dentry *dentry) { return container_of(dentry, struct link, dentry); }
 
-/* The name behind this one, of the same node; NULL: there is no other. */
+/* Returns the next dentry of the same inode, or NULL after the last. */
 static inline const struct dentry *node_next_dentry(const struct dentry *dentry)
 {
     const struct link *next = dentry->kind == DENTRY_LINK ? link_of(dentry)->next : NULL;

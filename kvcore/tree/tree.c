@@ -39,7 +39,7 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
         goto err_root;
     tree->slots[0].next_sequence = ROOT_ID + 1;
     tree->root = root;
-    tree->node_count = 1;
+    tree->inode_count = 1;
     return tree;
 
 err_root:
@@ -50,16 +50,16 @@ err_tree:
     return NULL;
 }
 
-/* Frees a node with its links, without removing them from directories. */
-static void free_with_links(struct tree *tree, struct node *node)
+/* Frees an inode and its links, without removing them from their directories. */
+static void free_with_links(struct tree *tree, struct node *inode)
 {
-    struct node_ext *ext = node_ext(node);
+    struct node_ext *ext = node_ext(inode);
     while (ext && ext->links) {
         struct link *link = ext->links;
         ext->links = link->next;
         mem_free(&tree->mem, link);
     }
-    node_free(node, &tree->mem);
+    node_free(inode, &tree->mem);
 }
 
 void tree_free(struct tree *tree)
@@ -68,9 +68,9 @@ void tree_free(struct tree *tree)
         return;
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         uint64_t sequence;
-        struct node *node;
-        for (uint64_t from = 0; (node = tree_next(tree, slot, from, &sequence)); from = sequence + 1)
-            free_with_links(tree, node);
+        struct node *inode;
+        for (uint64_t from = 0; (inode = tree_next(tree, slot, from, &sequence)); from = sequence + 1)
+            free_with_links(tree, inode);
     }
     id_map_close(tree);
     radix_close(&tree->emptied, &tree->mem);
@@ -82,10 +82,10 @@ void tree_free(struct tree *tree)
     free(tree);
 }
 
-void tree_begin_ids(struct tree *tree, uint64_t sequence)
+void tree_set_base_sequence(struct tree *tree, uint64_t sequence)
 {
-    CHECK(tree->node_count == 1);
-    tree->origin = sequence;
+    CHECK(tree->inode_count == 1);
+    tree->base_sequence = sequence;
     tree_skip_ids(tree, sequence);
 }
 
@@ -104,21 +104,21 @@ struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *curso
 {
     for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
         const struct tree_slot *slot = &tree->slots[cursor->slot];
-        if (!slot->nodes.count && cursor->slot != id_slot(ROOT_ID))
+        if (!slot->inodes.count && cursor->slot != id_slot(ROOT_ID))
             continue;
         uint64_t sequence;
-        struct node *node = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
+        struct node *inode = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
         cursor->end = cursor->end ? cursor->end : slot->next_sequence;
-        if (node && sequence < cursor->end) {
+        if (inode && sequence < cursor->end) {
             cursor->sequence = sequence + 1;
-            return node;
+            return inode;
         }
     }
     cursor->slot = 0;
     return NULL;
 }
 
-const struct dentry *tree_next_below(const struct node *top, const struct dentry *name)
+const struct dentry *tree_next_in_subtree(const struct node *top, const struct dentry *name)
 {
     struct dentry *next;
     if (node_is_dir(dentry_node(name)) && dir_list(node_dir(dentry_node(name)), (struct bytes){0}, &next, 1))
@@ -137,10 +137,11 @@ uint64_t tree_next_sequence(const struct tree *tree)
     return next;
 }
 
-/* Sets place->path to the symlink's target followed by `rest`, which may already lie in place->path. A target "x/" is
- * treated as "x/.": it must be a directory. A cache advances *dir over the target's leading directories. */
-static int expand(const struct tree *tree, struct walk_cache *cache, struct tree_place *place, const struct node *link,
-                  struct node **dir, struct bytes *rest)
+/* Sets result->path to the symlink's target followed by `rest`, which may already point into result->path. A target
+ * "x/" is treated as "x/.", so it must be a directory. With a cache, advances *dir over the target's leading
+ * directories. */
+static int expand_symlink(const struct tree *tree, struct walk_cache *cache, struct lookup_result *result,
+                          const struct node *link, struct node **dir, struct bytes *rest)
 {
     struct bytes target;
     uint64_t len;
@@ -150,32 +151,32 @@ static int expand(const struct tree *tree, struct walk_cache *cache, struct tree
         return -EXDEV;
     if (rest->len == 0 && target.data[len - 1] == '/')
         *rest = bytes_of(".");
-    if (len + 1 + rest->len > sizeof place->path)
+    if (len + 1 + rest->len > sizeof result->path)
         return -ENAMETOOLONG;
     if (cache)
         walk_cache_skip_target(cache, tree, link, dir, &target);
     len = target.len;
     if (rest->len) {
-        memmove(place->path + len + 1, rest->data, rest->len);
-        place->path[len] = '/';
+        memmove(result->path + len + 1, rest->data, rest->len);
+        result->path[len] = '/';
         rest->len += len + 1;
     } else {
         rest->len = len;
     }
-    memcpy(place->path, target.data, len);
-    rest->data = place->path;
+    memcpy(result->path, target.data, len);
+    rest->data = result->path;
     return 0;
 }
 
-static inline int ask(struct tree_guard *guard, enum tree_step step, struct bytes name)
+static inline int call_hook(struct tree_walk_hook *hook, enum tree_step step, struct bytes name)
 {
-    return guard ? guard->on_step(guard, step, name) : 0;
+    return hook ? hook->on_step(hook, step, name) : 0;
 }
 
-/* Cuts off the next component that is a name. 1, or 0 at the end. In a symlink's target a component may also be empty,
- * "." or "..": these are walked here. -EXDEV above the root, where a mount would find the file system that it is
- * mounted on. */
-static int next_name(const struct tree *tree, struct tree_guard *guard, struct node **dir, struct bytes *rest,
+/* Consumes *rest up to and including the next ordinary name. Returns 1, or 0 at the end. Handles the empty, "." and
+ * ".." components that a symlink's target may contain. Returns -EXDEV for ".." in the root, which on a mount would lead
+ * to the underlying file system. */
+static int next_name(const struct tree *tree, struct tree_walk_hook *hook, struct node **dir, struct bytes *rest,
                      struct bytes *ret_name)
 {
     struct bytes name;
@@ -188,7 +189,7 @@ static int next_name(const struct tree *tree, struct tree_guard *guard, struct n
         }
         if (*dir == tree->root)
             return -EXDEV;
-        int rc = ask(guard, TREE_STEP_UP, name);
+        int rc = call_hook(hook, TREE_STEP_UP, name);
         if (rc < 0)
             return rc;
         *dir = node_dir_dentry(*dir)->dir;
@@ -196,108 +197,109 @@ static int next_name(const struct tree *tree, struct tree_guard *guard, struct n
     return 0;
 }
 
-/* Fills the place of a directory that was reached without a name: the root, or "x/.." in a symlink. */
-static void place_dir(const struct tree *tree, struct node *dir, struct tree_place *place)
+/* Fills the result for a directory that was not reached by its name: the root, or "x/.." in a symlink. */
+static void set_dir_result(const struct tree *tree, struct node *dir, struct lookup_result *result)
 {
     const struct dentry *dentry = dir == tree->root ? NULL : node_dir_dentry(dir);
-    place->node = dir;
-    place->expired = NULL;
-    place->dir = dentry ? dentry->dir : NULL;
-    place->name = dentry ? dentry_name(dentry) : (struct bytes){0};
-    place->rest = (struct bytes){0};
+    result->inode = dir;
+    result->expired = NULL;
+    result->dir = dentry ? dentry->dir : NULL;
+    result->name = dentry ? dentry_name(dentry) : (struct bytes){0};
+    result->rest = (struct bytes){0};
 }
 
-/* Could the directories behind a missing one be made? Only if all components are names: a symlink may say
- * "missing/../x". */
+/* Checks that the path after a missing directory could be created. This requires ordinary names, whereas a symlink's
+ * target may be "missing/../x". */
 static int check_missing(struct bytes rest)
 {
     int rc = key_check(rest, NULL);
     return rc == -EINVAL ? -ENOENT : rc;
 }
 
-int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place)
+int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result)
 {
-    return tree_walk_guarded(tree, NULL, NULL, key, follow, now_ns, ret_place);
+    return tree_walk_hooked(tree, NULL, NULL, key, follow, now_ns, ret_result);
 }
 
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
-                     int64_t now_ns, struct tree_place *ret_place)
+                     int64_t now_ns, struct lookup_result *ret_result)
 {
-    return tree_walk_guarded(tree, slots, NULL, key, follow, now_ns, ret_place);
+    return tree_walk_hooked(tree, slots, NULL, key, follow, now_ns, ret_result);
 }
 
-/* A guard must see every step, so it excludes a cache. */
-static int walk(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard,
-                struct walk_cache *cache, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place)
+/* A hook must be called for every step, so it cannot be combined with a cache. */
+static int walk(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
+                struct walk_cache *cache, struct bytes key, bool follow, int64_t now_ns,
+                struct lookup_result *ret_result)
 {
     struct node *dir = tree->root;
     struct bytes rest = key, name;
     unsigned followed = 0;
-    size_t key_left = key.len; /* bytes at the end of `rest` that come from the key, as of the last symlink */
+    size_t key_left = key.len; /* trailing bytes of `rest` that come from the key, as of the last symlink */
     int rc;
     if (cache)
         walk_cache_skip_key(cache, tree, key, &dir, &rest);
-    while ((rc = next_name(tree, guard, &dir, &rest, &name)) > 0) {
+    while ((rc = next_name(tree, hook, &dir, &rest, &name)) > 0) {
         if (name.len > NAME_BYTES_MAX) /* possible in a symlink's target */
             return -ENAMETOOLONG;
-        if ((rc = ask(guard, TREE_STEP_DOWN, name)) < 0)
+        if ((rc = call_hook(hook, TREE_STEP_DOWN, name)) < 0)
             return rc;
         if (followed && slots && dir == tree->root && !slot_set_has(slots, key_slot(name))) {
-            ret_place->name = name;
-            ret_place->rest = rest;
+            ret_result->name = name;
+            ret_result->rest = rest;
             return KV_DETOUR;
         }
-        struct node *node = tree_lookup(dir, name), *expired = NULL;
-        if (node && node_has_expired(node, now_ns)) {
-            expired = node;
-            node = NULL;
+        struct node *inode = tree_lookup(dir, name), *expired = NULL;
+        if (inode && node_has_expired(inode, now_ns)) {
+            expired = inode;
+            inode = NULL;
         }
-        if (node && S_ISLNK(node->mode) && (rest.len || follow)) {
+        if (inode && S_ISLNK(inode->mode) && (rest.len || follow)) {
             if (++followed > SYMLINK_DEPTH_MAX)
                 return -ELOOP;
             key_left = rest.len < key_left ? rest.len : key_left;
-            rc = expand(tree, cache, ret_place, node, &dir, &rest);
+            rc = expand_symlink(tree, cache, ret_result, inode, &dir, &rest);
             if (rc == 0)
-                rc = ask(guard, TREE_STEP_LINK, (struct bytes){0});
+                rc = call_hook(hook, TREE_STEP_LINK, (struct bytes){0});
             if (rc < 0)
                 return rc;
             continue;
         }
-        if (!node || rest.len == 0) {
-            rc = node ? 0 : check_missing(rest);
+        if (!inode || rest.len == 0) {
+            rc = inode ? 0 : check_missing(rest);
             if (rc < 0)
                 return rc;
-            ret_place->node = node;
-            ret_place->expired = expired;
-            ret_place->dir = dir;
-            ret_place->name = name;
-            ret_place->rest = rest;
+            ret_result->inode = inode;
+            ret_result->expired = expired;
+            ret_result->dir = dir;
+            ret_result->name = name;
+            ret_result->rest = rest;
             return 0;
         }
-        if (!node_is_dir(node))
+        if (!node_is_dir(inode))
             return -ENOTDIR;
-        dir = node;
+        dir = inode;
         if (cache && followed && rest.len == key_left)
             walk_cache_skip_key(cache, tree, key, &dir, &rest);
     }
     if (rc == 0)
-        place_dir(tree, dir, ret_place);
+        set_dir_result(tree, dir, ret_result);
     return rc;
 }
 
-int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
-                      bool follow, int64_t now_ns, struct tree_place *ret_place)
+int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
+                     struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result)
 {
-    return walk(tree, slots, guard, NULL, key, follow, now_ns, ret_place);
+    return walk(tree, slots, hook, NULL, key, follow, now_ns, ret_result);
 }
 
 int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct bytes key, bool follow,
-                     struct tree_place *ret_place)
+                     struct lookup_result *ret_result)
 {
-    return walk(tree, cache->slots, NULL, cache, key, follow, cache->now_ns, ret_place);
+    return walk(tree, cache->slots, NULL, cache, key, follow, cache->now_ns, ret_result);
 }
 
-void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left)
+void tree_prefetch(const struct tree *tree, struct bytes key, unsigned steps_left)
 {
     const struct node *dir = tree->root;
     for (;;) {
@@ -307,15 +309,15 @@ void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left)
             return;
         }
         struct bytes name = bytes_make(key.data, (size_t)(slash - key.data));
-        const struct node *node = tree_lookup(dir, name);
-        if (!node || !node_is_dir(node))
+        const struct node *inode = tree_lookup(dir, name);
+        if (!inode || !node_is_dir(inode))
             return;
-        dir = node;
+        dir = inode;
         key = bytes_make(slash + 1, key.len - name.len - 1);
     }
 }
 
-/* The slot of `name` in the directory of a path that begins at the root. */
+/* Returns the hash slot of `name` in path->dir, which must be reachable from the root. */
 static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
 {
     if (path->len)
@@ -323,7 +325,7 @@ static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
     return key_slot(name);
 }
 
-static unsigned slot_of_place(const struct tree *tree, const struct node *dir, struct bytes name)
+static unsigned slot_of_entry(const struct tree *tree, const struct node *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
     return path->top == tree->root ? slot_of_path(path, name) : id_slot(path->top->id);
@@ -331,7 +333,7 @@ static unsigned slot_of_place(const struct tree *tree, const struct node *dir, s
 
 uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name)
 {
-    unsigned slot = slot_of_place(tree, dir, name);
+    unsigned slot = slot_of_entry(tree, dir, name);
     uint64_t next = tree->slots[slot].next_sequence;
     return id_make(slot, next > tree->first_sequence ? next : tree->first_sequence);
 }
@@ -341,32 +343,32 @@ bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes
     return dir_path_of(tree, dir)->len + name.len <= KEY_BYTES_MAX;
 }
 
-unsigned tree_slot_of(const struct tree *tree, const struct node *node)
+unsigned tree_slot_of(const struct tree *tree, const struct node *inode)
 {
-    const struct dentry *dentry = node_first_dentry(node);
-    return dentry ? slot_of_place(tree, dentry->dir, dentry_name(dentry)) : id_slot(node->id);
+    const struct dentry *dentry = node_first_dentry(inode);
+    return dentry ? slot_of_entry(tree, dentry->dir, dentry_name(dentry)) : id_slot(inode->id);
 }
 
-int tree_home_at(const struct tree *tree, const struct node *dir, struct bytes name)
+int tree_entry_slot(const struct tree *tree, const struct node *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
     return path->top == tree->root ? (int)slot_of_path(path, name) : -1;
 }
 
-int tree_home(const struct tree *tree, const struct node *node)
+int tree_inode_slot(const struct tree *tree, const struct node *inode)
 {
     int slot = -1;
-    for (const struct dentry *name = node_first_dentry(node); name && slot < 0; name = node_next_dentry(name))
-        slot = tree_home_at(tree, name->dir, dentry_name(name));
+    for (const struct dentry *name = node_first_dentry(inode); name && slot < 0; name = node_next_dentry(name))
+        slot = tree_entry_slot(tree, name->dir, dentry_name(name));
     return slot;
 }
 
-int tree_key_of(const struct node *node, char *out)
+int tree_key_of(const struct node *inode, char *out)
 {
     char reversed[KEY_BYTES_MAX + 1]; /* filled from the end */
     size_t at = sizeof reversed;
-    const struct dentry *dentry = node_first_dentry(node);
-    for (; dentry; node = dentry->dir, dentry = node_dir_dentry(node)) {
+    const struct dentry *dentry = node_first_dentry(inode);
+    for (; dentry; inode = dentry->dir, dentry = node_dir_dentry(inode)) {
         if (at < (size_t)dentry->name_len + 1)
             return -ENAMETOOLONG;
         liveness_report(LIVENESS_COMPONENT_BYTES);
@@ -374,60 +376,60 @@ int tree_key_of(const struct node *node, char *out)
         at -= dentry->name_len;
         memcpy(reversed + at, dentry->name, dentry->name_len);
     }
-    if (node->id != ROOT_ID)
+    if (inode->id != ROOT_ID)
         return -ENOENT;
     if (at == sizeof reversed) /* the root */
         return 0;
-    size_t len = sizeof reversed - at - 1; /* without the last '/' */
+    size_t len = sizeof reversed - at - 1; /* without the trailing '/' */
     memcpy(out, reversed + at, len);
     return (int)len;
 }
 
-size_t tree_value(const struct node *node, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
+size_t tree_value(const struct node *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes)
 {
-    if (node->flags & NODE_ROPE)
-        return rope_pieces(&node_ext(node)->rope, offset, length, pieces, max, ret_bytes);
+    if (inode->flags & NODE_ROPE)
+        return rope_pieces(&node_ext(inode)->rope, offset, length, pieces, max, ret_bytes);
     *ret_bytes = 0;
-    if (offset >= node->inline_len || length == 0)
+    if (offset >= inode->inline_len || length == 0)
         return 0;
     CHECK(max > 0);
-    uint64_t left = node->inline_len - offset;
+    uint64_t left = inode->inline_len - offset;
     *ret_bytes = length < left ? length : left;
-    pieces[0] = (struct bytes){node_inline(node) + offset, *ret_bytes};
+    pieces[0] = (struct bytes){node_inline(inode) + offset, *ret_bytes};
     return 1;
 }
 
-int tree_seek(const struct node *node, uint64_t offset, bool hole, uint64_t *ret_offset)
+int tree_seek(const struct node *inode, uint64_t offset, bool hole, uint64_t *ret_offset)
 {
-    if (node->flags & NODE_ROPE)
-        return rope_seek(&node_ext(node)->rope, offset, hole, ret_offset);
-    if (offset >= node->inline_len)
+    if (inode->flags & NODE_ROPE)
+        return rope_seek(&node_ext(inode)->rope, offset, hole, ret_offset);
+    if (offset >= inode->inline_len)
         return -ENXIO;
-    *ret_offset = hole ? node->inline_len : offset;
+    *ret_offset = hole ? inode->inline_len : offset;
     return 0;
 }
 
-uint64_t tree_set_cost(const struct node *node, uint64_t length)
+uint64_t tree_set_cost(const struct node *inode, uint64_t length)
 {
-    uint64_t before = node->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(node)->rope, false) : node->inline_len;
-    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + node_ext_cost(node) : length;
+    uint64_t before = inode->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(inode)->rope, false) : inode->inline_len;
+    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + node_ext_cost(inode) : length;
     return after > before ? after - before : 0;
 }
 
-uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t length)
+uint64_t tree_write_cost(const struct node *inode, uint64_t offset, uint64_t length)
 {
     if (length == 0 || offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return 0; /* nothing will be written */
-    if (node->flags & NODE_ROPE)
-        return rope_write_cost(&node_ext(node)->rope, offset, length);
+    if (inode->flags & NODE_ROPE)
+        return rope_write_cost(&node_ext(inode)->rope, offset, length);
     uint64_t end = offset + length;
     if (end > INLINE_BYTES_MAX)
-        return rope_write_cost(&(struct rope){0}, offset, length) + node_ext_cost(node);
-    return end > node->inline_len ? end - node->inline_len : 0;
+        return rope_write_cost(&(struct rope){0}, offset, length) + node_ext_cost(inode);
+    return end > inode->inline_len ? end - inode->inline_len : 0;
 }
 
-uint64_t tree_cut_cost(const struct node *node, uint64_t offset)
+uint64_t tree_truncate_cost(const struct node *inode, uint64_t offset)
 {
-    return node->flags & NODE_ROPE ? rope_truncate_cost(&node_ext(node)->rope, offset) : 0;
+    return inode->flags & NODE_ROPE ? rope_truncate_cost(&node_ext(inode)->rope, offset) : 0;
 }

@@ -1,16 +1,21 @@
-/* The namespace in memory: names to nodes to values. Pure: no I/O, no clock, no chance.
+/* The in-memory file system tree: resolves keys to inodes, and inodes to values. It is deterministic, and uses no I/O,
+ * clock or randomness.
  *
- *   key ──walk──> dentry ──> node ──> value, xattrs
+ *   key ──walk──> dentry ──> inode ──> value, xattrs
  *                  ^          ^
- *     dir (by hash, by name)  slots[slot of birth].nodes (by sequence)
+ *     dir (by hash, by name)  slots[origin slot].inodes (by sequence)
  *
- * The functions below read the tree; only tree_apply changes it (apply.h). A `struct node *` is valid until the next
- * tree_apply: to keep a node for longer, keep its id.
+ * An inode's id consists of its origin slot, which is the hash slot of its key at creation, and a sequence number.
  *
- * Invariants (tree_verify checks them): every node but the root is in the id map under its own id; every dentry of a
- * directory leads to a node that knows it; nlink is the number of names, for directories 2 and one for each
- * subdirectory, but 0 without a name; a node without a name has a hold and no expiry; the expiry heap holds the nodes
- * with NODE_EXPIRES, no others.
+ * Only tree_apply modifies the inodes (effect.h). An inode pointer is valid until the next tree_apply; to refer to an
+ * inode for longer, store its id.
+ *
+ * Invariants, checked by tree_verify:
+ * - Every inode except the root is in the id map under its own id.
+ * - Every dentry in a directory refers to an inode that has this dentry among its names.
+ * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
+ * - An unlinked inode has a hold and no expiry time.
+ * - The expiry heaps contain exactly the inodes with NODE_EXPIRES.
  */
 #ifndef KV_TREE_TREE_H
 #define KV_TREE_TREE_H
@@ -25,146 +30,153 @@
 #include "kvcore/tree/node.h"
 
 struct tree_slot {
-    uint64_t next_sequence; /* the next sequence to give */
-    struct radix nodes;     /* by sequence, counted from the tree's origin (id_map.h) */
+    uint64_t next_sequence; /* the next sequence number to allocate */
+    struct radix inodes;    /* keyed by sequence number minus base_sequence (id_map.h) */
 };
 
 struct tree {
     struct mem mem;
     uint64_t hash_seed;
-    uint64_t origin;         /* the lowest sequence of any node but the root, ... */
-    uint64_t first_sequence; /* ... and of any node that is yet to be created */
+    uint64_t base_sequence;  /* lower bound for the sequence number of every inode except the root */
+    uint64_t first_sequence; /* lower bound for the sequence numbers of new inodes */
     struct node *root;
-    uint64_t node_count;
+    uint64_t inode_count;
     struct expiry expiry;
-    bool has_settings;    /* some directory has, or has had, a setting of dir_policy.h */
-    struct radix emptied; /* ids of directories with the mark DIR_EMPTIED; those that cannot go may be missing */
-    struct bulk *bulk;    /* NULL: no bulk is on */
-    struct tree_watcher *watcher; /* NULL: no snapshot is being taken (watcher.h) */
-    struct dir_path *path;        /* a cache, which functions that only read the tree update too */
+    bool has_settings;             /* some directory has, or once had, a policy setting (dir_policy.h) */
+    struct radix emptied;          /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
+    struct bulk *bulk;             /* NULL unless a bulk load is in progress */
+    struct tree_watcher *cow_hook; /* NULL unless a snapshot is in progress (watcher.h) */
+    struct dir_path *path;         /* a cache, which read-only functions also update */
     struct tree_slot slots[SLOTS];
 };
 
-/* Makes a tree with an empty root directory. The seed determines the order of readdir, and must be unknown to those who
- * choose names. NULL: out of memory. */
+/* Allocates a tree with an empty root directory. The seed determines the readdir order, and must be secret from
+ * clients, to prevent hash flooding. Returns NULL if out of memory. */
 struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, uint32_t root_mode, int64_t time_ns);
 void tree_free(struct tree *tree);
 
-/* Lets the ids of a new tree begin at this sequence in every slot. A random sequence makes sure that they differ from
- * the ids which an earlier store at the same address may have given. */
-void tree_begin_ids(struct tree *tree, uint64_t sequence);
-/* Lets all further ids have at least this sequence, since lower ones may have been given and lost. */
+/* Starts the ids of a new tree at this sequence number in every slot. A random base keeps them distinct from the ids of
+ * an earlier store at the same address. */
+void tree_set_base_sequence(struct tree *tree, uint64_t sequence);
+/* Raises the sequence number of all future ids to at least `sequence`, because lower ones may have been allocated and
+ * then lost. */
 void tree_skip_ids(struct tree *tree, uint64_t sequence);
 
-/* Behind all sequences that were ever given, in any slot. */
+/* Returns a sequence number greater than any allocated so far, in any slot. */
 uint64_t tree_next_sequence(const struct tree *tree);
 
-/* Finds a node by id, with or without a name. NULL: no such node. */
+/* Returns the inode with this id, whether linked or not, or NULL if there is none. */
 struct node *tree_find(const struct tree *tree, uint64_t id);
-/* The first node created in a slot with a sequence >= `from`. NULL: there is none. */
+/* Returns the first inode of this origin slot with a sequence number >= `from`, or NULL if there is none. */
 struct node *tree_next(const struct tree *tree, unsigned slot, uint64_t from, uint64_t *ret_sequence);
 
-/* A position among all inodes, in the order of slots and sequences. Zeroed: the start. */
+/* A cursor over all inodes, ordered by slot and sequence number. A zeroed cursor is at the start. */
 struct tree_cursor {
     unsigned slot;
     uint64_t sequence;
-    uint64_t end; /* inodes that are created in the slot after the cursor has entered it are left for the next pass */
+    uint64_t end; /* inodes created after the cursor entered the slot are left for the next pass */
 };
 
-/* The inode at the cursor, which advances. NULL: the cursor has reached the end, and is at the start again. */
+/* Returns the inode at the cursor, and advances the cursor. At the end, returns NULL and rewinds the cursor. */
 struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor);
 
-/* The name after `name` in a depth-first walk of the directory `top`, which begins with top's own name. NULL: the
- * end. */
-const struct dentry *tree_next_below(const struct node *top, const struct dentry *name);
+/* Returns the dentry after `name` in a depth-first traversal of the directory `top`, or NULL at the end. The traversal
+ * starts with top's own dentry. */
+const struct dentry *tree_next_in_subtree(const struct node *top, const struct dentry *name);
 
-/* Finds a name in a directory. NULL: no such name. */
+/* Returns the inode with this name in `dir`, or NULL if there is none. */
 struct node *tree_lookup(const struct node *dir, struct bytes name);
 
-/* The place that a key leads to. */
-struct tree_place {
-    struct node *node;                /* NULL: no node has that name in dir, or only an expired one */
-    struct node *expired;             /* that node, which must be removed before another can have the name; else NULL */
-    struct node *dir;                 /* NULL: the place is the root */
-    struct bytes name;                /* the name in dir */
-    struct bytes rest;                /* the key behind `name`; not empty: a parent directory is missing */
-    char path[2 * KEY_BYTES_MAX + 2]; /* after a symlink was followed, `name` and `rest` point in here */
+/* The result of resolving a key. */
+struct lookup_result {
+    struct node *inode;   /* NULL if `name` does not exist in `dir`, or has expired */
+    struct node *expired; /* the expired inode, if any, which must be removed before the name is reused */
+    struct node *dir;     /* the parent directory; NULL if the key resolves to the root */
+    struct bytes name;    /* the last component that was looked up */
+    /* the components after `name`; non-empty if an intermediate directory is missing */
+    struct bytes rest;
+    char path[2 * KEY_BYTES_MAX + 2]; /* buffer for `name` and `rest` after a symlink was followed */
 };
 
-/* Walks a key from the root. Nodes that have expired by now_ns count as missing. Follows symlinks on the way, and with
- * `follow` also one at the end. 0 and *ret_place, also if no node is there; -ENOTDIR; -ELOOP (too many symlinks);
- * -ENAMETOOLONG; -EXDEV (a symlink that leaves the store: an absolute target, or ".." of the root); -ENOENT (a symlink
- * through a missing directory to a place that no key can name: "missing/../x"). After an error *ret_place is undefined.
- * The key must be valid (key_check) or empty. */
-int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct tree_place *ret_place);
+/* Resolves a key, which must be valid (key_check) or empty. Inodes that have expired by now_ns count as missing.
+ * Follows intermediate symlinks, and a final symlink if `follow` is set. Returns 0 and fills *ret_result, even if the
+ * inode does not exist. Otherwise *ret_result is undefined, and the error is one of:
+ *
+ *   -ENOTDIR       an intermediate component is not a directory
+ *   -ELOOP         too many symlinks
+ *   -ENAMETOOLONG  a component or the expanded path is too long
+ *   -EXDEV         a symlink leaves the store, through an absolute target or ".." in the root
+ *   -ENOENT        a symlink continues past a missing directory with a path that is not a valid key: "missing/../x"
+ */
+int tree_walk(const struct tree *tree, struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result);
 
-/* The same, but KV_DETOUR where a symlink leads to a name in the root whose slot is not among these. The place then has
- * that name and the rest of the way. */
+/* Like tree_walk, but returns KV_DETOUR if a symlink leads to a top-level name whose slot is not in `slots`. The result
+ * then contains that name and the rest of the path, for a redirect to another shard. */
 int tree_walk_within(const struct tree *tree, const struct slot_set *slots, struct bytes key, bool follow,
-                     int64_t now_ns, struct tree_place *ret_place);
+                     int64_t now_ns, struct lookup_result *ret_result);
 
-/* As tree_walk_within, with the slots and the time of the cache (walk_cache.h). */
+/* Like tree_walk_within, but uses the cache (walk_cache.h), which also supplies the slots and the time. */
 struct walk_cache;
 int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct bytes key, bool follow,
-                     struct tree_place *ret_place);
+                     struct lookup_result *ret_result);
 
-/* Is told of each step of a walk before it is taken. A negative result ends the walk with that error. */
+/* The steps of a walk. A hook is called before each step, and can abort the walk by returning a negative error. */
 enum tree_step {
     TREE_STEP_DOWN, /* `name` is about to be looked up */
     TREE_STEP_UP,   /* ".." in a symlink's target */
-    TREE_STEP_LINK, /* the last name is a symlink: the walk goes on in its directory */
+    TREE_STEP_LINK, /* the last name is a symlink; the walk continues in its directory */
 };
 
-struct tree_guard {
-    int (*on_step)(struct tree_guard *guard, enum tree_step step, struct bytes name);
+struct tree_walk_hook {
+    int (*on_step)(struct tree_walk_hook *hook, enum tree_step step, struct bytes name);
 };
 
-/* As tree_walk_within, with a guard. */
-int tree_walk_guarded(const struct tree *tree, const struct slot_set *slots, struct tree_guard *guard, struct bytes key,
-                      bool follow, int64_t now_ns, struct tree_place *ret_place);
+/* Like tree_walk_within, but calls `hook` before each step. */
+int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
+                     struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result);
 
-/* dir_prefetch for the last component of a key. Does nothing if there is a symlink on the way. */
-void tree_fetch(const struct tree *tree, struct bytes key, unsigned steps_left);
+/* Calls dir_prefetch for the last component of a key. Does nothing if the path contains a symlink. */
+void tree_prefetch(const struct tree *tree, struct bytes key, unsigned steps_left);
 
-/* BULK: for loading a tree. Between begin and end, names are entered without keeping directories in order. Meanwhile
- * listing by name and tree_verify do not work. Only one bulk at a time. -ENOMEM of begin: the bulk is not on; of end:
- * it is still on, and the end can be tried again. tree_free may be called without an end. */
+/* Bulk loading: between begin and end, directories do not maintain their name index, so listing by name and tree_verify
+ * are unavailable. Bulk loads do not nest. If begin returns -ENOMEM, no load has started. If end returns -ENOMEM, the
+ * load is still in progress and end may be retried. tree_free may be called during a load. */
 int tree_bulk_begin(struct tree *tree);
 int tree_bulk_end(struct tree *tree);
 
-/* The id that the next node created in `dir` under `name` will get: the slot of its key, and that slot's next
- * sequence. */
+/* Returns the id for a new inode named `name` in `dir`: the key's hash slot, and that slot's next sequence number. */
 uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name);
 
-/* Is the key of `name` in `dir` within the limit for keys? */
+/* Returns whether the key of `name` in `dir` is at most KEY_BYTES_MAX long. */
 bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes name);
 
-/* The slot of the node's first name. For the root and nameless nodes: the slot in which they were created. */
-unsigned tree_slot_of(const struct tree *tree, const struct node *node);
+/* Returns the hash slot of the inode's first key, or the origin slot for the root and for unlinked inodes. */
+unsigned tree_slot_of(const struct tree *tree, const struct node *inode);
 
-/* The slot of the key that a name in `dir` has, or would have; and that of any key of a node. -1: no way leads there
- * from the root, or the node is the root. */
-int tree_home_at(const struct tree *tree, const struct node *dir, struct bytes name);
-int tree_home(const struct tree *tree, const struct node *node);
+/* tree_entry_slot returns the hash slot of the key of `name` in `dir`, which need not exist. tree_inode_slot returns
+ * the hash slot of one of the inode's keys. Both return -1 if there is no path from the root, and the latter also for
+ * the root itself. */
+int tree_entry_slot(const struct tree *tree, const struct node *dir, struct bytes name);
+int tree_inode_slot(const struct tree *tree, const struct node *inode);
 
-/* Writes the key of the node's first name to `out` (KEY_BYTES_MAX bytes). Returns its length. -ENOENT: the node has no
- * name, or lies in a directory without one; -ENAMETOOLONG: renames have made the key too long. */
-int tree_key_of(const struct node *node, char *out);
+/* Writes the key of the inode's first name to `out` (KEY_BYTES_MAX bytes), and returns its length. Returns -ENOENT if
+ * the inode or an ancestor is unlinked, and -ENAMETOOLONG if renames have made the key too long. */
+int tree_key_of(const struct node *inode, char *out);
 
-/* Up to `max` borrowed pieces of a file's or symlink's value. As rope_pieces. */
-size_t tree_value(const struct node *node, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
+/* Reads the value of a file or symlink as up to `max` borrowed slices. See rope_pieces. */
+size_t tree_value(const struct node *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes);
 
-/* As rope_seek, for a file's value. */
-int tree_seek(const struct node *node, uint64_t offset, bool hole, uint64_t *ret_offset);
+/* Finds the next data or hole in a file. See rope_seek. */
+int tree_seek(const struct node *inode, uint64_t offset, bool hole, uint64_t *ret_offset);
 
-/* Memory that a new value, a write, or a cut at `offset` (see rope_truncate_cost) would add to a file. For
- * admission. */
-uint64_t tree_set_cost(const struct node *node, uint64_t length);
-uint64_t tree_write_cost(const struct node *node, uint64_t offset, uint64_t length);
-uint64_t tree_cut_cost(const struct node *node, uint64_t offset);
+/* Return the memory that replacing the value, writing to it, or truncating it at `offset` (see rope_truncate_cost)
+ * would add. Used for admission control. */
+uint64_t tree_set_cost(const struct node *inode, uint64_t length);
+uint64_t tree_write_cost(const struct node *inode, uint64_t offset, uint64_t length);
+uint64_t tree_truncate_cost(const struct node *inode, uint64_t offset);
 
-/* CHECKs every invariant; for tests. Slow. */
+/* Asserts all invariants. Slow; for tests. */
 void tree_verify(const struct tree *tree);
 
 #endif

@@ -1,10 +1,11 @@
+/* Implements tree_verify, which asserts the invariants listed in tree.h. */
 #include "kvcore/base/check.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/tree.h"
 
 enum { PAGE = 64 };
 
-/* Checks the names of one directory in both orders: each must lead to a node that knows it. Returns the number of
+/* Verifies both indexes of a directory, and that each dentry is consistent with its inode. Returns the number of
  * subdirectories. */
 static uint32_t verify_dir(const struct tree *tree, const struct node *dir)
 {
@@ -17,10 +18,10 @@ static uint32_t verify_dir(const struct tree *tree, const struct node *dir)
             CHECK(!after.data || bytes_compare(after, name) < 0);
             CHECK(page[i]->dir == dir);
             CHECK(dir_find(node_dir(dir), name) == page[i]);
-            struct node *node = dentry_node(page[i]);
-            CHECK(tree_find(tree, node->id) == node);
-            CHECK(((node->flags & NODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
-            subdirs += node_is_dir(node);
+            struct node *inode = dentry_node(page[i]);
+            CHECK(tree_find(tree, inode->id) == inode);
+            CHECK(((inode->flags & NODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
+            subdirs += node_is_dir(inode);
             after = name;
         }
         seen += count;
@@ -33,39 +34,39 @@ static uint32_t verify_dir(const struct tree *tree, const struct node *dir)
     return subdirs;
 }
 
-/* Returns the number of the node's names. */
-static uint32_t verify_names(const struct node *node)
+/* Verifies the inode's names, and returns their number. */
+static uint32_t verify_names(const struct node *inode)
 {
-    if (!(node->flags & NODE_LINKED)) {
-        CHECK(!node_is_dir(node) && node->dentry.dir && node_nlink(node) == 1);
-        CHECK(dir_find(node_dir(node->dentry.dir), dentry_name(&node->dentry)) == &node->dentry);
+    if (!(inode->flags & NODE_LINKED)) {
+        CHECK(!node_is_dir(inode) && inode->dentry.dir && node_nlink(inode) == 1);
+        CHECK(dir_find(node_dir(inode->dentry.dir), dentry_name(&inode->dentry)) == &inode->dentry);
         return 1;
     }
-    const struct node_ext *ext = node_ext(node);
+    const struct node_ext *ext = node_ext(inode);
     uint32_t names = 0;
     for (struct link *link = ext->links; link; link = link->next, names++) {
-        CHECK(link->node == node);
+        CHECK(link->node == inode);
         CHECK(dir_find(node_dir(link->dentry.dir), dentry_name(&link->dentry)) == &link->dentry);
     }
-    CHECK(node_is_dir(node) ? names <= 1 : ext->nlink == names);
-    CHECK(names > 0 || node->id == ROOT_ID || (ext->holds > 0 && !(node->flags & NODE_EXPIRES)));
-    CHECK(names == 0 || !(node->flags & NODE_UNNAMED));
+    CHECK(node_is_dir(inode) ? names <= 1 : ext->nlink == names);
+    CHECK(names > 0 || inode->id == ROOT_ID || (ext->holds > 0 && !(inode->flags & NODE_EXPIRES)));
+    CHECK(names == 0 || !(inode->flags & NODE_TMPFILE));
     return names;
 }
 
-static void verify_node(const struct tree *tree, const struct node *node)
+static void verify_inode(const struct tree *tree, const struct node *inode)
 {
-    struct node_ext *ext = node_ext(node);
-    CHECK(!(node->flags & (NODE_LINKED | NODE_ROPE | NODE_EXPIRES)) || ext);
-    if (node_is_dir(node)) {
-        uint32_t subdirs = verify_dir(tree, node);
-        CHECK(ext->nlink == (ext->links || node->id == ROOT_ID ? 2 + subdirs : 0));
+    struct node_ext *ext = node_ext(inode);
+    CHECK(!(inode->flags & (NODE_LINKED | NODE_ROPE | NODE_EXPIRES)) || ext);
+    if (node_is_dir(inode)) {
+        uint32_t subdirs = verify_dir(tree, inode);
+        CHECK(ext->nlink == (ext->links || inode->id == ROOT_ID ? 2 + subdirs : 0));
     }
-    if (node->flags & NODE_EXPIRES) {
-        const struct expiry_heap *heap = node_is_dir(node) ? &tree->expiry.dirs : &tree->expiry.files;
-        CHECK(ext->expiry_at < heap->count);
-        CHECK(heap->entries[ext->expiry_at].id == node->id);
-        CHECK(heap->entries[ext->expiry_at].expires_ns == ext->expires_ns);
+    if (inode->flags & NODE_EXPIRES) {
+        const struct expiry_heap *heap = node_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
+        CHECK(ext->expiry_index < heap->count);
+        CHECK(heap->entries[ext->expiry_index].id == inode->id);
+        CHECK(heap->entries[ext->expiry_index].expires_ns == ext->expires_ns);
     }
 }
 
@@ -81,19 +82,19 @@ void tree_verify(const struct tree *tree)
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
         uint64_t sequence;
-        struct node *node;
-        for (uint64_t from = 0; (node = tree_next(tree, slot, from, &sequence)); from = sequence + 1) {
-            CHECK(node->id == id_make(slot, sequence));
+        struct node *inode;
+        for (uint64_t from = 0; (inode = tree_next(tree, slot, from, &sequence)); from = sequence + 1) {
+            CHECK(inode->id == id_make(slot, sequence));
             CHECK(sequence < in->next_sequence);
-            verify_node(tree, node);
-            names += verify_names(node);
-            entries += node_is_dir(node) ? dir_count(node_dir(node)) : 0;
-            expiring += (node->flags & NODE_EXPIRES) != 0;
-            expiring_dirs += node->flags & NODE_EXPIRES && node_is_dir(node);
+            verify_inode(tree, inode);
+            names += verify_names(inode);
+            entries += node_is_dir(inode) ? dir_count(node_dir(inode)) : 0;
+            expiring += (inode->flags & NODE_EXPIRES) != 0;
+            expiring_dirs += inode->flags & NODE_EXPIRES && node_is_dir(inode);
             count++;
         }
     }
-    CHECK(count == tree->node_count);
+    CHECK(count == tree->inode_count);
     CHECK(names == entries);
     CHECK(expiring == expiry_count(&tree->expiry));
     CHECK(expiring_dirs == tree->expiry.dirs.count);

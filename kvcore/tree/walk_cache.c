@@ -10,13 +10,13 @@
 enum {
     INDEX_BITS = 14,
     KEY_CHUNK_BYTES = NAME_BYTES_MAX + 1,
-    TEXT_BYTES_MIN = 32, /* a shorter text is walked faster than it is looked up */
+    TEXT_BYTES_MIN = 32, /* walking a shorter text is faster than a cache lookup */
 };
 
 struct walk_cache_entry {
     uint64_t generation;
-    uint64_t from, to;  /* directories, by id, since a node can move in memory */
-    uint64_t link;      /* 0: the text is `chunk` */
+    uint64_t from, to;  /* directory ids, which unlike inode pointers stay valid */
+    uint64_t link;      /* id of the symlink whose target is the text, or 0 if the text is `chunk` */
     struct bytes chunk; /* points into a key */
     size_t skipped_bytes;
 };
@@ -34,7 +34,7 @@ void walk_cache_reset(struct walk_cache *cache, const struct slot_set *slots, in
     cache->now_ns = now_ns;
 }
 
-/* The directory that one component leads to. NULL: the walk has to handle this component. */
+/* Returns the directory that one component leads to, or NULL if the component must be left to the full walk. */
 static struct node *step(const struct walk_cache *cache, const struct tree *tree, struct node *dir, struct bytes name)
 {
     if (name.len == 0 || bytes_equal(name, bytes_of(".")))
@@ -43,11 +43,11 @@ static struct node *step(const struct walk_cache *cache, const struct tree *tree
         return dir == tree->root ? NULL : node_dir_dentry(dir)->dir;
     if (name.len > NAME_BYTES_MAX || (cache->slots && dir == tree->root && !slot_set_has(cache->slots, key_slot(name))))
         return NULL;
-    struct node *node = tree_lookup(dir, name);
-    return node && node_is_dir(node) && !node_has_expired(node, cache->now_ns) ? node : NULL;
+    struct node *inode = tree_lookup(dir, name);
+    return inode && node_is_dir(inode) && !node_has_expired(inode, cache->now_ns) ? inode : NULL;
 }
 
-/* Skips only components that more text follows. Returns the number of bytes skipped. */
+/* Skips leading components of `text`, but never the last. Returns the number of bytes skipped. */
 static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t link, struct bytes text,
                    struct node **dir)
 {
@@ -78,7 +78,7 @@ void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, stru
                          struct bytes *rest)
 {
     for (size_t skipped = 1; skipped && rest->len > TEXT_BYTES_MIN;) {
-        /* A chunk ends with a '/', so keys that differ only in their last name share all chunks. */
+        /* A chunk ends with '/', so keys that differ only in their last component share all chunks. */
         const char *start = key.data + key.len - rest->len;
         const char *slash = memrchr(start, '/', rest->len < KEY_CHUNK_BYTES ? rest->len : KEY_CHUNK_BYTES);
         skipped = slash ? skip(cache, tree, 0, bytes_make(start, (size_t)(slash + 1 - start)), dir) : 0;

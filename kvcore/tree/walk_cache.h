@@ -1,8 +1,9 @@
-/* Lets the keys of one request skip the directories that an earlier key has passed. Pure.
+/* A per-request cache of path prefixes, with which a multi-key request skips the directories that an earlier key has
+ * already traversed. No I/O.
  *
- * An entry says: from this directory, the first n bytes of this text lead to that directory. The text is a chunk of a
- * key, or the target of a symlink. An entry never passes a symlink, a missing name or the last component, so the walk
- * itself still finds every result and every error. Creating names and removing files leaves all entries valid.
+ * An entry maps a starting directory and a text to the directory that the first n bytes of the text lead to. The text
+ * is a chunk of a key, or a symlink's target. An entry never spans a symlink, a missing name or the last component, so
+ * the walk itself still produces every result and error. Creating names and removing files invalidates no entries.
  */
 #ifndef KV_TREE_WALK_CACHE_H
 #define KV_TREE_WALK_CACHE_H
@@ -10,7 +11,7 @@
 #include "kvcore/tree/tree.h"
 
 struct walk_cache {
-    struct walk_cache_entry *entries; /* allocated on first use; without memory, nothing is skipped */
+    struct walk_cache_entry *entries; /* allocated on first use; if that fails, nothing is skipped */
     uint64_t generation;
     const struct slot_set *slots;
     int64_t now_ns;
@@ -19,15 +20,15 @@ struct walk_cache {
 
 void walk_cache_close(struct walk_cache *cache);
 
-/* Drops all entries, and sets the arguments of the walks that follow. Until the next reset their keys must stay in
- * memory, and no directory that they pass may be removed or renamed. */
+/* Drops all entries, and sets the arguments for the following walks. Until the next reset, the keys of these walks must
+ * remain in memory, and no directory that they traverse may be removed or renamed. */
 void walk_cache_reset(struct walk_cache *cache, const struct slot_set *slots, int64_t now_ns);
 
-/* Advances *dir and *rest over leading directories. *rest must equal the end of `key`, but may be a copy of it. */
+/* Advances *dir and *rest over leading directories. *rest must be equal to a suffix of `key`, but may be a copy. */
 void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct node **dir,
                          struct bytes *rest);
 
-/* The same for the target of the symlink `link` in *dir, which is *rest. */
+/* Like walk_cache_skip_key, where *rest is the target of the symlink `link` in *dir. */
 void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct node *link,
                             struct node **dir, struct bytes *rest);
 

@@ -123,7 +123,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 {
     (void)from;
     struct courier *courier = container_of(sink, struct courier, sink);
-    if (effect->kind == EFFECT_PLACE)
+    if (effect->kind == EFFECT_SLOT_OWNERSHIP)
         wake(courier);
 }
 

@@ -19,8 +19,8 @@
  * MOVER_FROZEN_MS. Whoever has begun the move begins it again. Rejected: to go on where the old primary was, for which
  * the source's log would have to say what the target has.
  *
- * A TRANSFER takes one file to another shard for a rename (kvcore/store/migrate/transfer.h). It is sent until the target has
- * said yes or no, by whoever is the primary.
+ * A TRANSFER takes one file to another shard for a rename (kvcore/store/migrate/transfer.h). It is sent until the
+ * target has said yes or no, by whoever is the primary.
  */
 #ifndef KV_REPLICA_MIGRATE_MOVER_H
 #define KV_REPLICA_MIGRATE_MOVER_H
@@ -58,8 +58,8 @@ void mover_set_frozen_ms(struct mover *mover, int64_t frozen_ms);
 void mover_free(struct mover *mover);
 
 /* Does what is due, for a fraction of a millisecond, and returns in how many ms to call again; INT64_MAX: only when
- * something has happened. That is: an answer has come, the store has applied an EFFECT_PLACE, or it has begun to lead.
- * While the store follows or loads, it only forgets what it was doing. Never call it inside a request. */
+ * something has happened. That is: an answer has come, the store has applied an EFFECT_SLOT_OWNERSHIP, or it has begun
+ * to lead. While the store follows or loads, it only forgets what it was doing. Never call it inside a request. */
 int64_t mover_step(struct mover *mover, int64_t now_ms);
 
 /* HOST:PORT of the shard's members, this primary's first, for the map; NULL: they are not known. Copied. */

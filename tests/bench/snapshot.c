@@ -67,8 +67,8 @@ static void times_print(const char *what, const struct times *times)
 
 static void apply(struct tree *tree, struct effect *effect)
 {
-    effect->version = tree->node_count;
-    effect->time_ns = 1700000000000000000 + (int64_t)tree->node_count * 1000;
+    effect->version = tree->inode_count;
+    effect->time_ns = 1700000000000000000 + (int64_t)tree->inode_count * 1000;
     CHECK(tree_apply(tree, effect) == 0);
 }
 

@@ -162,7 +162,7 @@ static void carry(struct bytes bytes, bool done)
         .op = KV_OP_SET, .options = KV_OPT_PARENTS, .node = kv_ref_key(bytes_of("far/old")), .value = bytes_of("v")};
     size_t len;
     CHECK(store_init(&target.store, &options) == 0);
-    tree_begin_ids(target.store.state.tree, ORIGIN);
+    tree_set_base_sequence(target.store.state.tree, ORIGIN);
     store_session_begin(&target.store, &target.session);
     join(&target);
     tidy(&target);

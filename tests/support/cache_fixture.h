@@ -78,8 +78,8 @@ static inline int cache_run(const struct kv_request *request)
 /* Does not count as a use. */
 static inline bool exists(struct kv_ref ref)
 {
-    static struct tree_place place;
-    return tree_walk(cache.store.state.tree, ref.name, false, INT64_MIN, &place) == 0 && place.node;
+    static struct lookup_result place;
+    return tree_walk(cache.store.state.tree, ref.name, false, INT64_MIN, &place) == 0 && place.inode;
 }
 
 /* Writes new files below `fill`. They expire, but not soon, so that volatile-ttl can evict them too. */

@@ -94,7 +94,7 @@ void site_deliver(struct site *site, const struct session *session, struct buf *
 
 uint64_t site_id(struct site *site, const char *key)
 {
-    struct tree_place place;
+    struct lookup_result place;
     int rc = tree_walk(site->store.state.tree, bytes_of(key), false, 0, &place);
-    return rc == 0 && place.node ? place.node->id : 0;
+    return rc == 0 && place.inode ? place.inode->id : 0;
 }

@@ -98,7 +98,7 @@ static uint64_t digest_node(uint64_t sum, const struct node *node)
 
 uint64_t story_digest(const struct tree *tree)
 {
-    uint64_t sum = tree->node_count, sequence;
+    uint64_t sum = tree->inode_count, sequence;
     struct node *node;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         for (uint64_t from = 0; (node = tree_next(tree, slot, from, &sequence)); from = sequence + 1)

@@ -68,7 +68,7 @@ static void dump_node(FILE *out, const struct node *node)
     fprintf(out, " m %" PRId64 " c %" PRId64 " a %" PRId64 " b %" PRId64 " expires %" PRId64, node->mtime_ns,
             node_ctime_ns(node), node_atime_ns(node), node->btime_ns, node_expires_ns(node));
     fprintf(out, " holds %u%s", node_ext(node) ? node_ext(node)->holds : 0,
-            node->flags & NODE_UNNAMED ? " unnamed" : "");
+            node->flags & NODE_TMPFILE ? " unnamed" : "");
     dump_names(out, node);
     if (node_ext(node))
         dump_xattrs(out, node);
@@ -88,7 +88,7 @@ char *tree_dump(const struct tree *tree)
     FILE *out = open_memstream(&text, &len);
     CHECK(out);
     fprintf(out, "seed %" PRIx64 ", ids from %" PRIu64 ", new ones from %" PRIu64 ", %" PRIu64 " nodes\n",
-            tree->hash_seed, tree->origin, tree->first_sequence, tree->node_count);
+            tree->hash_seed, tree->base_sequence, tree->first_sequence, tree->inode_count);
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
         const struct node *node;

@@ -24,7 +24,7 @@ void model_follow(struct model *model, const struct tree *tree, const struct eff
                 effect->name.data, (unsigned long long)effect->to_dir, (int)effect->to_name.len, effect->to_name.data,
                 (unsigned long long)effect->offset, effect->value.len);
     assert_string_equal(rc ? error_name(rc) : "done", expected ? error_name(expected) : "done");
-    assert_ptr_equal(effect->ret_node, id ? tree_find(tree, id) : NULL);
+    assert_ptr_equal(effect->ret_inode, id ? tree_find(tree, id) : NULL);
     assert_int_equal(effect->ret_held, held);
 }
 
@@ -128,7 +128,7 @@ static bool is_detached(const struct model_name *name) { return name->path[0] ==
 static void compare_name(const struct model *model, const struct tree *tree, const struct model_name *expected)
 {
     struct bytes path = bytes_of(expected->path);
-    struct tree_place place;
+    struct lookup_result place;
     char key[KEY_BYTES_MAX];
     const struct node *node = tree_find(tree, expected->id);
     int len = tree_key_of(node, key);
@@ -140,7 +140,7 @@ static void compare_name(const struct model *model, const struct tree *tree, con
         return;
     assert_int_equal(key_check(path, NULL), 0);
     assert_int_equal(tree_walk(tree, path, false, INT64_MIN, &place), 0);
-    assert_ptr_equal(place.node, node);
+    assert_ptr_equal(place.inode, node);
     assert_int_equal(place.rest.len, 0);
     if (len < 0)
         return;
@@ -220,7 +220,7 @@ static void compare_expiry(const struct model *model, const struct tree *tree)
 void model_expect_equal(const struct model *model, const struct tree *tree)
 {
     tree_verify(tree);
-    assert_int_equal(tree->node_count, model->node_count);
+    assert_int_equal(tree->inode_count, model->node_count);
     for (size_t i = 0; i < model->node_count; i++)
         compare_node(model, tree, &model->nodes[i]);
     for (size_t i = 0; i < model->name_count; i++)

@@ -100,7 +100,7 @@ static inline void side_open(struct side *side, struct pair *pair, uint64_t seed
     const struct store_options options = {
         .memory_bytes_max = UINT64_MAX, .hash_seed = seed, .root_mode = 0755, .clock = &side->clock, .mode = "test"};
     assert_int_equal(store_init(&side->store, &options), 0);
-    tree_begin_ids(side->store.state.tree, seed * 1000);
+    tree_set_base_sequence(side->store.state.tree, seed * 1000);
     store_session_begin(&side->store, &side->session);
     store_session_begin(&side->store, &side->peer);
     side->mover = mover_new(&side->store, &side->io, seed << 32);

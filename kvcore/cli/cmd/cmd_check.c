@@ -222,7 +222,7 @@ static void print_verdict(struct check *check)
                               "report", starts ? recovery.report : errmsg.text));
     else if (starts)
         printf("%s: a store starts from it: up to record %" PRIu64 ", %" PRIu64 " nodes%s%s\n", check->path,
-               recovery.index, recovery.tree->node_count, recovery.report[0] ? "; " : "", recovery.report);
+               recovery.index, recovery.tree->inode_count, recovery.report[0] ? "; " : "", recovery.report);
     else
         printf("%s: no store starts from it: %s\n", check->path, errmsg.text);
     if (starts)
@@ -285,7 +285,7 @@ static int repair_directory(struct check *check, const char *out)
     }
     if (!check->tool->json)
         printf("%s: written; a store starts from it: up to record %" PRIu64 ", %" PRIu64 " nodes\n", out,
-               recovery.index, recovery.tree->node_count);
+               recovery.index, recovery.tree->inode_count);
     tree_free(recovery.tree);
     return EXIT_OK;
 }

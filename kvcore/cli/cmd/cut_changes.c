@@ -117,9 +117,9 @@ static const char *what_happens(const struct effect *effect)
     case EFFECT_EXPIRE:
         return "attributes";
     case EFFECT_RELEASE:
-    case EFFECT_STAMP:
+    case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         break;
     }
     return NULL;

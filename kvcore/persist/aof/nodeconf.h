@@ -12,7 +12,7 @@ enum { NODECONF_VERSION = 2, NODECONF_BYTES = 136 };
 /* The state of a store before its first record: the order of its directories, and its root's attributes. */
 struct origin {
     uint64_t hash_seed;
-    uint64_t sequence; /* at which its ids begin (tree_begin_ids) */
+    uint64_t sequence; /* at which its ids begin (tree_set_base_sequence) */
     int64_t time_ns;
     uint32_t uid, gid, mode;
 };

@@ -123,7 +123,7 @@ static int make_tree(struct run *run)
     run->tree = tree_new(origin->hash_seed, origin->uid, origin->gid, origin->mode, origin->time_ns);
     if (!run->tree)
         return fail_on(run, "the data", -ENOMEM);
-    tree_begin_ids(run->tree, origin->sequence);
+    tree_set_base_sequence(run->tree, origin->sequence);
     if (run->files.segment_count && run->files.segments[0] > 1 && run->needed_index == 0)
         run->needed_index = run->files.segments[0] - 1;
     return 0;

@@ -27,7 +27,7 @@ struct snapshot {
 int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_info *info,
                    struct snapshot **ret_snapshot)
 {
-    if (tree->watcher)
+    if (tree->cow_hook)
         return -EBUSY;
     uint64_t bytes_max = snapshot_bytes_max(tree);
     struct mem mem = {.parent = &tree->mem};
@@ -38,9 +38,9 @@ int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_i
     snapshot->tree = tree;
     snapshot->mem = mem;
     snapshot->info = *info;
-    snapshot->info.nodes = tree->node_count;
+    snapshot->info.nodes = tree->inode_count;
     snapshot->info.bytes = 0;
-    const struct snapshot_header header = {info->epoch, info->index, info->time_ns, tree->hash_seed, tree->node_count};
+    const struct snapshot_header header = {info->epoch, info->index, info->time_ns, tree->hash_seed, tree->inode_count};
     blocks_init(&snapshot->blocks, &snapshot->mem);
     int rc = snapshot_file_init(&snapshot->file, disk, &snapshot->mem, &header, bytes_max);
     if (rc == 0)

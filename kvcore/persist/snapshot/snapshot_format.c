@@ -185,7 +185,7 @@ int slots_decode(struct bytes bytes, struct tree *tree)
             tree->slots[slot].next_sequence = beginning.origin + given;
     }
     if (tree) {
-        tree_begin_ids(tree, beginning.origin);
+        tree_set_base_sequence(tree, beginning.origin);
         tree_skip_ids(tree, beginning.first_sequence);
     }
     return decode.bad || beginning.bad ? -EBADMSG : 0;

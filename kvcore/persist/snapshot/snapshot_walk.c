@@ -186,14 +186,14 @@ static uint64_t step_nodes(struct walk *walk)
 
 int walk_start(struct walk *walk, struct tree *tree, struct blocks *blocks)
 {
-    CHECK(!tree->watcher);
+    CHECK(!tree->cow_hook);
     walk->tree = tree;
     walk->blocks = blocks;
     walk->watcher = (struct tree_watcher){before_change, before_arrival};
     for (unsigned slot = 0; slot < SLOTS; slot++)
         walk->next_sequence[slot] = tree->slots[slot].next_sequence;
-    tree->watcher = &walk->watcher;
-    return blocks_put_slots(blocks, walk->next_sequence, tree->origin, tree->first_sequence);
+    tree->cow_hook = &walk->watcher;
+    return blocks_put_slots(blocks, walk->next_sequence, tree->base_sequence, tree->first_sequence);
 }
 
 int walk_slice(struct walk *walk, uint64_t bytes)
@@ -216,8 +216,8 @@ void walk_stop(struct walk *walk)
 {
     if (!walk->tree)
         return;
-    if (walk->tree->watcher == &walk->watcher)
-        walk->tree->watcher = NULL;
+    if (walk->tree->cow_hook == &walk->watcher)
+        walk->tree->cow_hook = NULL;
     while (walk->kept)
         drop_kept(walk);
     id_set_close(&walk->saved, walk->blocks->mem);

@@ -79,7 +79,7 @@ void eviction_note_effect(struct store *store, const struct effect *effect, bool
     if (effect->kind != EFFECT_WRITE && effect->kind != EFFECT_SET && effect->kind != EFFECT_ATTR)
         store->evict.exhausted = false;
     if (effect->kind == EFFECT_CREATE)
-        evict_born(&store->evict, store->state.tree, effect->ret_node);
+        evict_record_create(&store->evict, store->state.tree, effect->ret_inode);
     else if (effect->ret_held && by_store && store->keeper && store->evict.policy != EVICT_NONE)
         begin_draining(store, effect->ret_held);
     for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
@@ -149,7 +149,7 @@ static uint64_t count_names(const struct node *victim)
     if (!node_is_dir(victim))
         return node_nlink(victim);
     for (const struct dentry *name = node_dir_dentry(victim); name && count <= UNIT_NAMES_MAX; count++)
-        name = tree_next_below(victim, name);
+        name = tree_next_in_subtree(victim, name);
     return count;
 }
 
@@ -193,7 +193,7 @@ static int remove_victim(struct store *store, struct node *victim)
     }
     exec_end(&exec);
     if (dir_count(node_dir(parent)) == 0)
-        evict_emptied(&store->evict, parent, was_cached);
+        evict_record_emptied(&store->evict, parent, was_cached);
     return rc < 0 ? -ENOSPC : 0;
 }
 
@@ -231,7 +231,7 @@ static uint64_t growing_bytes(const struct chooser *chooser)
     uint64_t bytes = 0;
     if (!top || !node_is_dir(top))
         return top ? node_memory_bytes(top) : 0;
-    for (const struct dentry *name = node_dir_dentry(top); name; name = tree_next_below(top, name))
+    for (const struct dentry *name = node_dir_dentry(top); name; name = tree_next_in_subtree(top, name))
         bytes += node_memory_bytes(dentry_node(name));
     return bytes;
 }
@@ -276,15 +276,15 @@ static bool looks_too_large(const struct chooser *chooser)
 static bool is_too_large(struct chooser *chooser)
 {
     struct store *store = chooser->store;
-    uint64_t two_passes = 2 * (store->state.tree->node_count + 1);
+    uint64_t two_passes = 2 * (store->state.tree->inode_count + 1);
     if (store->evict.policy == EVICT_NONE || !looks_too_large(chooser))
         return false;
     uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
     if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
         chooser->displaced_bytes = bytes;
     if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
-        evict_survey(&store->evict, store->state.tree, &chooser->owner,
-                     two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
+        evict_scan(&store->evict, store->state.tree, &chooser->owner,
+                   two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
     return looks_too_large(chooser);
 }
 
@@ -335,7 +335,7 @@ static int evict_or_yield(struct chooser *chooser, uint64_t goal)
     uint64_t steps = chooser->need->slice_steps, index = store->state.index;
     if (!steps || used_with_need(chooser) <= goal)
         return evict_until(chooser, goal, UINT64_MAX);
-    bool is_fruitless = eviction->fruitless_steps > FRUITLESS_PASSES * store->state.tree->node_count;
+    bool is_fruitless = eviction->fruitless_steps > FRUITLESS_PASSES * store->state.tree->inode_count;
     int rc = is_fruitless ? evict_until(chooser, used_with_need(chooser) - 1, UINT64_MAX)
                           : evict_until(chooser, goal, steps);
     bool yields = rc == 0 && used_with_need(chooser) > goal;
@@ -419,10 +419,11 @@ void eviction_prepare(struct store *store)
         open_inodes_query(store);
     if (store->evict.policy == EVICT_NONE)
         return;
-    if (used > peak && eviction->survey_steps < tree->node_count) /* the pace of eviction in a full store */
-        eviction->survey_steps += (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->node_count) + 1;
+    if (used > peak && eviction->survey_steps < tree->inode_count) /* the pace of eviction in a full store */
+        eviction->survey_steps +=
+            (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->inode_count) + 1;
     uint64_t steps = eviction->survey_steps < SURVEY_STEPS_MAX ? eviction->survey_steps : SURVEY_STEPS_MAX;
     struct chooser chooser = chooser_of(store, NULL);
     eviction->survey_steps -= steps;
-    evict_survey(&store->evict, tree, &chooser.owner, steps);
+    evict_scan(&store->evict, tree, &chooser.owner, steps);
 }

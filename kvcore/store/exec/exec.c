@@ -91,7 +91,7 @@ int exec_apply(struct exec *exec, struct effect *effect)
     exec->changed = exec->has_effects = true;
     exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
-    effect->found = NULL; /* the effect may have moved or freed the node */
+    effect->cached_inode = NULL; /* the effect may have moved or freed the node */
     eviction_note_effect(exec->store, effect, !exec->session);
     if (exec->tells_touched && exec->session)
         touched_effect(&exec->store->touched, effect);

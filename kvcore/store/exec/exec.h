@@ -79,7 +79,7 @@ static inline void exec_saw_all(struct exec *exec)
 /* Finds the place that a ref names, and changes nothing. The place's node is NULL if nothing is there, or only an
  * expired node. Keys are checked and walked, symlinks at their end followed with `follow`. 0, -EINVAL and
  * -ENAMETOOLONG (bad key), -ENOTDIR, -ELOOP, -EXDEV, -ESTALE (no such id). For a ref by id, dir and name stay empty. */
-int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct tree_place *ret_place);
+int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct lookup_result *ret_place);
 
 /* Finds an existing node. -ENOENT: there is none; -EPERM: the node is not owned by the user in the option `if_owner`.
  * Follows symlinks according to the operation's flag F and the option `follow`. */
@@ -89,19 +89,20 @@ int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_nod
 int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_node);
 
 /* Removes the expired node of a place, if there is one, so that another node can have the name. */
-int exec_clear(struct exec *exec, struct tree_place *place);
+int exec_clear(struct exec *exec, struct lookup_result *place);
 
 /* Memory for a new inode at this place, and for one of its missing parents. */
-uint64_t exec_create_cost(const struct exec *exec, const struct tree_place *place, uint32_t type, uint64_t value_len);
-uint64_t exec_parent_cost(const struct tree_place *place, size_t name_len);
+uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *place, uint32_t type,
+                          uint64_t value_len);
+uint64_t exec_parent_cost(const struct lookup_result *place, size_t name_len);
 
 /* -ENOENT if a parent directory of the place is missing, else 0. */
-int exec_need_parent(const struct tree_place *place);
+int exec_need_parent(const struct lookup_result *place);
 
 /* May a new name be made at this place? -EPERM: the name is reserved for a mount's own files (OWN_NAME). -ENAMETOOLONG
  * with a text: the place's key would be too long. Names that are made by directory id can add up to more than a client
  * could ever write as a key. */
-int exec_check_key(struct exec *exec, const struct tree_place *place);
+int exec_check_key(struct exec *exec, const struct lookup_result *place);
 
 /* --- changing nodes (exec.c) --- */
 
@@ -172,8 +173,8 @@ int exec_apply(struct exec *exec, struct effect *effect);
 
 /* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else
  * from the parent. */
-int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint32_t default_mode, struct bytes value,
-                uint64_t rdev, struct node **ret_node);
+int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
+                struct bytes value, uint64_t rdev, struct node **ret_node);
 
 /* Creates a file without a name, held by the session, as if made in `dir`. Owner and mode as in exec_create. */
 int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_node);
@@ -222,7 +223,7 @@ int64_t exec_expires_ns(const struct exec *exec, const struct node *node);
 
 /* Checks the value of a setting, and removes the white space around it. -ENOTDIR or -EINVAL with a text. */
 int exec_check_setting(struct exec *exec, const struct node *node, struct bytes name, struct bytes *value);
-/* Adds marks (enum dir_mark) to a directory. Without memory for them the directory counts as clutter (evict.h). */
+/* Adds marks (enum dir_flag) to a directory. Without memory for them the directory counts as clutter (evict.h). */
 void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks);
 /* Call it when expiry or eviction has removed an entry of the directory. */
 void exec_mark_if_emptied(struct exec *exec, struct node *dir);

@@ -19,12 +19,12 @@ static int set_xattr(struct exec *exec, struct node **node, const char *name, st
 {
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.id = (*node)->id;
-    effect.found = *node;
+    effect.cached_inode = *node;
     effect.name = bytes_of(name);
     effect.value = value;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_node;
+        *node = effect.ret_inode;
     return rc;
 }
 
@@ -32,12 +32,12 @@ static int set_mode(struct exec *exec, struct node **node, uint32_t mode)
 {
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
     effect.id = (*node)->id;
-    effect.found = *node;
+    effect.cached_inode = *node;
     effect.mask = EFFECT_MODE;
     effect.mode = mode & 07777;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_node;
+        *node = effect.ret_inode;
     return rc;
 }
 
@@ -89,7 +89,7 @@ int exec_create_inheriting(struct exec *exec, const struct node *dir, struct eff
     if (rc < 0)
         return rc;
     /* The directory's own list of xattrs does not move while the new node gets its list. */
-    struct node *node = effect->ret_node;
+    struct node *node = effect->ret_inode;
     if (acl_is_extended(acl))
         rc = set_xattr(exec, &node, ACL_ACCESS, bytes_make(access, acl.len));
     if (rc == 0 && node_is_dir(node))
@@ -141,10 +141,10 @@ int exec_set_acl(struct exec *exec, struct node *node, struct bytes name, struct
     } else if (has_acl(node, ACL_ACCESS, &old)) { /* the ACL says no more than the mode does */
         struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
         effect.id = node->id;
-        effect.found = node;
+        effect.cached_inode = node;
         effect.name = name;
         rc = exec_apply(exec, &effect);
-        node = rc == 0 ? effect.ret_node : node;
+        node = rc == 0 ? effect.ret_inode : node;
     }
     return rc < 0 ? rc : set_mode(exec, &node, mode);
 }

@@ -118,7 +118,7 @@ static bool holds_transfer(const struct store *store)
     const struct placement *placement = &store->state.placement;
     for (uint32_t i = 0; i < placement->intent_count; i++) {
         const struct node *node = tree_find(store->state.tree, placement->intents[i].id);
-        if (node && node_nlink(node) && tree_home(store->state.tree, node) < 0)
+        if (node && node_nlink(node) && tree_inode_slot(store->state.tree, node) < 0)
             return true;
     }
     return false;

@@ -92,7 +92,7 @@ static bool may_go(const void *user, uint64_t id)
 bool store_has_expired(const struct store *store)
 {
     int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
-    return expiry_due_among(store->state.tree, now_ns, may_go, store, CLOSED_MAX) != 0;
+    return expiry_due_matching(store->state.tree, now_ns, may_go, store, CLOSED_MAX) != 0;
 }
 
 size_t store_expire(struct store *store, size_t max)
@@ -103,7 +103,7 @@ size_t store_expire(struct store *store, size_t max)
     exec_stamp(&exec);
     size_t removed = 0;
     uint64_t id;
-    while (removed < max && (id = expiry_due_among(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
+    while (removed < max && (id = expiry_due_matching(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
         struct node *node = tree_find(store->state.tree, id);
         CHECK(node);
         bool ends_slice = names_of(node) > EXPIRED_NAMES_MAX;
@@ -121,10 +121,10 @@ int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
         return expires_ns == INT64_MAX ? 0 : -ENOENT;
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
     effect.id = (*node)->id;
-    effect.found = *node;
+    effect.cached_inode = *node;
     effect.expires_ns = expires_ns;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_node;
+        *node = effect.ret_inode;
     return rc;
 }

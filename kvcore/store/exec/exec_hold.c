@@ -228,7 +228,7 @@ int exec_remove(struct exec *exec, struct effect *effect)
 {
     bool kept = keeper_wants(exec, effect) && !(effect->flags & EFFECT_HOLD), asks = concerns_mounts(exec, effect);
     effect->flags |= kept || asks ? EFFECT_HOLD : 0;
-    bool notes_key = exec->store->users && !(effect->flags & EFFECT_MOVED) &&
+    bool notes_key = exec->store->users && !(effect->flags & EFFECT_MIGRATING) &&
                      (effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH);
     int rc = notes_key ? apply_noting_key(exec, effect) : exec_apply(exec, effect);
     if (rc == 0 && kept && effect->ret_held)

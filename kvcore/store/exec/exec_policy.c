@@ -40,12 +40,12 @@ int exec_check_setting(struct exec *exec, const struct node *node, struct bytes 
 
 void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks)
 {
-    const char all = (char)(dir_policy_marks(dir) | marks);
+    const char all = (char)(dir_policy_flags(dir) | marks);
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.flags = EFFECT_QUIET;
     effect.id = dir->id;
-    effect.found = dir;
-    effect.name = bytes_of(XATTR_MARKS);
+    effect.cached_inode = dir;
+    effect.name = bytes_of(XATTR_DIR_FLAGS);
     effect.value = bytes_make(&all, 1);
     (void)exec_apply(exec, &effect);
 }
@@ -55,10 +55,10 @@ void exec_mark_if_emptied(struct exec *exec, struct node *dir)
     const struct node *unit;
     if (dir_count(node_dir(dir)) || !node_dir_dentry(dir) || dir_policy_scope(exec->tree, dir, &unit) == SCOPE_NEVER)
         return;
-    unsigned marks = dir_policy_marks(dir);
+    unsigned marks = dir_policy_flags(dir);
     if (marks & DIR_EMPTIED)
         dir_policy_index(exec->tree, dir);
-    else if (!(marks & DIR_IMPLICIT && exec->store->evict.heat.kind != HEAT_NONE)) /* LRU and LFU take it anyway */
+    else if (!(marks & DIR_IMPLICIT && exec->store->evict.lrulfu.kind != LRULFU_NONE)) /* LRU and LFU take it anyway */
         exec_mark_dir(exec, dir, DIR_EMPTIED);
 }
 
@@ -90,7 +90,7 @@ int exec_prolong_ttl(struct exec *exec, struct node *file)
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
     (void)dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
     effect.id = file->id;
-    effect.found = file;
+    effect.cached_inode = file;
     effect.expires_ns = exec->timeline_ns + (ttl_ms > PROLONGED_MS_MIN ? ttl_ms : PROLONGED_MS_MIN) * 1000000;
     return exec_apply(exec, &effect);
 }

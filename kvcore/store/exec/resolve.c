@@ -16,9 +16,9 @@ static int bad_name(struct exec *exec, const char *what, struct bytes name, int 
 /* Notes what the request has read at a place. If there is no node, the expired node's or the directory's version
  * tells since when. If the way led through a symlink, the symlink may be newer than the node: then all changes so
  * far count. */
-static void saw_place(struct exec *exec, const struct tree_place *place)
+static void saw_place(struct exec *exec, const struct lookup_result *place)
 {
-    const struct node *node = place->node ? place->node : place->expired ? place->expired : place->dir;
+    const struct node *node = place->inode ? place->inode : place->expired ? place->expired : place->dir;
     const char *name = place->name.data;
     if (name >= place->path && name < place->path + sizeof place->path)
         exec_saw_all(exec);
@@ -34,19 +34,19 @@ static void use(struct exec *exec, struct node *node, bool by_id)
     if (writes) /* without memory for this, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.subjects, &node->id, sizeof node->id);
     if (!(evict->policy == EVICT_LFU && by_id && writes))
-        evict_use(evict, exec->tree, node);
+        evict_record_access(evict, exec->tree, node);
 }
 
 /* Notes that the inode at a place was read and used, or else the directory that lacks it. */
-static void found(struct exec *exec, struct tree_place *place)
+static void found(struct exec *exec, struct lookup_result *place)
 {
     if (place->expired && !place->rest.len &&
         exec_outlives_ttl(exec, place->expired)) { /* the timer is about to prolong it */
-        place->node = place->expired;
+        place->inode = place->expired;
         place->expired = NULL;
     }
     saw_place(exec, place);
-    use(exec, place->node ? place->node : place->dir, false);
+    use(exec, place->inode ? place->inode : place->dir, false);
 }
 
 /* Finds expired nodes too: a program may still have one open, which it goes on using like a removed file. */
@@ -63,18 +63,18 @@ static int find_id(struct exec *exec, uint64_t id, struct node **ret_node)
     return 0;
 }
 
-static void place_at(const struct exec *exec, struct node *dir, struct bytes name, struct tree_place *ret_place)
+static void place_at(const struct exec *exec, struct node *dir, struct bytes name, struct lookup_result *ret_place)
 {
     struct node *node = tree_lookup(dir, name);
     bool has_expired = node && node_has_expired(node, exec->timeline_ns);
     ret_place->dir = dir;
     ret_place->name = name;
     ret_place->rest = (struct bytes){0};
-    ret_place->node = has_expired ? NULL : node;
+    ret_place->inode = has_expired ? NULL : node;
     ret_place->expired = has_expired ? node : NULL;
 }
 
-static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct tree_place *ret_place)
+static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct lookup_result *ret_place)
 {
     const char *why;
     struct node *dir;
@@ -93,7 +93,7 @@ static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct tree
     return 0;
 }
 
-static int walk_key(struct exec *exec, struct bytes key, bool follow, struct tree_place *ret_place)
+static int walk_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_place)
 {
     const struct placement *placement = &exec->store->state.placement;
     const struct slot_set *slots = placement->map ? &placement->open : NULL;
@@ -108,7 +108,7 @@ static int walk_key(struct exec *exec, struct bytes key, bool follow, struct tre
 }
 
 /* Finds the place without a walk if the key has the same parent as the previous one. False: the key must be walked. */
-static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct tree_place *place)
+static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct lookup_result *place)
 {
     struct last_parent *last = &exec->last_parent;
     struct bytes name, parent = key_parent(key, &name);
@@ -119,19 +119,19 @@ static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follo
     if (key.len > KEY_BYTES_MAX || name_check(name, NULL) < 0)
         return false;
     if (!last->dir) {
-        if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, place) < 0 || !place->node ||
-            !node_is_dir(place->node) || place->node == exec->tree->root)
+        if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, place) < 0 || !place->inode ||
+            !node_is_dir(place->inode) || place->inode == exec->tree->root)
             return false;
         if (place->name.data + place->name.len != parent.data + parent.len) /* through a symlink: see saw_place */
             exec_saw_all(exec);
-        last->dir = place->node;
+        last->dir = place->inode;
     }
     place_at(exec, last->dir, name, place);
-    return !(follow && place->node && S_ISLNK(place->node->mode));
+    return !(follow && place->inode && S_ISLNK(place->inode->mode));
 }
 
 /* Writes the key that is left of a walk. False: there is none, since the way goes up again. */
-static bool write_detour(struct buf *key, const struct tree_place *place)
+static bool write_detour(struct buf *key, const struct lookup_result *place)
 {
     struct bytes rest = place->rest, name;
     key->len = 0;
@@ -143,7 +143,7 @@ static bool write_detour(struct buf *key, const struct tree_place *place)
 }
 
 /* Refuses a request whose key has led to this place by a symlink (tree_walk_within). */
-static int reject_detour(struct exec *exec, const struct tree_place *place)
+static int reject_detour(struct exec *exec, const struct lookup_result *place)
 {
     const struct kv_request *request = exec->request;
     const char *op_name = kv_op_info(request->op)->name;
@@ -159,7 +159,7 @@ static int reject_detour(struct exec *exec, const struct tree_place *place)
     return exec->reply->error;
 }
 
-static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct tree_place *ret_place)
+static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_place)
 {
     const char *why;
     if (exec->request->node_count > 1 && place_in_last_parent(exec, key, follow, ret_place)) {
@@ -181,7 +181,7 @@ static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct
     return rc;
 }
 
-int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct tree_place *ret_place)
+int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct lookup_result *ret_place)
 {
     liveness_report(LIVENESS_ITEM_BYTES);
     switch (ref->kind) {
@@ -195,21 +195,21 @@ int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct 
     ret_place->dir = NULL;
     ret_place->expired = NULL;
     ret_place->name = ret_place->rest = (struct bytes){0};
-    return find_id(exec, ref->id, &ret_place->node);
+    return find_id(exec, ref->id, &ret_place->inode);
 }
 
 static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
 {
     if (ref->kind == KV_REF_ID)
         return find_id(exec, ref->id, ret_node);
-    struct tree_place place;
+    struct lookup_result place;
     bool follow = kv_op_info(exec->request->op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     int rc = exec_place(exec, ref, follow, &place);
     if (rc < 0)
         return rc;
-    if (!place.node)
+    if (!place.inode)
         return -ENOENT;
-    *ret_node = place.node;
+    *ret_node = place.inode;
     return 0;
 }
 
@@ -235,9 +235,9 @@ int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_nod
     return node_is_file(*ret_node) ? 0 : -EINVAL;
 }
 
-int exec_need_parent(const struct tree_place *place) { return place->rest.len ? -ENOENT : 0; }
+int exec_need_parent(const struct lookup_result *place) { return place->rest.len ? -ENOENT : 0; }
 
-int exec_check_key(struct exec *exec, const struct tree_place *place)
+int exec_check_key(struct exec *exec, const struct lookup_result *place)
 {
     if (place->dir->id == ROOT_ID && bytes_equal(place->name, bytes_of(OWN_NAME)))
         return kv_reply_fail(exec->reply, -EPERM, "%s: the key " OWN_NAME " is where mounts show their own files",
@@ -248,7 +248,7 @@ int exec_check_key(struct exec *exec, const struct tree_place *place)
                          kv_op_info(exec->request->op)->name, KEY_BYTES_MAX);
 }
 
-int exec_clear(struct exec *exec, struct tree_place *place)
+int exec_clear(struct exec *exec, struct lookup_result *place)
 {
     struct node *expired = place->expired;
     place->expired = NULL;
@@ -261,12 +261,12 @@ int exec_clear(struct exec *exec, struct tree_place *place)
     return rc;
 }
 
-uint64_t exec_parent_cost(const struct tree_place *place, size_t name_len)
+uint64_t exec_parent_cost(const struct lookup_result *place, size_t name_len)
 {
     return node_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(place->dir, S_IFDIR);
 }
 
-uint64_t exec_create_cost(const struct exec *exec, const struct tree_place *place, uint32_t type, uint64_t value_len)
+uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *place, uint32_t type, uint64_t value_len)
 {
     struct bytes name = place->name, rest = place->rest;
     int64_t ttl_ms;
@@ -278,10 +278,10 @@ uint64_t exec_create_cost(const struct exec *exec, const struct tree_place *plac
 }
 
 /* Makes the missing parent directories of the place, as mkdir -p does. */
-static int make_parents(struct exec *exec, struct tree_place *place)
+static int make_parents(struct exec *exec, struct lookup_result *place)
 {
     while (place->rest.len) {
-        CHECK(!place->node);
+        CHECK(!place->inode);
         struct node *dir;
         struct effect effect = exec_effect(exec, EFFECT_CREATE);
         effect.dir = place->dir->id;
@@ -294,7 +294,7 @@ static int make_parents(struct exec *exec, struct tree_place *place)
         if (rc == 0 && exec_inherits(place->dir, S_IFDIR))
             rc = exec_create_inheriting(exec, place->dir, &effect, &dir);
         else if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
-            dir = effect.ret_node;
+            dir = effect.ret_inode;
         if (rc < 0)
             return rc;
         if (exec->request->op != KV_OP_MKDIR)
@@ -342,13 +342,13 @@ static int create(struct exec *exec, const struct node *dir, struct effect *effe
             effect->mode &= ~(exec->request->umask & 0777);
         rc = exec_apply(exec, effect);
         if (rc == 0)
-            *ret_node = effect->ret_node;
+            *ret_node = effect->ret_inode;
     }
     return rc;
 }
 
-int exec_create(struct exec *exec, struct tree_place *place, uint32_t type, uint32_t default_mode, struct bytes value,
-                uint64_t rdev, struct node **ret_node)
+int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
+                struct bytes value, uint64_t rdev, struct node **ret_node)
 {
     if (!place->dir) /* a ref by id, or the root: the node exists */
         return -EEXIST;

@@ -62,7 +62,7 @@ bool store_may_remove(const struct store *store, const struct node *node)
     const struct placement *placement = &store->state.placement;
     if (!placement->map)
         return true;
-    int slot = tree_home(store->state.tree, node);
+    int slot = tree_inode_slot(store->state.tree, node);
     return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
 }
 
@@ -71,6 +71,6 @@ bool store_is_leaving(const struct store *store, const struct leaving *leaving, 
     if (!leaving->slots)
         return id == leaving->id;
     const struct node *node = tree_find(store->state.tree, id);
-    int slot = id == ROOT_ID ? 0 : node ? tree_home(store->state.tree, node) : -1;
+    int slot = id == ROOT_ID ? 0 : node ? tree_inode_slot(store->state.tree, node) : -1;
     return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
 }

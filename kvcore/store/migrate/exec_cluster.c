@@ -9,7 +9,7 @@ enum { TIES_NODES = 16384 /* looked at for one answer: about a millisecond */ };
 
 int exec_note(struct exec *exec, int rc, struct buf *note)
 {
-    struct effect effect = exec_effect(exec, EFFECT_PLACE);
+    struct effect effect = exec_effect(exec, EFFECT_SLOT_OWNERSHIP);
     effect.value = buf_bytes(note);
     if (rc == 0)
         rc = exec_apply(exec, &effect);
@@ -109,7 +109,7 @@ static int check_newcomer(struct exec *exec, const struct slot_map *map)
                              placement->number);
     if (!slot_map_shard(map, number))
         return kv_reply_fail(exec->reply, -EINVAL, "join: the map has no shard %u", number);
-    if (slot_set_count(&slots) < SLOTS && exec->tree->node_count > 1)
+    if (slot_set_count(&slots) < SLOTS && exec->tree->inode_count > 1)
         return kv_reply_fail(
             exec->reply, -ENOTEMPTY,
             "join: the node has data, and only a cluster's first shard may; empty it, or name it first");
@@ -194,11 +194,11 @@ int exec_SLOT_LIST(struct exec *exec)
 static void add_ties(const struct store *store, const struct node *node, struct kv_fields *fields)
 {
     char key[KEY_BYTES_MAX];
-    int slot = tree_home(store->state.tree, node), told = slot;
+    int slot = tree_inode_slot(store->state.tree, node), told = slot;
     if (slot < 0 || (store->state.placement.map && !slot_set_has(&store->state.placement.owned, (unsigned)slot)))
         return;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        int other = tree_home_at(store->state.tree, name->dir, dentry_name(name));
+        int other = tree_entry_slot(store->state.tree, name->dir, dentry_name(name));
         if (other < 0 || other == slot || other == told)
             continue;
         int len = tree_key_of(node, key);

@@ -34,7 +34,7 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
     const struct node *node = tree_find(store->state.tree, ref->id);
     if (!node || (node_nlink(node) == 0 && placement_is_incoming(&store->state.placement, node->id)))
         return GATE_ELSEWHERE;
-    int slot = tree_home(store->state.tree, node);
+    int slot = tree_inode_slot(store->state.tree, node);
     enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.placement, (unsigned)slot);
     *ret_slot = gate == GATE_ELSEWHERE ? -1 : slot;
     return gate;
@@ -129,10 +129,10 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
     bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_place(exec, ref, follows, &place);
     exec->reply->error = 0;
-    const struct node *node = rc < 0 ? NULL : place.node ? place.node : place.expired;
+    const struct node *node = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
     bool went_astray = ref->kind == KV_REF_KEY &&
                        (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
     for (uint32_t i = 0; i < placement->intent_count; i++) {
@@ -144,7 +144,7 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
             continue; /* no request of this user's can meet it */
         if (file && (file == node || (name && sees_entries && name->dir == node)))
             return true;
-        if (name && (rc < 0 || !place.node) && may_be_lapsed_name(exec, ref, name))
+        if (name && (rc < 0 || !place.inode) && may_be_lapsed_name(exec, ref, name))
             return true;
         if (name && op == KV_OP_RENAME && is_within(name->dir, node)) /* the old name must stay what it is */
             return true;
@@ -193,7 +193,7 @@ static int judge_many(struct exec *exec)
     /* `del` must not stop half way for a reason that lets the client send it again. */
     for (size_t i = 0; rc == PASSES && request->op == KV_OP_DEL && request->node_count > 1 && i < request->node_count;
          i++) {
-        struct tree_place place;
+        struct lookup_result place;
         if (exec_place(exec, &request->nodes[i], false, &place) == KV_DETOUR)
             return KV_DETOUR;
         exec->reply->error = 0;
@@ -219,10 +219,10 @@ static bool is_between_owners(const struct placement *placement)
 static bool lists_root(struct exec *exec)
 {
     const struct kv_ref *ref = &exec->request->node;
-    struct tree_place place;
+    struct lookup_result place;
     if (is_root(ref) || ref->kind != KV_REF_KEY)
         return is_root(ref);
-    bool is = exec_place(exec, ref, true, &place) == 0 && place.node == exec->tree->root;
+    bool is = exec_place(exec, ref, true, &place) == 0 && place.inode == exec->tree->root;
     exec->reply->error = 0;
     return is;
 }
@@ -272,13 +272,13 @@ static int judge_at_zero(struct exec *exec)
 /* The id of the new file must be of a slot whose ids this shard gives. */
 static int judge_tmpfile(struct exec *exec)
 {
-    struct tree_place place;
+    struct lookup_result place;
     int rc = judge_at_zero(exec);
-    if (rc != PASSES || exec_place(exec, &exec->request->node, false, &place) < 0 || !place.node) {
+    if (rc != PASSES || exec_place(exec, &exec->request->node, false, &place) < 0 || !place.inode) {
         exec->reply->error = rc < 0 ? rc : 0;
         return rc;
     }
-    return slot_set_has(&placement_of(exec)->open, tree_slot_of(exec->tree, place.node))
+    return slot_set_has(&placement_of(exec)->open, tree_slot_of(exec->tree, place.inode))
                ? PASSES
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
@@ -288,19 +288,19 @@ static bool ties_move(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct placement *placement = placement_of(exec);
-    struct tree_place from, to;
+    struct lookup_result from, to;
     if (!placement->move || placement->move->from != placement->number || request->op == KV_OP_COPY)
         return false;
-    bool found = exec_place(exec, &request->node, false, &from) == 0 && from.node &&
+    bool found = exec_place(exec, &request->node, false, &from) == 0 && from.inode &&
                  exec_place(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
-    int here = found ? tree_home(exec->tree, from.node) : -1,
-        there = found ? tree_home_at(exec->tree, to.dir, to.name) : -1;
+    int here = found ? tree_inode_slot(exec->tree, from.inode) : -1,
+        there = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
     if (here < 0 || there < 0 ||
         slot_set_has(&placement->move->slots, (unsigned)here) == slot_set_has(&placement->move->slots, (unsigned)there))
         return false;
-    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || node_is_dir(from.node) ||
-           node_nlink(from.node) > 1;
+    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || node_is_dir(from.inode) ||
+           node_nlink(from.inode) > 1;
 }
 
 /* The shard of a target that is not here; 0: nothing says where it is. */

@@ -38,7 +38,7 @@ static int remove_or_enter(struct exec *exec, const struct dentry *dentry)
 {
     const struct node *node = dentry_node(dentry);
     if (!node_is_dir(node) || dir_count(node_dir(node)) == 0)
-        return exec_give_up(exec, node->id, dentry, EFFECT_MOVED | EFFECT_QUIET);
+        return exec_give_up(exec, node->id, dentry, EFFECT_MIGRATING | EFFECT_QUIET);
     exec->store->cluster.swept_dir = node->id;
     return 0;
 }

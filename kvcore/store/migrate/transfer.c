@@ -33,12 +33,12 @@ static int refuse(struct exec *exec, const char *what)
                          kv_op_info(exec->request->op)->name, what);
 }
 
-static int check_file(struct exec *exec, const struct tree_place *from)
+static int check_file(struct exec *exec, const struct lookup_result *from)
 {
     const struct kv_request *request = exec->request;
-    const struct node *node = from->node;
+    const struct node *node = from->inode;
     bool links = request->op == KV_OP_LINK;
-    if (!node || (links && node_nlink(node) == 0 && !(node->flags & NODE_UNNAMED)))
+    if (!node || (links && node_nlink(node) == 0 && !(node->flags & NODE_TMPFILE)))
         return -ENOENT;
     if (!links && !from->dir)
         return node->id == ROOT_ID ? -EBUSY : -EINVAL;
@@ -85,19 +85,19 @@ int transfer_begin(struct exec *exec, uint32_t to)
 {
     const struct kv_request *request = exec->request;
     struct store *store = exec->store;
-    struct tree_place from;
+    struct lookup_result from;
     struct buf note = {0};
-    from.node = NULL;
+    from.inode = NULL;
     int rc = store->cluster.is_crowded ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
     exec_renew(exec);
     if (rc == 0)
         rc = exec_place(exec, &request->node, false, &from);
     if (rc == 0)
         rc = check_file(exec, &from);
-    if (rc < 0 || is_early(store, from.node))
+    if (rc < 0 || is_early(store, from.inode))
         return rc;
     struct intent intent = {.number = next_number(store, exec->index),
-                            .id = from.node->id,
+                            .id = from.inode->id,
                             .to = to,
                             .target = request->target,
                             .links = request->op == KV_OP_LINK,
@@ -106,7 +106,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
                             .session = exec->session->lasting ? exec->session->id : 0,
                             .message = exec->session->message};
     bool is_readable =
-        node_stored_bytes(from.node) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.node) == INT64_MAX;
+        node_stored_bytes(from.inode) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.inode) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.floor = floor_of(&store->state.placement, &intent);

@@ -73,7 +73,7 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store));
     fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
     fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
-    fields_number(&fields, "keyspace.nodes", store->state.tree->node_count);
+    fields_number(&fields, "keyspace.nodes", store->state.tree->inode_count);
     fields_number(&fields, "keyspace.held", store->keepers.count);
     fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
     fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
@@ -134,7 +134,7 @@ int exec_STATFS(struct exec *exec)
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_number(&fields, "bytes_total", used + left);
     fields_number(&fields, "bytes_free", left);
-    fields_number(&fields, "nodes_total", exec->tree->node_count + left / NODE_TYPICAL_BYTES);
+    fields_number(&fields, "nodes_total", exec->tree->inode_count + left / NODE_TYPICAL_BYTES);
     fields_number(&fields, "nodes_free", left / NODE_TYPICAL_BYTES);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
     return fields_finish(&fields, exec->reply);

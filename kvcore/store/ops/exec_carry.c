@@ -87,13 +87,13 @@ static bool is_arriving(const struct exec *exec, int slot)
 static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {
     const struct node *dir = tree_find(exec->tree, dir_id);
-    return dir && node_is_dir(dir) && is_arriving(exec, tree_home_at(exec->tree, dir, name));
+    return dir && node_is_dir(dir) && is_arriving(exec, tree_entry_slot(exec->tree, dir, name));
 }
 
 static bool is_arriving_node(const struct exec *exec, uint64_t id)
 {
     const struct node *node = tree_find(exec->tree, id);
-    return node && is_arriving(exec, tree_home(exec->tree, node));
+    return node && is_arriving(exec, tree_inode_slot(exec->tree, node));
 }
 
 /* Does the effect change nothing but the arriving slots? */
@@ -114,7 +114,7 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
         return true;
     case EFFECT_COPY:
     case EFFECT_RELEASE:
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         return false;
     default:
         return is_arriving_node(exec, effect->id);
@@ -130,12 +130,12 @@ static int import(struct exec *exec, const struct carry *carry, struct effect *e
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
         return carry_later(carried, "it still has a file that it has given to the source by a rename");
-    effect->flags |= EFFECT_MOVED;
+    effect->flags |= EFFECT_MIGRATING;
     effect->expires_ns = carry_expiry(exec, carry, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
     struct node *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
-    return dir && node_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MOVED | EFFECT_QUIET) : -EPROTO;
+    return dir && node_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MIGRATING | EFFECT_QUIET) : -EPROTO;
 }
 
 static int import_batch(struct exec *exec, const struct carry *carry, struct carried *carried)

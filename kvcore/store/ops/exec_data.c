@@ -24,11 +24,11 @@ int exec_WRITE(struct exec *exec)
         bool replaces = request->offset == 0 && node_size(node) > 0 && request->value.len >= node_size(node);
         struct effect effect = exec_effect(exec, EFFECT_WRITE);
         effect.id = node->id;
-        effect.found = node;
+        effect.cached_inode = node;
         effect.offset = request->offset;
         effect.value = request->value;
         rc = exec_apply(exec, &effect);
-        node = effect.ret_node;
+        node = effect.ret_inode;
         if (rc == 0 && replaces)
             rc = exec_renew_ttl(exec, &node);
         if (rc < 0)
@@ -56,7 +56,7 @@ static struct effect allocation(const struct exec *exec, const struct node *node
         effect.offset = request->offset;
         effect.length = request->length;
         effect.flags = grows ? EFFECT_EXTEND : 0;
-        *ret_cost = tree_cut_cost(node, request->offset) + tree_cut_cost(node, end);
+        *ret_cost = tree_truncate_cost(node, request->offset) + tree_truncate_cost(node, end);
     } else {
         uint64_t stored = node_stored_bytes(node);
         effect = exec_effect(exec, EFFECT_TRUNCATE);
@@ -85,12 +85,12 @@ int exec_FALLOCATE(struct exec *exec)
     if (rc == 0)
         rc = exec_drop_setid(exec, &node);
     effect.id = node->id;
-    effect.found = node;
+    effect.cached_inode = node;
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(effect.ret_node));
+    exec_reply_uint(exec, node_size(effect.ret_inode));
     return 0;
 }
 

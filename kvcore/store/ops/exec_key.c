@@ -15,20 +15,20 @@
  * empty file with its parents if there is none. */
 static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_node)
 {
-    struct tree_place place;
+    struct lookup_result place;
     uint64_t length = exec->request->value.len;
     int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
-    if (place.node && !node_is_file(place.node))
-        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    if (place.inode && !node_is_file(place.inode))
+        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
     if (offset == AT_END)
-        offset = place.node ? node_size(place.node) : 0;
+        offset = place.inode ? node_size(place.inode) : 0;
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
-    *ret_node = place.node;
-    if (place.node)
-        return exec_admit_growth(exec, place.node, tree_write_cost(place.node, offset, length));
+    *ret_node = place.inode;
+    if (place.inode)
+        return exec_admit_growth(exec, place.inode, tree_write_cost(place.inode, offset, length));
     rc = exec_admit(exec, exec_create_cost(exec, &place, S_IFREG, offset % CHUNK_BYTES + length));
     return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_node);
 }
@@ -38,12 +38,12 @@ static int write_value(struct exec *exec, enum effect_kind kind, struct node *no
 {
     struct effect effect = exec_effect(exec, kind);
     effect.id = node->id;
-    effect.found = node;
+    effect.cached_inode = node;
     effect.offset = offset;
     effect.value = value;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *ret_node = effect.ret_node;
+        *ret_node = effect.ret_inode;
     return rc;
 }
 
@@ -87,14 +87,14 @@ static int check_set(struct exec *exec, const struct node *node)
     return exec_check_version(exec, node);
 }
 
-int exec_set_at(struct exec *exec, struct tree_place *place, struct bytes value, struct node **ret_node)
+int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct node **ret_node)
 {
-    if (!place->node)
+    if (!place->inode)
         return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_node);
-    if (!node_is_file(place->node))
-        return node_is_dir(place->node) ? -EISDIR : -EINVAL;
-    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->node, value.len));
-    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->node, 0, value, ret_node);
+    if (!node_is_file(place->inode))
+        return node_is_dir(place->inode) ? -EISDIR : -EINVAL;
+    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->inode, value.len));
+    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->inode, 0, value, ret_node);
 }
 
 int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
@@ -107,12 +107,12 @@ int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_n
 int exec_SET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct tree_place place;
+    struct lookup_result place;
     struct node *node;
     int64_t expires_ns = INT64_MAX;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc == 0)
-        rc = check_set(exec, place.node);
+        rc = check_set(exec, place.inode);
     if (rc == 0 && request->options & KV_OPT_TTL)
         rc = expiry_time(exec, request->ttl_ms, &expires_ns);
     if (rc == 0)
@@ -156,15 +156,15 @@ static int integer_of(struct exec *exec, const struct node *node, int64_t *ret_n
 int exec_INCR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct tree_place place;
+    struct lookup_result place;
     struct node *node;
     int64_t number = 0;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc < 0)
         return rc;
-    if (place.node && !node_is_file(place.node))
-        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
-    if (place.node && (rc = integer_of(exec, place.node, &number)) < 0)
+    if (place.inode && !node_is_file(place.inode))
+        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (place.inode && (rc = integer_of(exec, place.inode, &number)) < 0)
         return rc;
     if (__builtin_add_overflow(number, request->delta, &number))
         return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit 64 bits");

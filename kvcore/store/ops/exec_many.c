@@ -9,22 +9,22 @@
 
 static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
 {
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_place(exec, ref, false, &place);
     if (rc < 0)
         /* Below a file, or in a node that is gone: there is nothing to delete. */
         return rc == -ENOTDIR || rc == -ESTALE ? 0 : rc;
-    if (!place.node)
+    if (!place.inode)
         return 0;
-    if (node_is_dir(place.node))
+    if (node_is_dir(place.inode))
         return kv_reply_fail(exec->reply, -EISDIR, "del: '%.*s' is a directory; use rmdir", (int)ref->name.len,
                              ref->name.data ? ref->name.data : "");
     if (!place.dir)
         return kv_reply_fail(exec->reply, -EINVAL, "del: takes a name, not an id");
-    rc = exec_check_version(exec, place.node);
+    rc = exec_check_version(exec, place.inode);
     if (rc < 0)
         return rc;
-    if (S_ISLNK(place.node->mode))
+    if (S_ISLNK(place.inode->mode))
         exec->last_parent = (struct last_parent){0};
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
     effect.dir = place.dir->id;
@@ -66,14 +66,14 @@ int exec_EXISTS(struct exec *exec)
  * invalid key is an error. */
 static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
 {
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_place(exec, ref, true, &place);
     *ret_node = NULL;
     if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
     exec->reply->error = 0; /* mget does not tell why there is no value */
-    if (rc == 0 && place.node && node_is_file(place.node))
-        *ret_node = place.node;
+    if (rc == 0 && place.inode && node_is_file(place.inode))
+        *ret_node = place.inode;
     return 0;
 }
 
@@ -141,7 +141,7 @@ struct missing_parents {
 /* The memory of a new file below the missing parents, without theirs. */
 static uint64_t file_cost(const struct exec *exec, struct node *dir, struct bytes name, size_t value_len)
 {
-    struct tree_place place; /* no initializer, which would clear 16 KiB */
+    struct lookup_result place; /* no initializer, which would clear 16 KiB */
     place.dir = dir;
     place.name = name;
     place.rest = (struct bytes){0};
@@ -159,14 +159,14 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         ret_planned->key = key;
         return 0;
     }
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_place(exec, ref, true, &place);
     if (rc < 0)
         return rc;
-    if (place.node && !node_is_file(place.node))
-        return node_is_dir(place.node) ? -EISDIR : -EINVAL;
+    if (place.inode && !node_is_file(place.inode))
+        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
     uint64_t cost =
-        place.node ? tree_set_cost(place.node, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
+        place.inode ? tree_set_cost(place.inode, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
     *bytes += cost;
     *ret_planned = (struct planned){.key = key, .missing_from = key.len};
     if (place.rest.len && place.name.data >= key.data && place.name.data < key.data + key.len) { /* no symlink */
@@ -241,7 +241,7 @@ int exec_MSET(struct exec *exec)
     const struct kv_request *request = exec->request;
     int rc = admit_mset(exec);
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
-        struct tree_place place;
+        struct lookup_result place;
         struct node *node;
         rc = exec_place(exec, &request->nodes[i], true, &place);
         if (rc == 0)

@@ -50,11 +50,11 @@ int exec_STAT(struct exec *exec)
 /* Makes a node at an empty place and answers with its attributes. */
 static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {
-    struct tree_place place;
+    struct lookup_result place;
     struct node *node;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
-        rc = place.node ? -EEXIST : exec_need_parent(&place);
+        rc = place.inode ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
         rc = exec_create(exec, &place, type, default_mode, value, rdev, &node);
     if (rc < 0)
@@ -65,16 +65,16 @@ static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct 
 
 int exec_CREATE(struct exec *exec)
 {
-    struct tree_place place;
+    struct lookup_result place;
     struct node *node;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
         rc = exec_need_parent(&place);
     if (rc < 0)
         return rc;
-    if (place.node && (exec->request->options & KV_OPT_NX || !node_is_file(place.node)))
-        return node_is_dir(place.node) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
-    node = place.node;
+    if (place.inode && (exec->request->options & KV_OPT_NX || !node_is_file(place.inode)))
+        return node_is_dir(place.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
+    node = place.inode;
     if (!node && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &node)) < 0)
         return rc;
     exec_reply_attr(exec, node);
@@ -117,12 +117,12 @@ int exec_MKDIR(struct exec *exec)
 {
     if (!(exec->request->options & KV_OPT_PARENTS))
         return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
-    struct tree_place place;
+    struct lookup_result place;
     struct node *node;
     int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
-    node = place.node;
+    node = place.inode;
     if (node && !node_is_dir(node))
         return -EEXIST;
     if (!node)
@@ -157,12 +157,12 @@ int exec_READLINK(struct exec *exec)
 int exec_LINK(struct exec *exec)
 {
     struct node *node;
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_node(exec, &exec->request->node, &node);
     if (rc == 0)
         rc = exec_place(exec, &exec->request->target, false, &place);
     if (rc == 0)
-        rc = place.node ? -EEXIST : exec_need_parent(&place);
+        rc = place.inode ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
         rc = exec_check_key(exec, &place);
     if (rc == 0 && node_has_expired(node, exec->timeline_ns)) /* as link(2) of a file that has been removed */
@@ -181,9 +181,9 @@ int exec_LINK(struct exec *exec)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    exec_forget_maker(exec, effect.ret_node);
-    exec_inherit_ttl(exec, &effect.ret_node, NULL);
-    exec_reply_attr(exec, effect.ret_node);
+    exec_forget_maker(exec, effect.ret_inode);
+    exec_inherit_ttl(exec, &effect.ret_inode, NULL);
+    exec_reply_attr(exec, effect.ret_inode);
     return 0;
 }
 
@@ -219,19 +219,19 @@ static int remove_or_replace(struct exec *exec, struct effect *effect, struct no
 
 static int remove_name(struct exec *exec, enum effect_kind kind)
 {
-    struct tree_place place;
+    struct lookup_result place;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc < 0)
         return rc;
-    if (!place.node)
+    if (!place.inode)
         return -ENOENT;
     if (!place.dir)
-        return place.node->id == ROOT_ID ? -EBUSY : -EINVAL;
+        return place.inode->id == ROOT_ID ? -EBUSY : -EINVAL;
     struct effect effect = exec_effect(exec, kind);
     effect.dir = place.dir->id;
     effect.name = place.name;
     effect.flags = exec->request->options & KV_OPT_HOLD ? EFFECT_HOLD : 0;
-    rc = remove_or_replace(exec, &effect, place.node);
+    rc = remove_or_replace(exec, &effect, place.inode);
     return rc < 0 ? rc : reply_held(exec, effect.ret_held);
 }
 
@@ -242,16 +242,16 @@ int exec_RMDIR(struct exec *exec) { return remove_name(exec, EFFECT_RMDIR); }
 int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct tree_place from, to;
+    struct lookup_result from, to;
     int rc = exec_place(exec, &request->node, false, &from);
     if (rc == 0)
         rc = exec_place(exec, &request->target, false, &to);
     if (rc < 0)
         return rc;
-    if (!from.node)
+    if (!from.inode)
         return -ENOENT;
     if (!from.dir || !to.dir) /* the root, or a ref by id, has no name that could change */
-        return from.node->id == ROOT_ID || (to.node && to.node->id == ROOT_ID) ? -EBUSY : -EINVAL;
+        return from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID) ? -EBUSY : -EINVAL;
     rc = exec_need_parent(&to);
     if (rc == 0)
         rc = exec_check_key(exec, &to);
@@ -267,14 +267,14 @@ int exec_RENAME(struct exec *exec)
                    (request->options & KV_OPT_EXCHANGE ? EFFECT_EXCHANGE : 0);
     if ((effect.flags & EFFECT_NOREPLACE) && (effect.flags & EFFECT_EXCHANGE))
         return -EINVAL;
-    if (from.node == to.node && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
+    if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2): if both names belong to one node, nothing happens */
     rc = exec_clear(exec, &to);
     if (rc == 0)
-        rc = remove_or_replace(exec, &effect, to.node);
+        rc = remove_or_replace(exec, &effect, to.inode);
     if (rc < 0)
         return rc;
-    exec_inherit_ttl(exec, &effect.ret_node, to.node ? NULL : from.dir);
+    exec_inherit_ttl(exec, &effect.ret_inode, to.inode ? NULL : from.dir);
     if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
         struct node *other = tree_find(exec->tree, effect.ret_other);
         exec_inherit_ttl(exec, &other, NULL);

@@ -13,12 +13,12 @@ static int truncate_to(struct exec *exec, struct node **node, uint64_t size)
 {
     struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
     effect.id = (*node)->id;
-    effect.found = *node;
+    effect.cached_inode = *node;
     effect.offset = size;
     int rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    *node = effect.ret_node;
+    *node = effect.ret_inode;
     return size == 0 ? exec_renew_ttl(exec, node) : 0;
 }
 
@@ -28,7 +28,7 @@ int exec_SETATTR(struct exec *exec)
     struct node *node;
     int rc = exec_node(exec, &request->node, &node);
     if (rc == 0 && request->options & KV_OPT_SIZE)
-        rc = exec_admit(exec, tree_cut_cost(node, request->size));
+        rc = exec_admit(exec, tree_truncate_cost(node, request->size));
     if (rc == 0)
         rc = exec_drop_setid(exec, &node);
     if (rc == 0 && request->options & KV_OPT_SIZE)
@@ -39,7 +39,7 @@ int exec_SETATTR(struct exec *exec)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
     effect.id = node->id;
-    effect.found = node;
+    effect.cached_inode = node;
     effect.mode = exec_mode_theirs(exec, node, request->mode);
     effect.uid = request->uid;
     effect.gid = request->gid;
@@ -53,7 +53,7 @@ int exec_SETATTR(struct exec *exec)
         rc = exec_apply(exec, &effect);
         if (rc < 0)
             return rc;
-        node = effect.ret_node;
+        node = effect.ret_inode;
     }
     exec_reply_attr(exec, node);
     return 0;
@@ -161,7 +161,7 @@ int exec_SETXATTR(struct exec *exec)
         return exec_set_acl(exec, node, request->name, request->value);
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.id = node->id;
-    effect.found = node;
+    effect.cached_inode = node;
     effect.name = request->name;
     effect.value = value;
     return exec_apply(exec, &effect);
@@ -206,7 +206,7 @@ int exec_REMOVEXATTR(struct exec *exec)
     }
     struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
     effect.id = node->id;
-    effect.found = node;
+    effect.cached_inode = node;
     effect.name = exec->request->name;
     return exec_apply(exec, &effect);
 }

@@ -19,7 +19,7 @@ static int meet_intent(const struct carry *carry, struct carried *carried)
 }
 
 /* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
-static int find_place(struct exec *exec, const struct carry *carry, struct tree_place *ret_place)
+static int find_place(struct exec *exec, const struct carry *carry, struct lookup_result *ret_place)
 {
     const struct user *user = carry->user.len ? logins_restricted(exec->store, carry->user) : NULL;
     int rc = user ? warden_judge_new_name(exec, user, &carry->target) : 0;
@@ -27,7 +27,7 @@ static int find_place(struct exec *exec, const struct carry *carry, struct tree_
 }
 
 /* May the file have this name? 0, CARRY_LATER, CARRY_EVICTED (check again), or the error to refuse it with. */
-static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place,
+static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *place,
                  struct carried *carried)
 {
     int slot;
@@ -41,12 +41,12 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     int rc = find_place(exec, carry, place);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
-    const struct node *old = place->node ? place->node : place->expired;
+    const struct node *old = place->inode ? place->inode : place->expired;
     if (old && placement_intent_for(&exec->store->state.placement, old->id))
         return meet_intent(carry, carried);
     if (!place->dir)
         return -EINVAL;
-    if (place->node && (carry->noreplace || node_is_dir(place->node)))
+    if (place->inode && (carry->noreplace || node_is_dir(place->inode)))
         return carry->noreplace ? -EEXIST : -EISDIR;
     rc = exec_need_parent(place);
     if (rc == 0)
@@ -66,15 +66,15 @@ static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
             return rc;
         bool fits = is_first ? effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD
                              : effect.kind == EFFECT_TRUNCATE || effect.kind == EFFECT_WRITE ||
-                                   effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_STAMP;
-        effect.flags |= EFFECT_MOVED;
+                                   effect.kind == EFFECT_SET_XATTR || effect.kind == EFFECT_RESTORE_TIMES;
+        effect.flags |= EFFECT_MIGRATING;
         rc = fits && effect.id == id ? exec_apply(exec, &effect) : -EPROTO;
     }
     return rc;
 }
 
 /* Takes the name from the node that has it, and gives it to the file. */
-static int name_file(struct exec *exec, uint64_t id, struct tree_place *place)
+static int name_file(struct exec *exec, uint64_t id, struct lookup_result *place)
 {
     char name[NAME_BYTES_MAX];
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
@@ -85,7 +85,7 @@ static int name_file(struct exec *exec, uint64_t id, struct tree_place *place)
     link.kind = EFFECT_LINK;
     link.id = id;
     exec->session = NULL;
-    int rc = place->node ? exec_remove(exec, &effect) : exec_clear(exec, place);
+    int rc = place->inode ? exec_remove(exec, &effect) : exec_clear(exec, place);
     exec->session = session;
     return rc < 0 ? rc : exec_apply(exec, &link);
 }
@@ -98,7 +98,7 @@ static int note_receipt(struct exec *exec, const struct carry *carry, int error)
                      &note);
 }
 
-static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct tree_place *place)
+static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *place)
 {
     struct buf note = {0};
     int rc = companions_receive(exec->store, carry->companions);
@@ -221,7 +221,7 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
 {
     const struct placement *placement = &exec->store->state.placement;
     const struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
-    struct tree_place place;
+    struct lookup_result place;
     if (placement->receipt_count + placement->incoming_count >= RECEIPTS_MAX && !incoming)
         return carry_later(carried, "it remembers too many renames");
     if (is_installed(exec->tree, incoming))

@@ -320,5 +320,5 @@ struct store_outcome store_execute(struct store *store, struct session *session,
 void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
 {
     if (request->node.kind == KV_REF_KEY && request->node.name.len)
-        tree_fetch(store->state.tree, request->node.name, steps_left);
+        tree_prefetch(store->state.tree, request->node.name, steps_left);
 }

@@ -93,7 +93,7 @@ static const struct rule rules[KV_OP_COUNT] = {
 
 /* A ref while it is judged. */
 struct trial {
-    struct tree_guard guard; /* first */
+    struct tree_walk_hook guard; /* first */
     struct exec *exec;
     const struct user *user;
     enum right right;        /* for the name that the ref leads to; if it is an id, for the node */
@@ -106,7 +106,7 @@ enum {
     IS_HARMLESS,    /* the request will fail, or be sent to another shard, whatever this one has */
 };
 
-static int on_step(struct tree_guard *guard, enum tree_step step, struct bytes name)
+static int on_step(struct tree_walk_hook *guard, enum tree_step step, struct bytes name)
 {
     struct trial *trial = (struct trial *)guard;
     if (step == TREE_STEP_DOWN) {
@@ -141,7 +141,7 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
 {
     struct exec *exec = trial->exec;
     const struct placement *placement = &exec->store->state.placement;
-    struct tree_place place;
+    struct lookup_result place;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
     trial->right = rights_at(&trial->user->rights, ref->name);
@@ -152,8 +152,8 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     }
     exec->clearance.has_looked = true;
-    int rc = tree_walk_guarded(exec->tree, placement->map ? &placement->open : NULL, &trial->guard, ref->name, follow,
-                               exec->timeline_ns, &place);
+    int rc = tree_walk_hooked(exec->tree, placement->map ? &placement->open : NULL, &trial->guard, ref->name, follow,
+                              exec->timeline_ns, &place);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
     if (rc < 0 && trial->right == RIGHT_PASS)
@@ -162,8 +162,8 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
         return 0;
     if (place.rest.len)
         go_down(trial, place.rest);
-    trial->node = place.node;
-    trial->right = reach_as(trial->right, place.node);
+    trial->node = place.inode;
+    trial->right = reach_as(trial->right, place.inode);
     return 0;
 }
 

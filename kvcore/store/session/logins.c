@@ -155,15 +155,15 @@ static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, stru
 
 void logins_after_effect(struct store *store, const struct effect *effect)
 {
-    if (effect->flags & EFFECT_MOVED)
+    if (effect->flags & EFFECT_MIGRATING)
         return;
     if (effect->kind == EFFECT_LINK) /* a file from another shard brings its locks */
-        judge_locks(store, effect->ret_node);
+        judge_locks(store, effect->ret_inode);
     if (effect->kind == EFFECT_UNLINK)
         after_name_loss(store, effect->ret_other, effect->dir, effect->name);
-    if (effect->kind != EFFECT_RENAME || !effect->ret_node)
+    if (effect->kind != EFFECT_RENAME || !effect->ret_inode)
         return;
-    after_name_loss(store, effect->ret_node->id, effect->dir, effect->name);
+    after_name_loss(store, effect->ret_inode->id, effect->dir, effect->name);
     after_name_loss(store, effect->ret_other, effect->to_dir, effect->to_name);
 }
 

@@ -88,7 +88,7 @@ static void send_node(struct exporter *exporter, const struct node *node)
 {
     bool is_made = false;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        if (node->flags & NODE_LINKED && tree_home_at(exporter->state->tree, name->dir, dentry_name(name)) < 0)
+        if (node->flags & NODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
             continue; /* in an expired directory */
         int rc =
             is_made ? parcel_put_name(&exporter->stream, node, name) : parcel_put_node(&exporter->stream, node, name);
@@ -118,7 +118,7 @@ static void ensure(struct exporter *exporter, const struct node *node)
     if (!node || is_sent(exporter, node->id) || placement_intent_for(&exporter->state->placement, node->id))
         return;
     for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        int slot = tree_home_at(exporter->state->tree, name->dir, dentry_name(name));
+        int slot = tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name));
         if (has_slot(exporter, slot))
             ensure_dir(exporter, name->dir);
         else if (slot >= 0)
@@ -134,7 +134,7 @@ static void ensure(struct exporter *exporter, const struct node *node)
 static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct bytes name, bool *ret_is_there)
 {
     const struct node *dir = find(exporter, dir_id);
-    if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_home_at(exporter->state->tree, dir, name)))
+    if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_entry_slot(exporter->state->tree, dir, name)))
         return false;
     const struct node *node = tree_lookup(dir, name);
     ensure_dir(exporter, dir);
@@ -158,7 +158,7 @@ void export_before(struct exporter *exporter, const struct effect *effect)
     else
         exporter->replaces = is_there;
     const struct node *linked = effect->kind == EFFECT_LINK ? find(exporter, effect->id) : NULL;
-    if (linked && has_slot(exporter, tree_home(exporter->state->tree, linked)))
+    if (linked && has_slot(exporter, tree_inode_slot(exporter->state->tree, linked)))
         ensure(exporter, linked);
 }
 
@@ -178,7 +178,7 @@ static void stamp(struct exporter *exporter, uint64_t id)
 static void unmark_if_gone(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = find(exporter, id);
-    if (id && !(node && has_slot(exporter, tree_home(exporter->state->tree, node))))
+    if (id && !(node && has_slot(exporter, tree_inode_slot(exporter->state->tree, node))))
         radix_remove(&exporter->sent, &exporter->mem, id);
 }
 
@@ -196,11 +196,11 @@ static void follow_rename(struct exporter *exporter, const struct effect *effect
         forward(exporter, effect);
     } else if (exporter->from_inside) {
         put_unlink(exporter, effect, effect->dir, effect->name);
-        unmark_if_gone(exporter, effect->ret_node->id);
+        unmark_if_gone(exporter, effect->ret_inode->id);
     } else if (exporter->to_inside) {
         if (exporter->replaces)
             put_unlink(exporter, effect, effect->to_dir, effect->to_name);
-        ensure(exporter, effect->ret_node);
+        ensure(exporter, effect->ret_inode);
         stamp(exporter, effect->to_dir);
     }
     unmark_if_gone(exporter, effect->ret_other);
@@ -241,11 +241,11 @@ static void follow_name(struct exporter *exporter, const struct effect *effect)
     if (effect->kind == EFFECT_CREATE) {
         follow_node(exporter, effect);
         mark(exporter, effect->id);
-    } else if (effect->kind == EFFECT_LINK && is_sent(exporter, effect->id) && node_nlink(effect->ret_node) > 1) {
+    } else if (effect->kind == EFFECT_LINK && is_sent(exporter, effect->id) && node_nlink(effect->ret_inode) > 1) {
         forward(exporter, effect);
     } else if (effect->kind == EFFECT_LINK) {
         radix_remove(&exporter->sent, &exporter->mem, effect->id);
-        ensure(exporter, effect->ret_node);
+        ensure(exporter, effect->ret_inode);
         stamp(exporter, effect->dir);
     } else {
         if (exporter->replaces)
@@ -271,17 +271,17 @@ void export_after(struct exporter *exporter, const struct effect *effect)
     case EFFECT_DETACH:
         if (exporter->from_inside)
             follow_name(exporter, effect);
-        else if (effect->ret_node && effect->ret_other && is_sent(exporter, effect->ret_other) &&
-                 has_slot(exporter, tree_home(exporter->state->tree, effect->ret_node)))
+        else if (effect->ret_inode && effect->ret_other && is_sent(exporter, effect->ret_other) &&
+                 has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
             stamp(exporter, effect->ret_other); /* it has lost a name in an expired directory */
         return;
     case EFFECT_RELEASE:
     case EFFECT_ALIGN:
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         return;
     default:
         if (radix_find(&exporter->sent, effect->id) &&
-            has_slot(exporter, tree_home(exporter->state->tree, effect->ret_node)))
+            has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
             follow_node(exporter, effect);
     }
 }
@@ -289,7 +289,8 @@ void export_after(struct exporter *exporter, const struct effect *effect)
 void export_withdraw(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = radix_remove(&exporter->sent, &exporter->mem, id) ? find(exporter, id) : NULL;
-    const struct dentry *name = node && tree_home(exporter->state->tree, node) >= 0 ? node_first_dentry(node) : NULL;
+    const struct dentry *name =
+        node && tree_inode_slot(exporter->state->tree, node) >= 0 ? node_first_dentry(node) : NULL;
     if (name)
         put(exporter,
             &(struct effect){
@@ -299,7 +300,7 @@ void export_withdraw(struct exporter *exporter, uint64_t id)
 void export_restore(struct exporter *exporter, uint64_t id)
 {
     const struct node *node = find(exporter, id);
-    if (node && has_slot(exporter, tree_home(exporter->state->tree, node)))
+    if (node && has_slot(exporter, tree_inode_slot(exporter->state->tree, node)))
         ensure(exporter, node);
 }
 
@@ -322,7 +323,7 @@ static void walk_step(struct exporter *exporter)
     exporter->work.len -= sizeof work;
     memcpy(&work, exporter->work.data + exporter->work.len, sizeof work);
     const struct node *node = is_sent(exporter, work.id) ? find(exporter, work.id) : NULL;
-    if (!node || (work.id != ROOT_ID && !has_slot(exporter, tree_home(exporter->state->tree, node))))
+    if (!node || (work.id != ROOT_ID && !has_slot(exporter, tree_inode_slot(exporter->state->tree, node))))
         return;
     if (node_is_dir(node)) {
         walk_page(exporter, node, work);
@@ -362,7 +363,7 @@ static void put_alignment(struct exporter *exporter)
     const struct tree *tree = exporter->state->tree;
     put(exporter, &(struct effect){.kind = EFFECT_ALIGN,
                                    .offset = tree->hash_seed,
-                                   .length = tree->origin,
+                                   .length = tree->base_sequence,
                                    .source_offset = tree_next_sequence(tree) + id_gap(&exporter->state->placement)});
 }
 

@@ -156,7 +156,7 @@ static bool is_told(const struct history *history, const struct node *node, enum
 static void note_node(struct history *history, const struct tree *tree, const struct effect *effect,
                       enum history_kind kind)
 {
-    const struct node *node = effect->ret_node;
+    const struct node *node = effect->ret_inode;
     struct key key = {0};
     if (!node || is_told(history, node, kind))
         return;
@@ -177,11 +177,11 @@ static void note_node(struct history *history, const struct tree *tree, const st
 
 static void note_rename(struct history *history, const struct tree *tree, const struct effect *effect)
 {
-    bool both = effect->flags & EFFECT_EXCHANGE, dir = node_is_dir(effect->ret_node);
+    bool both = effect->flags & EFFECT_EXCHANGE, dir = node_is_dir(effect->ret_inode);
     const struct node *to_dir = tree_find(tree, effect->to_dir);
     const struct node *other = both ? tree_find(tree, effect->ret_other) : NULL;
     struct key key;
-    if (effect->ret_node->version != effect->version)
+    if (effect->ret_inode->version != effect->version)
         return; /* both names belong to one file: rename(2) does nothing */
     dir = dir || (other && node_is_dir(other));
     if (!find_key(tree, to_dir, effect->to_name, &key))
@@ -201,9 +201,9 @@ static enum history_kind removal(const struct effect *effect)
 
 void history_note(struct history *history, const struct tree *tree, const struct effect *effect)
 {
-    if (effect->flags & EFFECT_MOVED)
+    if (effect->flags & EFFECT_MIGRATING)
         history->last_id = 0; /* a directory may come back with another key */
-    if (!history->max || effect->flags & EFFECT_MOVED)
+    if (!history->max || effect->flags & EFFECT_MIGRATING)
         return;
     switch (effect->kind) {
     case EFFECT_CREATE:
@@ -240,9 +240,9 @@ void history_note(struct history *history, const struct tree *tree, const struct
             note_node(history, tree, effect, HISTORY_ATTR);
         return;
     case EFFECT_RELEASE:
-    case EFFECT_STAMP:
+    case EFFECT_RESTORE_TIMES:
     case EFFECT_ALIGN:
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         return;
     }
 }

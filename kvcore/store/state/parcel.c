@@ -20,7 +20,7 @@ static struct effect quiet(enum effect_kind kind, const struct node *node)
 
 int parcel_put_stamp(struct buf *out, const struct node *node)
 {
-    return parcel_put(out, &(struct effect){.kind = EFFECT_STAMP,
+    return parcel_put(out, &(struct effect){.kind = EFFECT_RESTORE_TIMES,
                                             .id = node->id,
                                             .version = node->version,
                                             .time_ns = node_ctime_ns(node),

@@ -84,7 +84,7 @@ void passages_note(struct passages *passages, const struct effect *effect)
                    (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_EXCHANGE));
     if (removes && effect->ret_other)
         drop_dir(passages, effect->ret_other);
-    if (effect->flags & (EFFECT_MOVED | EFFECT_QUIET))
+    if (effect->flags & (EFFECT_MIGRATING | EFFECT_QUIET))
         return;
     switch (effect->kind) {
     case EFFECT_RENAME:

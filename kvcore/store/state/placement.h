@@ -1,8 +1,8 @@
 /* A shard's place in its cluster, as far as the log and the snapshots describe it. Pure.
  *
- * It changes only by notes, each the value of an EFFECT_PLACE, so the primary, its replicas and a restart agree on it.
- * The placement_note functions write notes, and placement_apply carries one out. docs/reference/formats.md has the
- * bytes.
+ * It changes only by notes, each the value of an EFFECT_SLOT_OWNERSHIP, so the primary, its replicas and a restart
+ * agree on it. The placement_note functions write notes, and placement_apply carries one out. docs/reference/formats.md
+ * has the bytes.
  *
  * WHICH SLOTS ARE SERVED follows from the map and from the shard's stage in its move:
  *

@@ -36,12 +36,12 @@ int state_apply(struct store_state *state, struct effect *effect)
     int rc = tree_apply(state->tree, effect);
     if (rc < 0)
         return rc;
-    if (effect->kind == EFFECT_PLACE)
+    if (effect->kind == EFFECT_SLOT_OWNERSHIP)
         return apply_place(state, effect);
     if (state->passages.by_dir.count)
         passages_note(&state->passages, effect);
-    if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MOVED) &&
-        (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_node)))
+    if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MIGRATING) &&
+        (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_inode)))
         state->names_index = effect->version; /* all nodes below have new keys, but keep their versions */
     /* A change of the root is sent to every shard, and told by one. */
     if (effect->id != ROOT_ID || !state->placement.map || slot_set_has(&state->placement.owned, 0))

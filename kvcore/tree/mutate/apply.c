@@ -14,7 +14,7 @@
 
 static bool leaves_alone(const struct effect *effect, const struct node *node)
 {
-    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MOVED && node->id == ROOT_ID);
+    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && node->id == ROOT_ID);
 }
 
 /* Updates mtime and ctime after a change of contents or names. */
@@ -69,8 +69,8 @@ static int find_dentry(const struct tree *tree, uint64_t dir_id, struct bytes na
 /* The node that the effect changes; NULL: there is none. */
 static struct node *find_node(const struct tree *tree, const struct effect *effect)
 {
-    CHECK(!effect->found || effect->found->id == effect->id);
-    return effect->found ? effect->found : tree_find(tree, effect->id);
+    CHECK(!effect->cached_inode || effect->cached_inode->id == effect->id);
+    return effect->cached_inode ? effect->cached_inode : tree_find(tree, effect->id);
 }
 
 /* Only regular files have a value that can be read and written. `node` NULL: there is no such node. */
@@ -156,7 +156,7 @@ static int create_unnamed(struct tree *tree, struct effect *effect)
         node_free(node, &tree->mem);
         return rc;
     }
-    effect->ret_node = node;
+    effect->ret_inode = node;
     effect->ret_held = node->id;
     return 0;
 }
@@ -164,8 +164,8 @@ static int create_unnamed(struct tree *tree, struct effect *effect)
 static int apply_create(struct tree *tree, struct effect *effect)
 {
     CHECK(!S_ISLNK(effect->mode) || (effect->value.len > 0 && effect->value.len <= SYMLINK_BYTES_MAX));
-    if (effect->flags & EFFECT_MOVED && tree->watcher && !tree_find(tree, effect->id))
-        tree->watcher->before_arrival(tree->watcher, effect->id);
+    if (effect->flags & EFFECT_MIGRATING && tree->cow_hook && !tree_find(tree, effect->id))
+        tree->cow_hook->before_arrival(tree->cow_hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_unnamed(tree, effect);
     struct node *dir, *node;
@@ -186,14 +186,14 @@ static int apply_create(struct tree *tree, struct effect *effect)
         return rc;
     }
     touch(dir, effect);
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
 static int apply_link(struct tree *tree, struct effect *effect)
 {
     struct node *dir, *node = find_node(tree, effect);
-    if (!node || (node_nlink(node) == 0 && !(node->flags & NODE_UNNAMED)))
+    if (!node || (node_nlink(node) == 0 && !(node->flags & NODE_TMPFILE)))
         return -ENOENT;
     if (node_is_dir(node))
         return -EPERM;
@@ -211,7 +211,7 @@ static int apply_link(struct tree *tree, struct effect *effect)
         return rc;
     touch(dir, effect);
     touch_attr(node, effect);
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -247,7 +247,7 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
         return rc;
     touch(dir, effect);
     effect->ret_other = id;
-    effect->ret_node = find_left(tree, id, effect);
+    effect->ret_inode = find_left(tree, id, effect);
     return 0;
 }
 
@@ -340,7 +340,7 @@ static int exchange(struct tree *tree, struct effect *effect, const struct move 
     struct node *other = tree_lookup(move->from_dir, effect->name);
     touch_attr(other, effect);
     effect->ret_other = other->id;
-    effect->ret_node = tree_lookup(move->to_dir, effect->to_name);
+    effect->ret_inode = tree_lookup(move->to_dir, effect->to_name);
     return 0;
 }
 
@@ -348,7 +348,7 @@ static int move_over(struct tree *tree, struct effect *effect, const struct move
 {
     uint64_t target_id = move->target ? dentry_node(move->target)->id : 0;
     int rc = names_move(tree, move->source, move->to_dir, effect->to_name, move->target, effect->flags & EFFECT_HOLD,
-                        &effect->ret_node);
+                        &effect->ret_inode);
     if (rc < 0)
         return rc;
     effect->ret_other = target_id;
@@ -365,7 +365,7 @@ static int apply_rename(struct tree *tree, struct effect *effect)
         return rc;
     rc = check_move(&move, effect->flags);
     if (rc == 1) {
-        effect->ret_node = dentry_node(move.source);
+        effect->ret_inode = dentry_node(move.source);
         return 0;
     }
     if (rc < 0)
@@ -377,7 +377,7 @@ static int apply_rename(struct tree *tree, struct effect *effect)
     rc = effect->flags & EFFECT_EXCHANGE ? exchange(tree, effect, &move) : move_over(tree, effect, &move);
     if (rc < 0)
         return rc;
-    touch_attr(effect->ret_node, effect);
+    touch_attr(effect->ret_inode, effect);
     touch(move.from_dir, effect);
     touch(move.to_dir, effect);
     return 0;
@@ -417,7 +417,7 @@ static int apply_value(struct tree *tree, struct effect *effect)
     if (rc < 0)
         return rc;
     touch(node, effect);
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -441,7 +441,7 @@ static int apply_attr(struct tree *tree, struct effect *effect)
     if (effect->mask & EFFECT_MTIME)
         node->mtime_ns = effect->mtime_ns;
     touch_attr(node, effect);
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -465,7 +465,7 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
         dir_path_invalidate(tree);
     dir_policy_index(tree, node);
     touch_attr(node, effect);
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -487,7 +487,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
         return rc;
     if (!leaves_alone(effect, node))
         node->version = effect->version;
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -508,7 +508,7 @@ static int apply_stamp(struct tree *tree, struct effect *effect)
         node_ext(node)->ctime_ns = effect->time_ns;
         node_ext(node)->atime_ns = effect->atime_ns;
     }
-    effect->ret_node = node;
+    effect->ret_inode = node;
     return 0;
 }
 
@@ -516,8 +516,8 @@ static int apply_stamp(struct tree *tree, struct effect *effect)
  * with nodes keeps its own: it has been aligned before, and no shard gives ids below the first one's origin. */
 static int apply_align(struct tree *tree, const struct effect *effect)
 {
-    if (tree->hash_seed != effect->offset || (tree->origin > effect->length && tree->node_count == 1)) {
-        if (tree->node_count > 1)
+    if (tree->hash_seed != effect->offset || (tree->base_sequence > effect->length && tree->inode_count == 1)) {
+        if (tree->inode_count > 1)
             return -ENOTEMPTY;
         struct dir *dir = dir_new(&tree->mem, effect->offset);
         if (!dir)
@@ -525,7 +525,7 @@ static int apply_align(struct tree *tree, const struct effect *effect)
         dir_free(node_dir(tree->root), &tree->mem);
         node_ext(tree->root)->dir = dir;
         tree->hash_seed = effect->offset;
-        tree->origin = effect->length < tree->origin ? effect->length : tree->origin;
+        tree->base_sequence = effect->length < tree->base_sequence ? effect->length : tree->base_sequence;
     }
     tree_skip_ids(tree, effect->source_offset);
     return 0;
@@ -545,7 +545,7 @@ static int apply_release(struct tree *tree, struct effect *effect)
 
 int tree_apply(struct tree *tree, struct effect *effect)
 {
-    effect->ret_node = NULL;
+    effect->ret_inode = NULL;
     effect->ret_held = effect->ret_other = 0;
     switch (effect->kind) {
     case EFFECT_CREATE:
@@ -573,11 +573,11 @@ int tree_apply(struct tree *tree, struct effect *effect)
         return apply_expire(tree, effect);
     case EFFECT_RELEASE:
         return apply_release(tree, effect);
-    case EFFECT_STAMP:
+    case EFFECT_RESTORE_TIMES:
         return apply_stamp(tree, effect);
     case EFFECT_ALIGN:
         return apply_align(tree, effect);
-    case EFFECT_PLACE:
+    case EFFECT_SLOT_OWNERSHIP:
         return 0;
     }
     return -EINVAL;

@@ -30,7 +30,7 @@ static struct mem *mem_of(const struct build *build) { return &build->tree->mem;
 static bool is_id(const struct tree *tree, uint64_t id)
 {
     uint64_t sequence = id_sequence(id);
-    if (id != ROOT_ID && sequence < tree->origin)
+    if (id != ROOT_ID && sequence < tree->base_sequence)
         return false;
     return sequence > 0 && sequence < tree->slots[id_slot(id)].next_sequence;
 }
@@ -40,7 +40,7 @@ static int enter_id(struct build *build, struct node *node)
     struct tree *tree = build->tree;
     int rc = id_map_set(tree, node);
     if (rc == 0)
-        tree->node_count++;
+        tree->inode_count++;
     return rc;
 }
 
@@ -65,7 +65,7 @@ static int enter_oldest(struct build *build)
     struct dir *dir = node_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return wrong(build, "two nodes have the same name in one directory");
-    bulk_touch(build->tree, dentry->dir);
+    bulk_before_insert(build->tree, dentry->dir);
     return dir_insert(dir, mem_of(build), dentry);
 }
 
@@ -203,7 +203,7 @@ static int equip(struct build *build, struct node *node, const struct image *ima
     if (image->names != 1)
         node->flags |= NODE_LINKED;
     if (image->is_unnamed)
-        node->flags |= NODE_UNNAMED;
+        node->flags |= NODE_TMPFILE;
     if (image_has_rdev(image->mode))
         ext->rdev = image->rdev;
     if (!image->is_rope)
@@ -285,7 +285,7 @@ static int add_dir(struct build *build, const struct image *image)
 int build_begin(struct build *build, struct tree *tree)
 {
     *build = (struct build){.tree = tree};
-    CHECK(tree->node_count == 1 && dir_count(node_dir(tree->root)) == 0);
+    CHECK(tree->inode_count == 1 && dir_count(node_dir(tree->root)) == 0);
     int rc = tree_bulk_begin(tree);
     return rc < 0 ? rc : remember_dir(build, tree->root);
 }

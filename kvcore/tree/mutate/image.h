@@ -21,7 +21,7 @@ struct image {
     struct bytes name; /* ... and the name itself */
     bool is_rope;
     bool has_xattrs;
-    bool is_unnamed;    /* without a name: the flag NODE_UNNAMED */
+    bool is_unnamed;    /* without a name: the flag NODE_TMPFILE */
     uint64_t size;      /* size of a value that is a rope */
     struct bytes value; /* value of a file or symlink that is not a rope */
     uint64_t rdev;      /* of devices, fifos and sockets */

@@ -57,7 +57,7 @@ static struct node *fresh_commit(struct tree *tree, struct dentry *old, const st
 
 static int enter_dentry(struct tree *tree, struct node *dir, struct dentry *dentry)
 {
-    bulk_touch(tree, dir);
+    bulk_before_insert(tree, dir);
     return dir_insert(node_dir(dir), &tree->mem, dentry);
 }
 
@@ -81,7 +81,7 @@ static void count_new(struct tree *tree, uint64_t id)
     struct tree_slot *slot = &tree->slots[id_slot(id)];
     if (id_sequence(id) >= slot->next_sequence)
         slot->next_sequence = id_sequence(id) + 1;
-    tree->node_count++;
+    tree->inode_count++;
 }
 
 int names_enter(struct tree *tree, struct node *node, struct node *dir, struct bytes name)
@@ -121,7 +121,7 @@ int names_enter_unnamed(struct tree *tree, struct node **node)
     int rc = enter_id(tree, extended);
     if (rc < 0)
         return rc;
-    extended->flags |= NODE_LINKED | NODE_UNNAMED;
+    extended->flags |= NODE_LINKED | NODE_TMPFILE;
     node_ext(extended)->nlink = 0;
     node_ext(extended)->holds = 1;
     count_new(tree, extended->id);
@@ -162,7 +162,7 @@ int names_link(struct tree *tree, struct node **node, struct node *dir, struct b
     }
     push_link(*node, link);
     node_ext(*node)->nlink++;
-    (*node)->flags &= (uint8_t)~NODE_UNNAMED;
+    (*node)->flags &= (uint8_t)~NODE_TMPFILE;
     return 0;
 }
 
@@ -176,7 +176,7 @@ static void free_node(struct tree *tree, struct node *node)
         dir_path_invalidate(tree);
     CHECK(id_map_remove(tree, node->id) == node);
     node_free(node, &tree->mem);
-    tree->node_count--;
+    tree->inode_count--;
 }
 
 /* Prepares a node to be held if `dentry` is its last name, so that removing the dentry cannot fail. */

@@ -16,8 +16,8 @@ struct tree_watcher {
 
 static inline void watcher_before(const struct tree *tree, const struct node *node)
 {
-    if (__builtin_expect(tree->watcher != NULL, 0))
-        tree->watcher->before_change(tree->watcher, node);
+    if (__builtin_expect(tree->cow_hook != NULL, 0))
+        tree->cow_hook->before_change(tree->cow_hook, node);
 }
 
 #endif

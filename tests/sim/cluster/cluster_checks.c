@@ -55,8 +55,8 @@ static uint32_t digest_node(const struct node *node)
 /* 0: there is no such file. */
 static uint32_t digest_of(const struct tree *tree, const char *name)
 {
-    static struct tree_place place;
-    return tree_walk(tree, bytes_of(name), false, 0, &place) == 0 && place.node ? digest_node(place.node) : 0;
+    static struct lookup_result place;
+    return tree_walk(tree, bytes_of(name), false, 0, &place) == 0 && place.inode ? digest_node(place.inode) : 0;
 }
 
 static void load(struct primary *primary, struct kv_request request)
@@ -246,7 +246,7 @@ static bool is_swept(const struct primary *primary)
         universe_say("shard %u still has a parked request", primary->shard->number);
         return false;
     }
-    for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->node_count; slot++) {
+    for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->inode_count; slot++) {
         const struct node *node;
         for (uint64_t at = 0; (node = tree_next(tree, (unsigned)slot, at, &at)); at++, seen++) {
             int len = tree_key_of(node, name);

@@ -153,7 +153,7 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
     universe.now_ms = shard->born_ms; /* the root has this time on every member */
     CHECK(store_init(ret_store, &options) == 0);
     universe.now_ms = now_ms;
-    tree_begin_ids(ret_store->state.tree, shard->first_sequence);
+    tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
     ret_store->follows = true;
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);

@@ -249,14 +249,14 @@ static void nothing_happens_by_itself_in_a_store_that_follows(void **state)
         assert_true(log_end_equal(engine_log_end(members_engine(&f, nth)), end));
         assert_int_equal(store->state.index, end.index);
         assert_non_null(sessions_find(&store->state.sessions, mount->session));
-        assert_int_equal(store->state.tree->node_count, 3);
+        assert_int_equal(store->state.tree->inode_count, 3);
     }
     lead(1, false); /* and now it does */
     for (int i = 0; i < 10; i++) {
         loop_sim_advance(LEASE_TERM_MS_DEFAULT);
         node_sim_settle(members_primary(&f));
     }
-    assert_int_equal(members_engine(&f, 1)->store.state.tree->node_count, 1);
+    assert_int_equal(members_engine(&f, 1)->store.state.tree->inode_count, 1);
 }
 
 /* The client may not have heard of the node that its last change has left without a name, so it claims none. The

@@ -51,7 +51,7 @@ static void a_rename_tells_both_names_the_node_and_the_one_that_gave_way(void **
                             .name = bytes_of("a"),
                             .to_dir = 4,
                             .to_name = bytes_of("b"),
-                            .ret_node = &moved};
+                            .ret_inode = &moved};
     expect_changes(&effect, "e3:a d3 e4:b d4 i9");
     effect.ret_other = 11;
     expect_changes(&effect, "e3:a d3 e4:b d4 i9 i11");
@@ -74,7 +74,7 @@ static void new_rights_are_told_by_each_name(void **state)
     (void)state;
     struct mem mem = {0};
     struct node dir = {.id = 3}, *file = node_new(&mem, 5, S_IFREG, bytes_of("a"), 0);
-    struct effect effect = {.kind = EFFECT_ATTR, .id = 5, .mask = EFFECT_UID, .ret_node = file};
+    struct effect effect = {.kind = EFFECT_ATTR, .id = 5, .mask = EFFECT_UID, .ret_inode = file};
     expect_changes(&effect, "i5"); /* it has none */
     file->dentry.dir = &dir;
     expect_changes(&effect, "i5 r3:a");

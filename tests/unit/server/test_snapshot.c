@@ -35,7 +35,7 @@ static void rig_open(struct rig *rig, struct chance chance, size_t names)
     rig->tree = tree_new(chance_next(&rig->chance), 1, 2, 0755, 1000);
     rig->disk = disk_sim_new(chance_next(&rig->chance) | 1);
     assert_true(rig->tree && rig->disk);
-    tree_begin_ids(rig->tree, chance_below(&rig->chance, 2) ? chance_below(&rig->chance, 1ull << 39) : 0);
+    tree_set_base_sequence(rig->tree, chance_below(&rig->chance, 2) ? chance_below(&rig->chance, 1ull << 39) : 0);
     model_init(&rig->model, rig->tree);
     snapshot_name(some_info.index, rig->name);
 }
@@ -86,7 +86,7 @@ static void expect_loaded(struct disk *disk, const char *name, const char *expec
     assert_int_equal(info.index, some_info.index);
     assert_int_equal(info.epoch, some_info.epoch);
     assert_int_equal(info.time_ns, some_info.time_ns);
-    assert_int_equal(info.nodes, loaded->node_count);
+    assert_int_equal(info.nodes, loaded->inode_count);
     assert_int_equal(snapshot_check(disk, name, NULL, &checked, &damage), 0);
     assert_memory_equal(&info, &checked, sizeof info);
     for (size_t piece_bytes = 100; piece_bytes < 100000000; piece_bytes *= 100) {
@@ -124,7 +124,7 @@ static int take(struct rig *rig, unsigned changes_max)
     rc = run(rig, snapshot, changes_max);
     assert_true(rc != 1 || snapshot_result(snapshot)->bytes <= bytes_max);
     snapshot_end(snapshot);
-    assert_null(rig->tree->watcher);
+    assert_null(rig->tree->cow_hook);
     return rc;
 }
 
@@ -183,7 +183,7 @@ static void what_is_loaded_is_the_tree_at_the_start(void **state)
 
 static void apply(struct tree *tree, struct effect effect)
 {
-    effect.version = 5 + tree->node_count;
+    effect.version = 5 + tree->inode_count;
     effect.time_ns = 77;
     assert_int_equal(tree_apply(tree, &effect), 0);
 }
@@ -598,7 +598,7 @@ static void each_allocation_fails_in_turn(void **state)
         rig.tree->mem.fail_after = 0;
         assert_true(rc == 1 || rc == -ENOMEM);
         snapshot_end(snapshot);
-        assert_null(rig.tree->watcher);
+        assert_null(rig.tree->cow_hook);
         if (rc == 1)
             expect_loaded(rig.disk, rig.name, before);
         else

@@ -108,7 +108,7 @@ TEST(creating_and_removing_a_deep_key_takes_a_few_steps_for_each_level)
     DO(SET, deep_key(DEPTH));
     DO(EXPIRE, key("d"), .ttl_ms = 0);
     pass_ms(1);
-    assert_int_equal(cache.store.state.tree->node_count, 1);
+    assert_int_equal(cache.store.state.tree->inode_count, 1);
     assert_in_range(cache.store.state.tree->path->steps, DEPTH, 10 * DEPTH);
     assert_in_range(f.watches.steps, DEPTH, 3 * DEPTH);
 }
@@ -185,7 +185,7 @@ TEST(mset_is_rejected_exactly_if_one_key_is_below_another)
                 is_nested |= is_above(refs[i].name, refs[j].name) || is_above(refs[j].name, refs[i].name);
         }
         assert_int_equal(RUN(MSET, {0}, .nodes = refs, .values = f.values, .node_count = 6), is_nested ? -EISDIR : 0);
-        assert_int_equal(cache.store.state.tree->node_count == 1, is_nested);
+        assert_int_equal(cache.store.state.tree->inode_count == 1, is_nested);
         for (size_t i = 0; i < 3; i++)
             RUN(EXPIRE, key("%s", (const char *[]){"a", "b", "a-"}[i]), .ttl_ms = 0);
         pass_ms(1);
@@ -263,7 +263,7 @@ static struct bytes random_path(struct chance *chance, uint64_t kinds, char text
 TEST(a_cached_walk_equals_a_plain_walk)
 {
     static char keys[40][512], text[512], target[512];
-    static struct tree_place plain, cached;
+    static struct lookup_result plain, cached;
     struct chance chance = chance_start(__func__);
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 500; step++) {
@@ -277,7 +277,7 @@ TEST(a_cached_walk_equals_a_plain_walk)
             struct bytes path = random_path(&chance, 3, keys[i]);
             int rc = tree_walk(tree, path, i % 2, 0, &plain);
             assert_int_equal(tree_walk_cached(tree, &cache.store.walk_cache, path, i % 2, &cached), rc);
-            assert_true(rc < 0 || (plain.node == cached.node && plain.dir == cached.dir &&
+            assert_true(rc < 0 || (plain.inode == cached.inode && plain.dir == cached.dir &&
                                    bytes_equal(plain.name, cached.name) && bytes_equal(plain.rest, cached.rest)));
         }
     }
@@ -446,7 +446,7 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
         assert_int_equal(cache.store.keepers.count, left);
         assert_int_equal(cleanup_step(&cache.store), left > CLEANUP_SLICE);
     }
-    assert_int_equal(cache.store.state.tree->node_count, KEYS + 2);
+    assert_int_equal(cache.store.state.tree->inode_count, KEYS + 2);
 }
 
 TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)

@@ -195,7 +195,7 @@ static void all_below_a_directory_goes_when_its_time_comes(void **state)
         continue;
     for (int i = 0; i < KEYS; i++)
         left += rig->keys[i].there;
-    assert_int_equal(rig->store.state.tree->node_count, left);
+    assert_int_equal(rig->store.state.tree->inode_count, left);
     assert_int_equal(rig->store.keepers.count, 0);
 }
 
@@ -227,7 +227,7 @@ static void what_stands_in_a_directory_that_has_gone_finds_nothing_there(void **
     while (store_expire(&rig->store, 1) + store_reap(&rig->store, 1))
         continue;
     assert_int_equal(run(rig, &read), -ESTALE);
-    assert_int_equal(rig->store.state.tree->node_count, 1);
+    assert_int_equal(rig->store.state.tree->inode_count, 1);
 }
 
 static void a_full_store_takes_the_room_of_what_has_gone(void **state)
@@ -254,7 +254,7 @@ static void what_an_earlier_run_has_begun_to_remove_is_removed(void **state)
     assert_int_equal(release_orphans(&rig->store), 0);
     assert_true(store_reaps(&rig->store));
     assert_int_equal(store_reap(&rig->store, 100), 3);
-    assert_int_equal(rig->store.state.tree->node_count, 1);
+    assert_int_equal(rig->store.state.tree->inode_count, 1);
 }
 
 static void a_claim_does_not_keep_the_contents_of_a_directory_that_has_gone(void **state)
@@ -270,9 +270,9 @@ static void a_claim_does_not_keep_the_contents_of_a_directory_that_has_gone(void
     assert_int_equal(release_orphans(&rig->store), 0);
     assert_int_equal(release_orphans(&rig->store), 0);
     store_reap(&rig->store, 100);
-    assert_int_equal(rig->store.state.tree->node_count, 2);
+    assert_int_equal(rig->store.state.tree->inode_count, 2);
     store_session_end(&rig->store, &mount);
-    assert_int_equal(rig->store.state.tree->node_count, 1);
+    assert_int_equal(rig->store.state.tree->inode_count, 1);
 }
 
 int main(void)

@@ -28,8 +28,8 @@ static void a_setting_is_validated_listed_and_removed(void **state)
     assert_int_equal(SETTING(key("dir"), XATTR_EVICT, ""), -EINVAL);
     for (size_t i = 0; i < sizeof bad_ttls / sizeof bad_ttls[0]; i++)
         assert_int_equal(SETTING(key("dir"), XATTR_DEFAULT_TTL, bad_ttls[i]), -EINVAL);
-    assert_int_equal(SETTING(key("dir/implicit"), XATTR_MARKS, "x"), -EPERM);
-    assert_int_equal(RUN(GETXATTR, key("dir/implicit"), .name = bytes_of(XATTR_MARKS)), -ENODATA);
+    assert_int_equal(SETTING(key("dir/implicit"), XATTR_DIR_FLAGS, "x"), -EPERM);
+    assert_int_equal(RUN(GETXATTR, key("dir/implicit"), .name = bytes_of(XATTR_DIR_FLAGS)), -ENODATA);
     assert_int_equal(SETTING(key("dir/implicit"), XATTR_EVICT, "\xef\xbb\xbf never\r\n"), 0);
     DO(GETXATTR, key("dir/implicit"), .name = bytes_of(XATTR_EVICT));
     assert_true(bytes_equal(kv_reply_bytes(&cache.reply), bytes_of("never")));

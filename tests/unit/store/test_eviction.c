@@ -113,7 +113,7 @@ static void a_snapshot_causes_no_eviction(void **state)
             assert_int_equal(snapshot_start(cache.store.state.tree, disk, &(struct snapshot_info){0}, &snapshot), 0);
         DO(SET, key("k%d", i), .value = ZEROS(i % 2 ? 20000 : 70000));
         if (i >= 100)
-            assert_in_range(cache.store.state.tree->node_count, 40, 52);
+            assert_in_range(cache.store.state.tree->inode_count, 40, 52);
     }
     assert_true(cache.store.state.tree->mem.retained > LIMIT);
     snapshot_end(snapshot);
@@ -281,7 +281,7 @@ static void directories_of_evicted_keys_do_not_pile_up(void **state)
         for (int n = 0; n < 10 * CAPACITY; n++)
             files += exists(key("users/%d/a/b/profile", n));
         assert_true(files > CAPACITY / 2);
-        assert_true(cache.store.state.tree->node_count < files * 5);
+        assert_true(cache.store.state.tree->inode_count < files * 5);
         cache_close(state);
     }
 }

@@ -34,7 +34,7 @@ static void check_eviction(const struct effect *effect)
         assert_true(policy == EVICT_LRU || policy == EVICT_LFU || (policy == EVICT_TTL && node->flags & NODE_EXPIRES));
     if (node_is_dir(node) && scope == SCOPE_DEFAULT) {
         assert_false(dir_policy_has_setting(node));
-        assert_true(dir_policy_marks(node) & DIR_IMPLICIT || (dir->id != ROOT_ID && policy != EVICT_NONE));
+        assert_true(dir_policy_flags(node) & DIR_IMPLICIT || (dir->id != ROOT_ID && policy != EVICT_NONE));
     }
 }
 
@@ -137,10 +137,10 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
         store_add_sink(&cache.store, &sink);
         evictions = 0;
         for (int i = 0; i < REQUESTS; i++) {
-            uint64_t index = cache.store.state.index, nodes = replica->node_count;
+            uint64_t index = cache.store.state.index, nodes = replica->inode_count;
             random_request();
             if (cache.reply.error == -ENOSPC) /* a rejected request has created nothing */
-                assert_true(replica->node_count <= nodes);
+                assert_true(replica->inode_count <= nodes);
             else if (cache.reply.error)
                 assert_true(cache.store.state.index <= index + 1);
             assert_true(store_used(&cache.store) <= SMALL_LIMIT + SMALL_LIMIT / 16);

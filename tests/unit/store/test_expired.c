@@ -125,7 +125,7 @@ static void readers_see_nothing_of_it_and_change_nothing(void **state)
     assert_int_equal(run(rig, &inside), -ENOENT);
     assert_int_equal(rig->effects, 0);
     assert_int_equal(rig->store.state.index, index);
-    assert_int_equal(rig->store.state.tree->node_count, 6);
+    assert_int_equal(rig->store.state.tree->inode_count, 6);
 
     assert_int_equal(store_expires_in_ms(&rig->store), 0);
     assert_int_equal(store_expire(&rig->store, 100), 2);
@@ -198,7 +198,7 @@ static void expect_left(struct rig *rig, size_t nodes)
 {
     while (store_expire(&rig->store, 100) + store_reap(&rig->store, 100))
         continue;
-    assert_int_equal(rig->store.state.tree->node_count, nodes);
+    assert_int_equal(rig->store.state.tree->inode_count, nodes);
     assert_int_equal(rig->store.keepers.count, 0);
 }
 
@@ -330,7 +330,7 @@ static void a_time_to_live_that_is_over_takes_the_key_at_once(void **state)
     assert_int_equal(op(rig, KV_OP_SET, "k"), 0);
     assert_int_equal(expire(rig, "k", 0), 0);
     assert_int_equal(rig->expired, 1);
-    assert_int_equal(rig->store.state.tree->node_count, 1);
+    assert_int_equal(rig->store.state.tree->inode_count, 1);
 }
 
 static void a_full_store_takes_the_room_of_what_has_expired(void **state)

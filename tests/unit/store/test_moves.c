@@ -147,7 +147,7 @@ static void the_source_keeps_nothing_and_names_the_owner(void **state)
     put(pair, "stays", "2");
     uint64_t id = attr_of(pair, "m/deep/down").id;
     move_key(pair, "m");
-    assert_int_equal(pair->sides[0].store.state.tree->node_count, 2);
+    assert_int_equal(pair->sides[0].store.state.tree->inode_count, 2);
     assert_int_equal(run_at(&pair->sides[0], on_key(KV_OP_GET, "m/deep/down")), KV_MOVED);
     assert_true(bytes_equal(pair->reply.primary, bytes_of("b:2")));
     assert_int_equal(pair->reply.stamp, pair->map->version);
@@ -188,7 +188,7 @@ static void a_sparse_file_does_not_grow_by_a_move(void **state)
 static void slots_come_back_from_a_shard_whose_ids_began_lower(void **state)
 {
     struct pair *pair = *state;
-    pair->sides[1].store.state.tree->origin = 2;
+    pair->sides[1].store.state.tree->base_sequence = 2;
     put(pair, "stays", "x");
     put(pair, "m", "y");
     move_key(pair, "m");
@@ -281,7 +281,7 @@ static void expect_cancelled(struct pair *pair, const char *words)
     pair_settle(pair);
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
     assert_non_null(strstr(pair->sides[0].store.cluster.failure, words));
-    assert_int_equal(pair->sides[1].store.state.tree->node_count, 1);
+    assert_int_equal(pair->sides[1].store.state.tree->inode_count, 1);
     expect_contents(pair, "m/a", "x");
 }
 
@@ -373,7 +373,7 @@ static void a_file_replaces_one_of_another_shard_and_keeps_its_id(void **state)
     assert_true(after.id == before.id && after.mtime_ns == before.mtime_ns && after.version > before.version);
     expect_contents(pair, "config", "new");
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "config.tmp")), -ENOENT);
-    assert_int_equal(pair->sides[0].store.state.tree->node_count + pair->sides[1].store.state.tree->node_count, 3);
+    assert_int_equal(pair->sides[0].store.state.tree->inode_count + pair->sides[1].store.state.tree->inode_count, 3);
 }
 
 static void a_refused_rename_leaves_both_files(void **state)

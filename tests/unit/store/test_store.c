@@ -124,7 +124,7 @@ static void bad_keys_are_refused_with_the_reason(void **state)
     assert_int_equal(set(fixture, "", "v", 0), -EISDIR);
     assert_int_equal(set(fixture, long_name, "v", 0), -ENAMETOOLONG);
     assert_int_equal(set(fixture, long_key, "v", 0), -ENAMETOOLONG);
-    assert_int_equal(fixture->store.state.tree->node_count, 1);
+    assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
 static void set_heeds_nx_xx_and_if_version(void **state)
@@ -203,7 +203,7 @@ static void a_key_is_gone_the_moment_its_time_comes(void **state)
     fixture->now_ns += 1000000;
     assert_int_equal(op(fixture, KV_OP_GET, "k"), -ENOENT);
     assert_int_equal(store_expire(&fixture->store, 10), 1);
-    assert_int_equal(fixture->store.state.tree->node_count, 1);
+    assert_int_equal(fixture->store.state.tree->inode_count, 1);
     assert_int_equal(fixture->store.expired, 1);
 }
 
@@ -233,7 +233,7 @@ static void the_timers_slice_removes_no_more_than_it_may(void **state)
     fixture->now_ns += 1000000000;
     assert_int_equal(store_expire(&fixture->store, 20), 20);
     assert_int_equal(store_expire(&fixture->store, 100), 30);
-    assert_int_equal(fixture->store.state.tree->node_count, 1);
+    assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
 static void incr_counts_and_refuses_what_is_no_number(void **state)
@@ -384,9 +384,9 @@ static void the_end_of_a_session_releases_all_it_held(void **state)
     struct kv_request unlink = on_key(KV_OP_UNLINK, "k");
     unlink.options = KV_OPT_HOLD;
     store_execute(&fixture->store, &other, &unlink, &fixture->reply);
-    assert_int_equal(fixture->store.state.tree->node_count, 2);
+    assert_int_equal(fixture->store.state.tree->inode_count, 2);
     store_session_end(&fixture->store, &other);
-    assert_int_equal(fixture->store.state.tree->node_count, 1);
+    assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
 static void changes_never_share_a_time_even_if_the_clock_stands_still(void **state)
@@ -492,7 +492,7 @@ static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace
         request.value = bytes_of("v");
         assert_true(run(fixture, &request) < 0);
         assert_true(fixture->reply.text[0] != '\0');
-        assert_int_equal(fixture->store.state.tree->node_count, 1);
+        assert_int_equal(fixture->store.state.tree->inode_count, 1);
     }
 }
 

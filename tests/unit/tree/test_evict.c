@@ -38,7 +38,7 @@ static struct node *create(struct tree *tree, struct bytes name, uint32_t mode, 
     struct effect effect = {.kind = EFFECT_CREATE, .dir = ROOT_ID, .name = name, .mode = mode, .value = value};
     effect.id = tree_next_id(tree, tree->root, name);
     assert_int_equal(tree_apply(tree, &effect), 0);
-    return effect.ret_node;
+    return effect.ret_inode;
 }
 
 static int key_of(const struct node *node)
@@ -88,13 +88,13 @@ static void use(struct cache *cache, int key)
 {
     if (cache->ids[key]) {
         cache->hits++;
-        evict_use(&cache->evict, cache->tree, tree_find(cache->tree, cache->ids[key]));
+        evict_record_access(&cache->evict, cache->tree, tree_find(cache->tree, cache->ids[key]));
         return;
     }
     if (cache->count == CAPACITY)
         assert_true(give_up(cache, EVICT_NORMAL) >= 0);
     struct node *node = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
-    evict_born(&cache->evict, cache->tree, node);
+    evict_record_create(&cache->evict, cache->tree, node);
     cache->ids[key] = node->id;
     cache->count++;
 }
@@ -276,7 +276,7 @@ static void only_files_go_and_none_that_is_to_be_kept(void **state)
     for (int i = 0; i < 50; i++)
         assert_int_equal(give_up(&cache, EVICT_LOCKED) % 2, 1);
     assert_int_equal(give_up(&cache, EVICT_LOCKED), -1);
-    assert_int_equal(cache.tree->node_count, 1 + 3 + 50);
+    assert_int_equal(cache.tree->inode_count, 1 + 3 + 50);
     cache_free(&cache);
 }
 

@@ -99,7 +99,7 @@ static void nodes_come_due_in_the_order_of_their_times(void **state)
         assert_int_equal(unlink_file(tree, name, 0), 0);
     }
     assert_int_equal(expiry_due(tree, INT64_MAX), 0);
-    assert_int_equal(tree->node_count, 1);
+    assert_int_equal(tree->inode_count, 1);
     tree_free(tree);
 }
 

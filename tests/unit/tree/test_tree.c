@@ -32,13 +32,13 @@ static void equals_a_naive_model_under_random_effects(void **state)
     struct chance chance = chance_start(__func__);
     struct tree *tree = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
     assert_non_null(tree);
-    tree_begin_ids(tree, chance_below(&chance, 1ull << 39));
+    tree_set_base_sequence(tree, chance_below(&chance, 1ull << 39));
     model_init(&model, tree);
     for (unsigned i = 1; i <= EFFECTS; i++) {
         struct effect effect;
         model_random_effect(&model, tree, &chance, &taste, &effect);
         if (chance_below(&chance, 2))
-            effect.found = tree_find(tree, effect.id);
+            effect.cached_inode = tree_find(tree, effect.id);
         int rc = tree_apply(tree, &effect);
         model_follow(&model, tree, &effect, rc);
         done[effect.kind] += rc == 0;
@@ -95,7 +95,7 @@ static void links_are_bounded(void **state)
     struct effect link = {.kind = EFFECT_LINK, .id = effect.id, .dir = ROOT_ID, .name = bytes_of("b")};
     assert_int_equal(tree_apply(tree, &link), 0);
 
-    node_ext(link.ret_node)->nlink = LINKS_MAX; /* nobody has so many in memory */
+    node_ext(link.ret_inode)->nlink = LINKS_MAX; /* nobody has so many in memory */
     link.name = bytes_of("c");
     assert_int_equal(tree_apply(tree, &link), -EMLINK);
     node_ext(tree_find(tree, link.id))->nlink = 2;
@@ -115,7 +115,7 @@ static void an_effect_of_unknown_kind_is_refused(void **state)
     assert_non_null(tree);
     struct effect effect = {.id = ROOT_ID};
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
-    effect.kind = (enum effect_kind)(EFFECT_PLACE + 1);
+    effect.kind = (enum effect_kind)(EFFECT_SLOT_OWNERSHIP + 1);
     assert_int_equal(tree_apply(tree, &effect), -EINVAL);
     tree_free(tree);
     tree_free(NULL);

@@ -28,7 +28,7 @@ static int apply_failing(const struct model *model, struct tree *tree, struct ef
     if (rc != -ENOMEM)
         return rc;
     assert_false(needs_no_memory(effect));
-    assert_null(effect->ret_node);
+    assert_null(effect->ret_inode);
     assert_int_equal(effect->ret_held, 0);
     model_expect_equal(model, tree);
     return rc;
@@ -274,7 +274,7 @@ static struct node *create(struct tree *tree, const struct node *dir, const char
     effect.value = bytes_make(value, value_len);
     effect.id = tree_next_id(tree, dir, effect.name);
     assert_int_equal(tree_apply(tree, &effect), 0);
-    return effect.ret_node;
+    return effect.ret_inode;
 }
 
 static void a_small_key_takes_no_more_than_in_redis(void **state)

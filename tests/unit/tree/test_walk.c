@@ -16,15 +16,15 @@
 /* Makes the node that a key names; its parent is there. */
 static struct node *make(struct tree *tree, const char *key, uint32_t type, struct bytes value)
 {
-    struct tree_place place;
+    struct lookup_result place;
     assert_int_equal(tree_walk(tree, bytes_of(key), false, INT64_MIN, &place), 0);
-    assert_null(place.node);
+    assert_null(place.inode);
     assert_int_equal(place.rest.len, 0);
     struct effect effect = {.kind = EFFECT_CREATE, .dir = place.dir->id, .name = place.name, .mode = type | 0644};
     effect.id = tree_next_id(tree, place.dir, place.name);
     effect.value = value;
     assert_int_equal(tree_apply(tree, &effect), 0);
-    return effect.ret_node;
+    return effect.ret_inode;
 }
 
 static void make_dir(struct tree *tree, const char *key) { make(tree, key, S_IFDIR, (struct bytes){0}); }
@@ -56,15 +56,15 @@ static int free_tree(void **state)
 
 static void assert_leads_to(const struct tree *tree, const char *key, const char *wanted)
 {
-    struct tree_place place, direct;
+    struct lookup_result place, direct;
     char got[KEY_BYTES_MAX];
     assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_non_null(place.node);
-    int len = tree_key_of(place.node, got);
+    assert_non_null(place.inode);
+    int len = tree_key_of(place.inode, got);
     assert_true(len >= 0);
     assert_true(bytes_equal(bytes_make(got, (size_t)len), bytes_of(wanted)));
     assert_int_equal(tree_walk(tree, bytes_of(wanted), false, INT64_MIN, &direct), 0);
-    assert_ptr_equal(place.node, direct.node);
+    assert_ptr_equal(place.inode, direct.inode);
     assert_ptr_equal(place.dir, direct.dir);
     assert_true(bytes_equal(place.name, direct.name));
     assert_int_equal(place.rest.len, 0);
@@ -72,18 +72,18 @@ static void assert_leads_to(const struct tree *tree, const char *key, const char
 
 static void assert_fails(const struct tree *tree, const char *key, int expected)
 {
-    struct tree_place place;
+    struct lookup_result place;
     assert_string_equal(error_name(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place)), error_name(expected));
 }
 
 static void assert_missing(const struct tree *tree, const char *key, const char *dir, const char *name,
                            const char *rest)
 {
-    struct tree_place place, above;
+    struct lookup_result place, above;
     assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_null(place.node);
+    assert_null(place.inode);
     assert_int_equal(tree_walk(tree, bytes_of(dir), true, INT64_MIN, &above), 0);
-    assert_ptr_equal(place.dir, above.node);
+    assert_ptr_equal(place.dir, above.inode);
     assert_true(bytes_equal(place.name, bytes_of(name)));
     assert_true(bytes_equal(place.rest, bytes_of(rest)));
 }
@@ -100,9 +100,9 @@ static void a_key_leads_to_its_node(void **state)
 static void the_empty_key_is_the_root(void **state)
 {
     struct tree *tree = *state;
-    struct tree_place place;
+    struct lookup_result place;
     assert_int_equal(tree_walk(tree, (struct bytes){0}, false, INT64_MIN, &place), 0);
-    assert_ptr_equal(place.node, tree->root);
+    assert_ptr_equal(place.inode, tree->root);
     assert_null(place.dir);
     assert_int_equal(place.name.len + place.rest.len, 0);
 }
@@ -121,12 +121,12 @@ static void a_missing_place_says_where_it_would_be_and_what_lies_below(void **st
 static void symlinks_on_the_way_are_followed_and_one_at_the_end_only_on_demand(void **state)
 {
     struct tree *tree = *state;
-    struct tree_place place;
+    struct lookup_result place;
     make_symlink(tree, "l", "d/e");
     assert_leads_to(tree, "l/f", "d/e/f");
     assert_leads_to(tree, "l", "d/e");
     assert_int_equal(tree_walk(tree, bytes_of("l"), false, INT64_MIN, &place), 0);
-    assert_true(S_ISLNK(place.node->mode));
+    assert_true(S_ISLNK(place.inode->mode));
     assert_ptr_equal(place.dir, tree->root);
     assert_true(bytes_equal(place.name, bytes_of("l")));
 }
@@ -289,14 +289,14 @@ static void the_longest_key_comes_back(void **state)
         key[at] = '/';
     }
     make_file(tree, key);
-    struct tree_place place;
+    struct lookup_result place;
     assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_int_equal(tree_key_of(place.node, got), KEY_BYTES_MAX);
+    assert_int_equal(tree_key_of(place.inode, got), KEY_BYTES_MAX);
     assert_memory_equal(got, key, KEY_BYTES_MAX);
     struct effect effect = {
         .kind = EFFECT_RENAME, .dir = ROOT_ID, .to_dir = tree_lookup(tree->root, bytes_of("d"))->id};
     effect.name = effect.to_name = bytes_make(key, NAME_BYTES_MAX);
-    uint64_t id = place.node->id;
+    uint64_t id = place.inode->id;
     assert_int_equal(tree_apply(tree, &effect), 0);
     assert_int_equal(tree_key_of(tree_find(tree, id), got), -ENAMETOOLONG);
 }
@@ -322,9 +322,9 @@ static void what_was_removed_keeps_the_slot_of_its_birth_and_has_no_key(void **s
     make_dir(tree, "d/gone");
     struct effect effect = {.kind = EFFECT_RMDIR, .dir = id, .name = bytes_of("gone"), .flags = EFFECT_HOLD};
     assert_int_equal(tree_apply(tree, &effect), 0);
-    assert_int_equal(tree_slot_of(tree, effect.ret_node), id_slot(id));
-    assert_int_equal(id_slot(tree_next_id(tree, effect.ret_node, bytes_of("x"))), id_slot(id));
-    assert_int_equal(tree_key_of(effect.ret_node, key), -ENOENT);
+    assert_int_equal(tree_slot_of(tree, effect.ret_inode), id_slot(id));
+    assert_int_equal(id_slot(tree_next_id(tree, effect.ret_inode, bytes_of("x"))), id_slot(id));
+    assert_int_equal(tree_key_of(effect.ret_inode, key), -ENOENT);
 }
 
 static void a_rename_takes_the_id_along_and_changes_the_slot(void **state)
@@ -334,9 +334,9 @@ static void a_rename_takes_the_id_along_and_changes_the_slot(void **state)
     struct effect effect = {.kind = EFFECT_RENAME, .dir = ROOT_ID, .to_dir = ROOT_ID, .name = bytes_of("top")};
     effect.to_name = bytes_of("bottom");
     assert_int_equal(tree_apply(tree, &effect), 0);
-    assert_int_equal(effect.ret_node->id, id);
+    assert_int_equal(effect.ret_inode->id, id);
     assert_int_equal(id_slot(id), key_slot(bytes_of("top")));
-    assert_int_equal(tree_slot_of(tree, effect.ret_node), key_slot(bytes_of("bottom")));
+    assert_int_equal(tree_slot_of(tree, effect.ret_inode), key_slot(bytes_of("bottom")));
 }
 
 static void ids_are_never_used_again(void **state)
