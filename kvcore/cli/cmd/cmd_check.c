@@ -4,7 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/check.h"
 #include "kvcore/cli/cmd/commands.h"
-#include "kvcore/cli/cmd/cut_changes.h"
+#include "kvcore/cli/cmd/cut_report.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/datadir.h"
 #include "kvcore/cli/common/output.h"

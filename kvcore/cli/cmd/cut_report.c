@@ -1,4 +1,4 @@
-#include "kvcore/cli/cmd/cut_changes.h"
+#include "kvcore/cli/cmd/cut_report.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"

@@ -3,8 +3,8 @@
  * A record names a node by its id, and a name by its directory's id. The keys come from what the file itself says, and
  * else from a tree: the store as it is now. Where neither knows a directory, its key is "?".
  */
-#ifndef KV_CLI_CMD_CUT_CHANGES_H
-#define KV_CLI_CMD_CUT_CHANGES_H
+#ifndef KV_CLI_CMD_CUT_REPORT_H
+#define KV_CLI_CMD_CUT_REPORT_H
 
 #include "kvcore/os/disk.h"
 #include "kvcore/tree/tree.h"
