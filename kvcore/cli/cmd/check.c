@@ -20,9 +20,9 @@
 
 /* --- segments --- */
 
-static int spoil(struct check_file *file, const char *text)
+static int mark_corrupt(struct check_file *file, const char *text)
 {
-    file->damage.offset = file->good_bytes;
+    file->damage.offset = file->valid_bytes;
     snprintf(file->damage.text, sizeof file->damage.text, "%s", text);
     return -EBADMSG;
 }
@@ -32,15 +32,15 @@ static int check_record(const struct record *record, struct check_file *file)
     struct effect effect;
     size_t at = 0;
     int rc;
-    /* What was cut off a log that was mended may lack records in between. */
+    /* Records truncated from a repaired log may have gaps between them. */
     bool follows =
         file->kind == CHECK_CUT ? record->head.index > file->last_index : epoch_follows(record, file->last_index);
     if (!follows)
-        return spoil(file, "a record is out of order");
+        return mark_corrupt(file, "a record is out of order");
     while ((rc = record_next(record, &at, &effect)) > 0)
         continue;
     if (rc < 0)
-        return spoil(file, "an effect is not as it must be");
+        return mark_corrupt(file, "an effect is malformed");
     file->last_index = record->head.index;
     file->count++;
     if (record->head.epoch > file->epoch)
@@ -56,26 +56,26 @@ static int check_frames(struct segment_reader *reader, struct log_progress *prog
         rc = frame.kind == FRAME_RECORD ? check_record(&frame.record, file) : 0;
         if (rc < 0)
             return rc;
-        file->good_bytes = segment_reader_offset(reader);
+        file->valid_bytes = segment_reader_offset(reader);
         if (progress && file->count % 4096 == 0)
-            progress->on_progress(progress, file->good_bytes, file->bytes);
+            progress->on_progress(progress, file->valid_bytes, file->bytes);
     }
     if (rc == -ENODATA)
-        return spoil(file, "the file ends within a record");
-    return rc == -EBADMSG ? spoil(file, "this is no whole record") : rc;
+        return mark_corrupt(file, "the file ends in the middle of a record");
+    return rc == -EBADMSG ? mark_corrupt(file, "a record is invalid") : rc;
 }
 
-/* Decides by what lies behind the bad place whether a segment is torn or damaged. */
-static int judge_segment(struct disk *disk, uint64_t index, struct check_file *file)
+/* Decides whether a segment is torn or corrupt, by examining the data after the first invalid frame. */
+static int classify_bad_segment(struct disk *disk, uint64_t index, struct check_file *file)
 {
     struct beyond beyond;
-    const struct replay replay = {.disk = disk, .end = file->good_bytes};
+    const struct replay replay = {.disk = disk, .end = file->valid_bytes};
     int rc = replay_look_beyond(&replay, &index, 1, &beyond);
     if (rc < 0)
         return rc;
     file->damage.records_beyond = beyond.records;
-    file->torn = beyond.synced_index <= file->last_index;
-    return file->torn ? 0 : -EBADMSG;
+    file->is_torn = beyond.synced_index <= file->last_index;
+    return file->is_torn ? 0 : -EBADMSG;
 }
 
 static int check_segment(struct disk *disk, const char *name, uint64_t index, struct log_progress *progress,
@@ -90,17 +90,17 @@ static int check_segment(struct disk *disk, const char *name, uint64_t index, st
     rc = segment_reader_header(&reader, &header);
     if (rc == -ENODATA || rc == -EBADMSG || (rc == 0 && header.first_index != index)) {
         header.first_index = index;
-        rc = spoil(file, "the header is damaged, or another segment's");
+        rc = mark_corrupt(file, "the header is corrupt or belongs to another segment");
     }
     file->first_index = header.first_index;
     file->last_index = header.first_index - 1;
     file->epoch = header.epoch;
     if (rc == 0) {
-        file->good_bytes = segment_reader_offset(&reader);
+        file->valid_bytes = segment_reader_offset(&reader);
         rc = check_frames(&reader, progress, file);
     }
     segment_reader_close(&reader);
-    return rc == -EBADMSG && file->kind == CHECK_SEGMENT ? judge_segment(disk, index, file) : rc;
+    return rc == -EBADMSG && file->kind == CHECK_SEGMENT ? classify_bad_segment(disk, index, file) : rc;
 }
 
 /* --- other files --- */
@@ -124,7 +124,7 @@ static int check_nodeconf(struct disk *disk, struct check_file *file)
     struct errmsg errmsg;
     int rc = nodeconf_load(disk, &conf, &errmsg);
     if (rc == -EBADMSG)
-        spoil(file, "its bytes are not as they must be");
+        mark_corrupt(file, "its contents are invalid");
     if (rc < 0)
         return rc;
     file->bytes = NODECONF_BYTES;
@@ -147,7 +147,7 @@ int check_file(struct disk *disk, const char *name, struct log_progress *progres
         return check_segment(disk, name, index, progress, ret_file);
     }
     if (snapshot_index_of(name, &index) || copy_index_of(name, &index)) {
-        ret_file->kind = snapshot_index_of(name, &index) ? CHECK_SNAPSHOT : CHECK_COPY;
+        ret_file->kind = snapshot_index_of(name, &index) ? CHECK_SNAPSHOT : CHECK_FULL_SYNC;
         return check_snapshot(disk, name, progress, ret_file);
     }
     if (strcmp(name, NODECONF_NAME) != 0)
@@ -156,19 +156,19 @@ int check_file(struct disk *disk, const char *name, struct log_progress *progres
     return check_nodeconf(disk, ret_file);
 }
 
-/* --- copies --- */
+/* --- repair --- */
 
 static int copy_bytes(struct disk_file *from, struct disk_file *to, uint64_t length)
 {
     enum { PIECE_BYTES = 1 << 20 };
-    char *piece = malloc(PIECE_BYTES);
-    int64_t got = piece ? 1 : -ENOMEM;
+    char *chunk = malloc(PIECE_BYTES);
+    int64_t got = chunk ? 1 : -ENOMEM;
     int rc = 0;
     for (uint64_t at = 0; rc == 0 && got > 0 && at < length; at += (uint64_t)got) {
-        got = disk_read(from, at, piece, length - at < PIECE_BYTES ? length - at : PIECE_BYTES);
-        rc = got > 0 ? disk_write(to, at, piece, (size_t)got) : 0;
+        got = disk_read(from, at, chunk, length - at < PIECE_BYTES ? length - at : PIECE_BYTES);
+        rc = got > 0 ? disk_write(to, at, chunk, (size_t)got) : 0;
     }
-    free(piece);
+    free(chunk);
     rc = got < 0 ? (int)got : rc;
     return rc < 0 ? rc : disk_sync(to);
 }
@@ -188,7 +188,7 @@ int check_copy(struct disk *from, const char *name, struct disk *to, const char 
     return rc;
 }
 
-/* The index of the newest sound snapshot; 0: there is none. */
+/* Finds the newest valid snapshot. *ret_index is 0 if there is none. */
 static int find_snapshot(struct disk *disk, const struct recovery_files *files, uint64_t *ret_index, bool *ret_found)
 {
     *ret_index = 0;
@@ -227,7 +227,7 @@ static int copy_log(struct disk *from, struct disk *to, const struct recovery_fi
     return rc;
 }
 
-/* A damaged node.conf is left out: the first start makes a new one. */
+/* A corrupt node.conf is skipped: the first start creates a new one. */
 static int copy_nodeconf(struct disk *from, struct disk *to)
 {
     struct nodeconf conf;
@@ -241,16 +241,16 @@ static int copy_nodeconf(struct disk *from, struct disk *to)
     return rc < 0 ? rc : nodeconf_save(to, &conf);
 }
 
-static void note_copy(const char *name, void *user)
+static void on_file_name(const char *name, void *user)
 {
     uint64_t index;
     if (copy_index_of(name, &index))
         strcpy(user, name);
 }
 
-int check_find_copy(struct disk *disk, char name[LOG_NAME_BYTES]) { return disk_list(disk, note_copy, name); }
+int check_find_full_sync(struct disk *disk, char name[LOG_NAME_BYTES]) { return disk_list(disk, on_file_name, name); }
 
-/* Copies the newest sound snapshot, and the log behind it. */
+/* Copies the newest valid snapshot and the log after it. */
 static int copy_store(struct disk *from, struct disk *to, const struct recovery_files *files)
 {
     struct replay replay = {.disk = from};
@@ -271,7 +271,7 @@ static int copy_store(struct disk *from, struct disk *to, const struct recovery_
 static int repair_from(struct disk *from, struct disk *to, const struct recovery_files *files)
 {
     char copy[LOG_NAME_BYTES] = "";
-    int rc = check_find_copy(from, copy);
+    int rc = check_find_full_sync(from, copy);
     if (rc == 0)
         rc = copy[0] ? check_copy(from, copy, to, copy, UINT64_MAX) : copy_store(from, to, files);
     if (rc == 0)

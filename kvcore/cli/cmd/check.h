@@ -1,4 +1,5 @@
-/* Checks the files of a data directory for `kv check`, and makes a sound copy of them. */
+/* Verifies the files of a data directory for `kv check`, and writes a repaired copy. Never modifies the original
+ * files. */
 #ifndef KV_CLI_CMD_CHECK_H
 #define KV_CLI_CMD_CHECK_H
 
@@ -10,35 +11,36 @@ enum check_kind {
     CHECK_SEGMENT,
     CHECK_SNAPSHOT,
     CHECK_NODECONF,
-    CHECK_CUT,  /* records that were cut off the log (kvcore/persist/recovery/cut.h) */
-    CHECK_COPY, /* a snapshot that is to replace the store (kvcore/persist/recovery/copy.h) */
+    CHECK_CUT,       /* cut-*.aof: records that were truncated from the log */
+    CHECK_FULL_SYNC, /* copy-*.rdb: a full-sync snapshot that replaces the store at the next start */
 };
 
-/* The result for one file. */
+/* The result of checking one file. */
 struct check_file {
     enum check_kind kind;
     uint64_t bytes;
     uint64_t epoch;
-    uint64_t first_index, last_index; /* segment: its records; snapshot: last_index is its index */
-    uint64_t count;                   /* number of records or nodes */
+    uint64_t first_index, last_index; /* segment: range of its records; snapshot: last_index is its index */
+    uint64_t count;                   /* number of records or inodes */
     uint64_t node_id;                 /* node.conf: the node's id */
-    uint64_t good_bytes;              /* segment: offset behind its last good frame */
-    bool torn; /* segment: its end is incomplete, and nothing in it says that the missing part was synced */
-    struct log_damage damage; /* damage.text is not empty if the file is torn or damaged */
+    uint64_t valid_bytes;             /* segment: offset after its last valid frame */
+    bool is_torn;             /* segment: the tail is incomplete, and nothing shows that the missing part was synced */
+    struct log_damage damage; /* its text is not empty if the file is torn or corrupt */
 };
 
-/* 0: sound or torn; -EBADMSG: damaged; KV_VERSION: a newer format; -errno, -ENOMEM. */
+/* Checks one file. Returns 0 if it is valid or merely torn, -EBADMSG if it is corrupt, KV_VERSION if it has a newer
+ * format, or -errno or -ENOMEM on failure. */
 int check_file(struct disk *disk, const char *name, struct log_progress *progress, struct check_file *ret_file);
 
-/* Finds the copy that is to replace the store at the next start (kvcore/persist/recovery/copy.h): leaves `name` as it is if there is
- * none. -errno. */
-int check_find_copy(struct disk *disk, char name[LOG_NAME_BYTES]);
+/* Finds the full-sync snapshot (copy-*.rdb) that will replace the store at the next start. Leaves `name` unchanged if
+ * there is none. Returns -errno on failure. */
+int check_find_full_sync(struct disk *disk, char name[LOG_NAME_BYTES]);
 
-/* Copies the first `length` bytes of a file, and syncs the copy. -errno, -ENOMEM. */
+/* Copies the first `length` bytes of a file and syncs the copy. Returns -errno or -ENOMEM on failure. */
 int check_copy(struct disk *from, const char *name, struct disk *to, const char *to_name, uint64_t length);
 
-/* Copies everything that a store needs to start: the newest sound snapshot, the log behind it up to the first damage,
- * and node.conf. -ENODATA: there is nothing to copy; -errno, -ENOMEM. */
+/* Copies everything that a store needs to start: the newest valid snapshot, the log after it up to the first
+ * corruption, and node.conf. Returns -ENODATA if nothing can be recovered, or -errno or -ENOMEM on failure. */
 int check_repair(struct disk *from, struct disk *to);
 
 #endif

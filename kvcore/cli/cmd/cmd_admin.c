@@ -1,4 +1,4 @@
-/* Commands about the node itself: info, ping. */
+/* Commands that query a node: info, ping. */
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
@@ -16,7 +16,7 @@
 
 /* --- info ------------------------------------------------------------------------------------------------------- */
 
-/* The length of the section in "section.field"; 0: there is none. */
+/* Returns the length of the section in "section.field", or 0 if the name has no section. */
 static size_t section_len(const char *name)
 {
     const char *point = strchr(name, '.');
@@ -34,10 +34,11 @@ static void info_print(const struct kv_reply *reply)
     struct bytes section = {"", 0};
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];
-        struct bytes its = bytes_make(field->name, section_len(field->name));
-        if (!bytes_equal(its, section)) {
-            printf("%s# %c%.*s\n", i ? "\n" : "", toupper((unsigned char)its.data[0]), (int)its.len - 1, its.data + 1);
-            section = its;
+        struct bytes field_section = bytes_make(field->name, section_len(field->name));
+        if (!bytes_equal(field_section, section)) {
+            printf("%s# %c%.*s\n", i ? "\n" : "", toupper((unsigned char)field_section.data[0]),
+                   (int)field_section.len - 1, field_section.data + 1);
+            section = field_section;
         }
         printf("%s:", field_name(field->name));
         if (field->text.data)
@@ -76,7 +77,8 @@ static json_t *info_json(const struct kv_reply *reply)
 
 #define SHARDS_SECTION "shards"
 
-/* The other sections are about a node, and sums of them would mean nothing. */
+/* Returns whether a section is summed over shards. The other sections describe a single node, so their sums would be
+ * meaningless. */
 static bool has_totals(struct bytes section)
 {
     static const char *const sections[] = {"memory", "keyspace", "stats", "sessions", "locks", "clients", "net"};
@@ -96,8 +98,8 @@ static json_t *shard_json(const struct shards *shards, const struct kv_reply *in
     return line;
 }
 
-/* Sums up the shards that answer, and adds a member to `lines` for each shard. */
-static int gather_shards(struct tool *tool, struct reply_copy *totals, json_t *lines)
+/* Sums the counters of all reachable shards, and adds one entry per shard to `lines`. */
+static int sum_shards(struct tool *tool, struct reply_copy *totals, json_t *lines)
 {
     const struct kv_request request = {.op = KV_OP_INFO};
     struct shards shards;
@@ -120,10 +122,10 @@ static int gather_shards(struct tool *tool, struct reply_copy *totals, json_t *l
     return worst;
 }
 
-static void take_totals(struct reply_copy *own, const struct kv_reply *totals)
+static void apply_totals(struct reply_copy *local, const struct kv_reply *totals)
 {
-    struct kv_field *fields = own->items;
-    for (size_t i = 0; i < own->reply.count; i++) {
+    struct kv_field *fields = local->items;
+    for (size_t i = 0; i < local->reply.count; i++) {
         const struct kv_field *total = kv_reply_field(totals, fields[i].name);
         if (total && has_totals(bytes_make(fields[i].name, section_len(fields[i].name))))
             fields[i].number = total->number;
@@ -152,7 +154,7 @@ static void print_shards(json_t *lines)
     }
 }
 
-/* `lines`: of the shards; NULL: none are shown. */
+/* Prints an info reply, followed by the per-shard `lines` unless that is NULL. */
 static void info_show(const struct tool *tool, const struct kv_reply *reply, json_t *lines)
 {
     if (tool->json) {
@@ -169,18 +171,18 @@ static void info_show(const struct tool *tool, const struct kv_reply *reply, jso
         print_shards(lines);
 }
 
-/* Shows the node's answer with totals in place of its own counts. */
-static int info_show_all(struct tool *tool, const struct kv_reply *reply, bool with_lines)
+/* Prints the node's reply with its counters replaced by the totals of all shards. */
+static int info_show_all(struct tool *tool, const struct kv_reply *reply, bool with_shard_lines)
 {
-    struct reply_copy own = {0}, totals = {0};
+    struct reply_copy local = {0}, totals = {0};
     json_t *lines = json_object();
-    CHECK(reply_copy_set(&own, reply) == 0);
-    int exit_code = gather_shards(tool, &totals, lines);
-    take_totals(&own, &totals.reply);
-    info_show(tool, &own.reply, with_lines ? lines : NULL);
+    CHECK(reply_copy_set(&local, reply) == 0);
+    int exit_code = sum_shards(tool, &totals, lines);
+    apply_totals(&local, &totals.reply);
+    info_show(tool, &local.reply, with_shard_lines ? lines : NULL);
     json_decref(lines);
     reply_copy_close(&totals);
-    reply_copy_close(&own);
+    reply_copy_close(&local);
     return exit_code;
 }
 
@@ -212,7 +214,7 @@ int run_info(struct tool *tool, int argc, char **argv)
 /* --- ping ------------------------------------------------------------------------------------------------------- */
 
 struct ping_times {
-    int64_t sent, answered;
+    int64_t sent, replied;
     double min_us, max_us, sum_us;
 };
 
@@ -225,10 +227,10 @@ static int ping_once(struct tool *tool, struct ping_times *times, double *ret_us
     if (exit_code)
         return exit_code;
     double us = (double)(uv_hrtime() - begin_ns) / 1000;
-    times->min_us = times->answered && times->min_us < us ? times->min_us : us;
+    times->min_us = times->replied && times->min_us < us ? times->min_us : us;
     times->max_us = times->max_us > us ? times->max_us : us;
     times->sum_us += us;
-    times->answered++;
+    times->replied++;
     *ret_us = us;
     return EXIT_OK;
 }
@@ -242,17 +244,17 @@ static void sleep_ms(int64_t ms)
 
 static void ping_summary(const struct tool *tool, const struct ping_times *times)
 {
-    double mean_us = times->answered ? times->sum_us / (double)times->answered : 0;
+    double mean_us = times->replied ? times->sum_us / (double)times->replied : 0;
     if (tool->json)
         output_json(json_pack("{s:I,s:I,s:f,s:f,s:f}", "sent", (json_int_t)times->sent, "answered",
-                              (json_int_t)times->answered, "min_us", times->min_us, "mean_us", mean_us, "max_us",
+                              (json_int_t)times->replied, "min_us", times->min_us, "mean_us", mean_us, "max_us",
                               times->max_us));
-    else if (times->answered)
-        printf("%" PRId64 " sent, %" PRId64 " answered, min/mean/max %.1f/%.1f/%.1f us\n", times->sent, times->answered,
+    else if (times->replied)
+        printf("%" PRId64 " sent, %" PRId64 " answered, min/mean/max %.1f/%.1f/%.1f us\n", times->sent, times->replied,
                times->min_us, mean_us, times->max_us);
 }
 
-/* The first ping is not measured, since it makes the connection. */
+/* The first ping is not measured, because it includes connecting. */
 static int ping_many(struct tool *tool, int64_t count, int64_t interval_ms)
 {
     struct ping_times warm_up = {0}, times = {0};

@@ -1,5 +1,4 @@
-/* kv check: checks the files of a data directory, and can make a sound copy of damaged ones. Does not need a running
- * store. */
+/* kv check: verifies the files of a data directory, and can write a repaired copy. Needs no running store. */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/check.h"
@@ -21,13 +20,13 @@
 
 enum { FILES_MAX = 4096 };
 
-struct check {
-    struct log_progress progress; /* first */
+struct check_run {
+    struct log_progress progress; /* must be first */
     struct progress line;
     struct tool *tool;
     struct disk *disk;
     const char *path;
-    json_t *files; /* with --json */
+    json_t *files; /* results for --json; otherwise NULL */
     int exit_code;
     size_t count;
     char names[FILES_MAX][LOG_NAME_BYTES];
@@ -35,10 +34,10 @@ struct check {
 
 static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
-    progress_show_part(&((struct check *)progress)->line, done_bytes, total_bytes);
+    progress_show_part(&((struct check_run *)progress)->line, done_bytes, total_bytes);
 }
 
-static void worse(struct check *check, int exit_code)
+static void raise_exit_code(struct check_run *check, int exit_code)
 {
     if (exit_code > check->exit_code)
         check->exit_code = exit_code;
@@ -55,16 +54,16 @@ static void print_kind(const struct check_file *file)
             printf("log, records %" PRIu64 " to %" PRIu64 ", epoch %" PRIu64 ", %s", file->first_index,
                    file->last_index, file->epoch, size);
         else
-            printf("log, no records yet, the first is to be %" PRIu64 ", %s", file->first_index, size);
+            printf("log, no records yet, starts at index %" PRIu64 ", %s", file->first_index, size);
         break;
     case CHECK_CUT:
-        printf("cut off the log, records %" PRIu64 " to %" PRIu64 ", epoch %" PRIu64 ", %s", file->first_index,
+        printf("truncated from the log, records %" PRIu64 " to %" PRIu64 ", epoch %" PRIu64 ", %s", file->first_index,
                file->last_index, file->epoch, size);
         break;
     case CHECK_SNAPSHOT:
-    case CHECK_COPY:
-        printf("%s of record %" PRIu64 ", %" PRIu64 " nodes, epoch %" PRIu64 ", %s",
-               file->kind == CHECK_COPY ? "replaces the store at the next start, snapshot" : "snapshot",
+    case CHECK_FULL_SYNC:
+        printf("%s of record %" PRIu64 ", %" PRIu64 " inodes, epoch %" PRIu64 ", %s",
+               file->kind == CHECK_FULL_SYNC ? "replaces the store at the next start, snapshot" : "snapshot",
                file->last_index, file->count, file->epoch, size);
         break;
     case CHECK_NODECONF:
@@ -82,35 +81,35 @@ static void print_file(const char *name, const struct check_file *file, int rc)
         printf("%s\n", rc == KV_VERSION ? "written by a newer kvfs" : error_text(rc));
         return;
     }
-    bool tells = rc == 0 || file->kind == CHECK_SEGMENT || file->kind == CHECK_CUT;
-    if (tells)
+    bool has_summary = rc == 0 || file->kind == CHECK_SEGMENT || file->kind == CHECK_CUT;
+    if (has_summary)
         print_kind(file);
-    if (rc == 0 && !file->torn)
+    if (rc == 0 && !file->is_torn)
         printf(": sound\n");
     else
-        printf("%s%s at byte %" PRIu64 ": %s; %" PRIu64 " whole ones lie behind\n", tells ? ": " : "",
-               file->torn ? "torn" : "damaged", file->damage.offset, file->damage.text, file->damage.records_beyond);
+        printf("%s%s at byte %" PRIu64 ": %s; %" PRIu64 " valid records follow\n", has_summary ? ": " : "",
+               file->is_torn ? "torn" : "damaged", file->damage.offset, file->damage.text, file->damage.records_beyond);
 }
 
 static json_t *file_json(const char *name, const struct check_file *file, int rc)
 {
     static const char *const kinds[] = {"other", "log", "snapshot", "node.conf", "cut", "copy"};
-    const char *state = rc == 0 ? file->torn ? "torn" : "sound" : rc == -EBADMSG ? "damaged" : error_name(rc);
+    const char *state = rc == 0 ? file->is_torn ? "torn" : "sound" : rc == -EBADMSG ? "damaged" : error_name(rc);
     json_t *json = json_pack("{s:s,s:s,s:s,s:I,s:I,s:I,s:I}", "file", name, "kind", kinds[file->kind], "state", state,
                              "bytes", (json_int_t)file->bytes, "epoch", (json_int_t)file->epoch, "last_index",
                              (json_int_t)file->last_index, "count", (json_int_t)file->count);
-    if (rc == -EBADMSG || file->torn)
+    if (rc == -EBADMSG || file->is_torn)
         json_object_set_new(json, "damage",
                             json_pack("{s:I,s:s,s:I}", "offset", (json_int_t)file->damage.offset, "text",
                                       file->damage.text, "records_beyond", (json_int_t)file->damage.records_beyond));
     return json;
 }
 
-static void check_one(struct check *check, const char *name, struct check_file *ret_file)
+static void check_one(struct check_run *check, const char *name, struct check_file *ret_file)
 {
     int rc = check_file(check->disk, name, &check->progress, ret_file);
     progress_clear(&check->line);
-    worse(check, rc == 0 ? EXIT_OK : rc == -EBADMSG ? EXIT_NO : EXIT_FAILED);
+    raise_exit_code(check, rc == 0 ? EXIT_OK : rc == -EBADMSG ? EXIT_NO : EXIT_FAILED);
     if (ret_file->kind == CHECK_OTHER && rc == 0)
         return;
     if (check->files)
@@ -119,20 +118,20 @@ static void check_one(struct check *check, const char *name, struct check_file *
         print_file(name, ret_file, rc);
 }
 
-/* --- what was cut off the log --- */
+/* --- truncated records --- */
 
 static void print_name(struct bytes key) { output_name(stdout, key.len ? key : bytes_of("/"), true); }
 
 static void on_change(void *user, const struct cut_change *change)
 {
     if (user) {
-        json_t *json = json_pack("{s:s,s:o}", "change", change->what, "key", output_json_bytes(change->key));
+        json_t *json = json_pack("{s:s,s:o}", "change", change->action, "key", output_json_bytes(change->key));
         if (change->to.len)
             json_object_set_new(json, "to", output_json_bytes(change->to));
         json_array_append_new(user, json);
         return;
     }
-    printf("  %-10s  ", change->what);
+    printf("  %-10s  ", change->action);
     print_name(change->key);
     if (change->to.len) {
         printf(" -> ");
@@ -141,8 +140,9 @@ static void on_change(void *user, const struct cut_change *change)
     printf("\n");
 }
 
-/* Tells which keys a file's records have changed. `tree`: what a store has now; NULL: unknown. */
-static void show_changes(struct check *check, const char *name, const struct tree *tree)
+/* Lists the keys that the records of a cut file had modified. `tree` is the store's current state, or NULL if
+ * unknown. */
+static void show_changes(struct check_run *check, const char *name, const struct tree *tree)
 {
     json_t *changes = NULL, *file;
     size_t i;
@@ -151,12 +151,12 @@ static void show_changes(struct check *check, const char *name, const struct tre
         json_array_foreach(check->files, i, file) if (strcmp(json_string_value(json_object_get(file, "file")), name) ==
                                                       0) json_object_set_new(file, "changes", changes);
     } else {
-        printf("%s has changed these keys:\n", name);
+        printf("%s modified these keys:\n", name);
     }
-    int rc = cut_changes_read(check->disk, name, tree, on_change, changes);
+    int rc = cut_report_read(check->disk, name, tree, on_change, changes);
     if (rc < 0) {
         tool_complain(check->tool, "%s: %s", name, error_text(rc));
-        worse(check, EXIT_FAILED);
+        raise_exit_code(check, EXIT_FAILED);
     }
 }
 
@@ -164,16 +164,16 @@ static void show_changes(struct check *check, const char *name, const struct tre
 
 static void on_name(const char *name, void *user)
 {
-    struct check *check = user;
+    struct check_run *check = user;
     if (check->count < FILES_MAX && strlen(name) < LOG_NAME_BYTES)
         strcpy(check->names[check->count++], name);
 }
 
 static int compare_names(const void *a, const void *b) { return strcmp(a, b); }
 
-/* Reads the copy that the next start would put in place of everything else. */
-static bool load_copy(struct check *check, struct disk *disk, const char *name, struct recovery *recovery,
-                      struct errmsg *errmsg)
+/* Loads the full-sync snapshot that would replace the store at the next start. */
+static bool load_full_sync(struct check_run *check, struct disk *disk, const char *name, struct recovery *recovery,
+                           struct errmsg *errmsg)
 {
     struct snapshot_info info;
     struct log_damage damage;
@@ -181,18 +181,18 @@ static bool load_copy(struct check *check, struct disk *disk, const char *name, 
     int rc = snapshot_load(disk, name, &check->progress, &recovery->tree, &info, &damage);
     progress_clear(&check->line);
     if (rc < 0)
-        errmsg_set(errmsg, rc, "%s, which is to replace it, cannot be read: %s", name, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot read %s, which would replace the store: %s", name, error_text(rc));
     recovery->index = rc < 0 ? 0 : info.index;
-    snprintf(recovery->report, sizeof recovery->report, "%s replaces all that is there now", name);
+    snprintf(recovery->report, sizeof recovery->report, "%s replaces all current data", name);
     return rc == 0;
 }
 
-/* Would a store start from this directory? Finds out by reading it as a store does. */
-static bool would_start(struct check *check, struct disk *disk, struct recovery *recovery, struct errmsg *errmsg)
+/* Returns whether a store would start from this directory, by running the store's own recovery. */
+static bool would_start(struct check_run *check, struct disk *disk, struct recovery *recovery, struct errmsg *errmsg)
 {
     char copy[LOG_NAME_BYTES] = "";
-    if (check_find_copy(disk, copy) == 0 && copy[0])
-        return load_copy(check, disk, copy, recovery, errmsg);
+    if (check_find_full_sync(disk, copy) == 0 && copy[0])
+        return load_full_sync(check, disk, copy, recovery, errmsg);
     struct recovery_options options = {.log = true, .snapshots = true, .origin.mode = 0755};
     struct nodeconf conf = {0};
     int rc = nodeconf_load(disk, &conf, errmsg);
@@ -206,14 +206,14 @@ static bool would_start(struct check *check, struct disk *disk, struct recovery 
     return rc == 0;
 }
 
-static void print_verdict(struct check *check)
+static void print_result(struct check_run *check)
 {
     struct recovery recovery;
     struct errmsg errmsg;
     bool starts = would_start(check, check->disk, &recovery, &errmsg);
     uint64_t index;
     if (!starts)
-        worse(check, EXIT_NO);
+        raise_exit_code(check, EXIT_NO);
     for (size_t i = 0; i < check->count; i++)
         if (cut_index_of(check->names[i], &index))
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
@@ -221,22 +221,22 @@ static void print_verdict(struct check *check)
         output_json(json_pack("{s:s,s:o,s:b,s:s}", "directory", check->path, "files", check->files, "starts", starts,
                               "report", starts ? recovery.report : errmsg.text));
     else if (starts)
-        printf("%s: a store starts from it: up to record %" PRIu64 ", %" PRIu64 " nodes%s%s\n", check->path,
+        printf("%s: a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes%s%s\n", check->path,
                recovery.index, recovery.tree->inode_count, recovery.report[0] ? "; " : "", recovery.report);
     else
-        printf("%s: no store starts from it: %s\n", check->path, errmsg.text);
+        printf("%s: a store cannot start from it: %s\n", check->path, errmsg.text);
     if (starts)
         tree_free(recovery.tree);
 }
 
-static void check_directory(struct check *check)
+static void check_directory(struct check_run *check)
 {
     struct check_file file;
-    bool found = false; /* a store that has just begun has only its LOCK */
+    bool found = false; /* a newly created store has only its LOCK file */
     int rc = disk_list(check->disk, on_name, check);
     if (rc < 0) {
         tool_complain(check->tool, "%s: %s", check->path, error_text(rc));
-        worse(check, EXIT_FAILED);
+        raise_exit_code(check, EXIT_FAILED);
         return;
     }
     qsort(check->names, check->count, sizeof check->names[0], compare_names);
@@ -245,27 +245,28 @@ static void check_directory(struct check *check)
         found |= file.kind != CHECK_OTHER || strcmp(check->names[i], "LOCK") == 0;
     }
     if (found) {
-        print_verdict(check);
+        print_result(check);
         return;
     }
     tool_complain(check->tool, "%s: there is no store in this directory", check->path);
-    worse(check, EXIT_FAILED);
+    raise_exit_code(check, EXIT_FAILED);
 }
 
 /* --- repair --- */
 
-static int fail_repair(struct check *check, const char *out, int rc)
+static int fail_repair(struct check_run *check, const char *out, int rc)
 {
     if (rc == -ENODATA)
-        tool_complain(check->tool,
-                      "%s: there is no sound snapshot and no log from the beginning, so nothing can be saved",
-                      check->path);
+        tool_complain(
+            check->tool,
+            "%s: nothing can be recovered: there is no valid snapshot, and the log does not start at record 1",
+            check->path);
     else
         tool_complain(check->tool, "cannot write the copy %s: %s", out, error_text(rc));
     return EXIT_FAILED;
 }
 
-static int repair_directory(struct check *check, const char *out)
+static int repair_directory(struct check_run *check, const char *out)
 {
     struct disk *to = NULL;
     struct recovery recovery;
@@ -280,25 +281,25 @@ static int repair_directory(struct check *check, const char *out)
     bool starts = would_start(check, to, &recovery, &errmsg);
     disk_free(to);
     if (!starts) {
-        tool_complain(check->tool, "the copy %s does not start either: %s", out, errmsg.text);
+        tool_complain(check->tool, "a store cannot start from the copy %s either: %s", out, errmsg.text);
         return EXIT_NO;
     }
     if (!check->tool->json)
-        printf("%s: written; a store starts from it: up to record %" PRIu64 ", %" PRIu64 " nodes\n", out,
+        printf("%s: written; a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes\n", out,
                recovery.index, recovery.tree->inode_count);
     tree_free(recovery.tree);
     return EXIT_OK;
 }
 
-/* Copies a segment up to its damage. Other files cannot be repaired alone. */
-static int repair_file(struct check *check, const char *name, const struct check_file *file, char *out)
+/* Copies a segment up to its first corruption. Other files cannot be repaired individually. */
+static int repair_file(struct check_run *check, const char *name, const struct check_file *file, char *out)
 {
     struct disk *to = NULL;
     char *slash = strrchr(out, '/'), *to_name = slash ? slash + 1 : out;
-    if (file->kind != CHECK_SEGMENT || file->good_bytes == 0) {
+    if (file->kind != CHECK_SEGMENT || file->valid_bytes == 0) {
         tool_complain(check->tool,
-                      "%s: only a log can be cut where it is damaged; repair the whole directory, which may "
-                      "have what this file has lost",
+                      "%s: only a log file can be repaired on its own; repair the whole directory, whose other files "
+                      "may have the lost data",
                       name);
         return EXIT_NO;
     }
@@ -306,7 +307,7 @@ static int repair_file(struct check *check, const char *name, const struct check
         *slash = '\0';
     int rc = disk_system(!slash ? "." : slash == out ? "/" : out, &to);
     if (rc == 0)
-        rc = check_copy(check->disk, name, to, to_name, file->good_bytes);
+        rc = check_copy(check->disk, name, to, to_name, file->valid_bytes);
     if (rc == 0)
         rc = disk_sync_names(to);
     disk_free(to);
@@ -321,7 +322,7 @@ static int repair_file(struct check *check, const char *name, const struct check
 
 /* --- the command --- */
 
-static int check_path_file(struct check *check, char *path, char *out)
+static int check_path_file(struct check_run *check, char *path, char *out)
 {
     struct check_file file;
     char *slash = strrchr(path, '/'), *name = slash ? slash + 1 : path;
@@ -334,7 +335,7 @@ static int check_path_file(struct check *check, char *path, char *out)
     }
     check_one(check, name, &file);
     if (file.kind == CHECK_OTHER) {
-        tool_complain(check->tool, "%s: that is no name of a log, a snapshot or node.conf", name);
+        tool_complain(check->tool, "%s: not the name of a log, a snapshot or node.conf", name);
         return EXIT_FAILED;
     }
     if (file.kind == CHECK_CUT)
@@ -344,10 +345,10 @@ static int check_path_file(struct check *check, char *path, char *out)
     return out ? repair_file(check, name, &file, out) : check->exit_code;
 }
 
-static int check_path_directory(struct check *check, const char *out)
+static int check_path_directory(struct check_run *check, const char *out)
 {
-    if (datadir_is_in_use(check->path)) { /* files that a running store is writing would look damaged */
-        tool_complain(check->tool, "%s is in use by a running store: stop that first, or check a copy", check->path);
+    if (datadir_is_in_use(check->path)) { /* files that a running store is writing would appear corrupt */
+        tool_complain(check->tool, "%s is in use by a running store: stop it first, or check a copy", check->path);
         return EXIT_FAILED;
     }
     int rc = disk_system(check->path, &check->disk);
@@ -363,7 +364,7 @@ int run_check(struct tool *tool, int argc, char **argv)
 {
     static const struct option options[] = {
         {"repair", required_argument, NULL, 'r'}, {"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
-    static struct check check;
+    static struct check_run check;
     struct args args;
     struct stat stat_buf;
     char *out = NULL;

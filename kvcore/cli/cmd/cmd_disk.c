@@ -1,4 +1,4 @@
-/* Commands about the server's disk: snapshot, sync. */
+/* Persistence commands: snapshot, sync. */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
@@ -10,16 +10,16 @@
 #include <stdio.h>
 #include <time.h>
 
-enum { LOOK_MS = 20, IDLE_POLLS_MAX = 500 / LOOK_MS };
+enum { POLL_MS = 20, IDLE_POLLS_MAX = 500 / POLL_MS };
 
-static void wait_a_little(void)
+static void sleep_poll_interval(void)
 {
-    struct timespec wait = {0, LOOK_MS * 1000000L};
+    struct timespec wait = {0, POLL_MS * 1000000L};
     nanosleep(&wait, NULL);
 }
 
-/* A node forgets a requested snapshot when it restarts or reloads its store, and after a failover the client may be
- * connected to another node. Lowers *index if the node has truncated its log. */
+/* Requests the snapshot again. A node drops a pending request when it restarts or reloads its store, and after a
+ * failover the client may be connected to another node. Lowers *index if the node has truncated its log. */
 static int request_again(struct tool *tool, uint64_t *index)
 {
     const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SNAPSHOT});
@@ -30,7 +30,7 @@ static int request_again(struct tool *tool, uint64_t *index)
     return tool_check(tool, NULL, reply);
 }
 
-/* Waits until a snapshot contains *index. If a snapshot fails meanwhile, that is reported. */
+/* Waits until a snapshot includes *index. Reports an error if a snapshot fails during the wait. */
 static int await_snapshot(struct tool *tool, uint64_t *index)
 {
     struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("persistence")};
@@ -48,7 +48,7 @@ static int await_snapshot(struct tool *tool, uint64_t *index)
         failed_before = first || failed < failed_before ? failed : failed_before;
         if (failed > failed_before) {
             progress_clear(&bar);
-            tool_complain(tool, "the snapshot failed; the server's log and `kv info persistence` say why");
+            tool_complain(tool, "the snapshot failed; see the server's log and `kv info persistence` for the cause");
             return EXIT_FAILED;
         }
         progress_show_part(&bar, kv_reply_number(info, "persistence.snapshot_done"),
@@ -56,13 +56,14 @@ static int await_snapshot(struct tool *tool, uint64_t *index)
         idle_polls = kv_reply_number(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
         if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
             exit_code = request_again(tool, index);
-        wait_a_little();
+        sleep_poll_interval();
     }
     progress_clear(&bar);
     return exit_code;
 }
 
-/* `address`: of the shard, to print before the index; "": there is only one. Adds the index to `all`. */
+/* Requests a snapshot and prints its index, after `address` unless that is "" (a single node). With --json and an
+ * address, adds the index to `all` instead. */
 static int take_snapshot(struct tool *tool, bool wait, const char *address, json_t *all)
 {
     struct kv_request request = {.op = KV_OP_SNAPSHOT};
@@ -78,7 +79,7 @@ static int take_snapshot(struct tool *tool, bool wait, const char *address, json
     return exit_code;
 }
 
-/* Goes on after a shard that fails. */
+/* Requests a snapshot from every shard, continuing after failures. */
 static int take_snapshots(struct tool *tool, bool wait)
 {
     struct shards shards;

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Sends a request with all words as keys, and prints the number in the answer. For 0 the exit code is EXIT_NO. */
+/* Sends a request with all operands as keys and prints the count in the reply. Returns EXIT_NO if the count is 0. */
 static int count_keys(struct tool *tool, const struct args *args, struct kv_request *request)
 {
     struct kv_ref *refs = tool_refs_new(args->operands, args->count, 1);
@@ -35,7 +35,7 @@ int run_del(struct tool *tool, int argc, char **argv)
     }
     args_expect(&args, 1, REFS_MAX);
     if (request.options && args.count > 1)
-        args_fail(&args, "--if-version is for one key at a time");
+        args_fail(&args, "--if-version accepts only one key");
     return count_keys(tool, &args, &request);
 }
 
@@ -51,7 +51,7 @@ static int add(struct tool *tool, int argc, char **argv, int sign)
 {
     struct args args;
     args_parse_operands(&args, tool, argc, argv, 1, 2);
-    /* The smallest integer is excluded, since it has no negative. */
+    /* INT64_MIN is excluded because it cannot be negated. */
     int64_t delta = args.count > 1 ? args_integer(&args, "DELTA", args.operands[1], -INT64_MAX, INT64_MAX) : 1;
     struct kv_request request = {.op = KV_OP_INCR, .node = tool_ref(args.operands[0]), .delta = sign * delta};
     const struct kv_reply *reply = tool_call(tool, &request);
@@ -65,8 +65,8 @@ int run_incr(struct tool *tool, int argc, char **argv) { return add(tool, argc, 
 
 int run_decr(struct tool *tool, int argc, char **argv) { return add(tool, argc, argv, -1); }
 
-/* Sends a request on one key whose answer says whether anything has changed. */
-static int answer_yes_no(struct tool *tool, const char *key, const struct kv_request *request)
+/* Sends a single-key request and prints whether it changed anything. */
+static int send_boolean_request(struct tool *tool, const char *key, const struct kv_request *request)
 {
     const struct kv_reply *reply = tool_call(tool, request);
     int exit_code = tool_check(tool, key, reply);
@@ -85,7 +85,7 @@ int run_expire(struct tool *tool, int argc, char **argv)
     args_parse_operands(&args, tool, argc, argv, 2, 2);
     struct kv_request request = {.op = KV_OP_EXPIRE, .node = tool_ref(args.operands[0])};
     request.ttl_ms = args_duration_ms(&args, args.operands[1]);
-    return answer_yes_no(tool, args.operands[0], &request);
+    return send_boolean_request(tool, args.operands[0], &request);
 }
 
 int run_persist(struct tool *tool, int argc, char **argv)
@@ -93,7 +93,7 @@ int run_persist(struct tool *tool, int argc, char **argv)
     struct args args;
     args_parse_operands(&args, tool, argc, argv, 1, 1);
     struct kv_request request = {.op = KV_OP_PERSIST, .node = tool_ref(args.operands[0])};
-    return answer_yes_no(tool, args.operands[0], &request);
+    return send_boolean_request(tool, args.operands[0], &request);
 }
 
 int run_ttl(struct tool *tool, int argc, char **argv)
@@ -114,6 +114,6 @@ int run_ttl(struct tool *tool, int argc, char **argv)
     if (left_ms < 0)
         puts("-1");
     else
-        printf("%" PRId64 "\n", in_ms ? left_ms : (left_ms + 500) / 1000); /* rounded, as for Redis's ttl */
+        printf("%" PRId64 "\n", in_ms ? left_ms : (left_ms + 500) / 1000); /* rounded like Redis's TTL */
     return EXIT_OK;
 }

@@ -6,8 +6,8 @@
 
 #include <stdio.h>
 
-/* Sends a request with two names, whose answer is not printed. */
-static int run_change(struct tool *tool, char *const names[2], const struct kv_request *request)
+/* Sends a request with two keys. Prints only errors, or "true" with --json. */
+static int send_pair_request(struct tool *tool, char *const names[2], const struct kv_request *request)
 {
     int exit_code = tool_check_pair(tool, names[0], names[1], tool_call(tool, request));
     if (exit_code == EXIT_OK)
@@ -26,10 +26,10 @@ int run_mv(struct tool *tool, int argc, char **argv)
         request.options |= option == 'n' ? KV_OPT_NOREPLACE : KV_OPT_EXCHANGE;
     args_expect(&args, 2, 2);
     if ((request.options & KV_OPT_NOREPLACE) && (request.options & KV_OPT_EXCHANGE))
-        args_fail(&args, "--no-replace and --exchange exclude each other");
+        args_fail(&args, "--no-replace and --exchange are mutually exclusive");
     request.node = tool_ref(args_directory(args.operands[0]));
     request.target = tool_ref(args_directory(args.operands[1]));
-    return run_change(tool, args.operands, &request);
+    return send_pair_request(tool, args.operands, &request);
 }
 
 int run_ln(struct tool *tool, int argc, char **argv)
@@ -46,7 +46,7 @@ int run_ln(struct tool *tool, int argc, char **argv)
     if (symbolic)
         request = (struct kv_request){
             .op = KV_OP_SYMLINK, .node = tool_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
-    return run_change(tool, args.operands, &request);
+    return send_pair_request(tool, args.operands, &request);
 }
 
 int run_readlink(struct tool *tool, int argc, char **argv)

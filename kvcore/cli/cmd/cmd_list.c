@@ -15,7 +15,7 @@
 #include <sys/sysmacros.h>
 #include <time.h>
 
-/* Prints `-> target` behind a symlink, or nothing if the symlink is gone. */
+/* Prints ` -> target` after a symlink, or nothing if the symlink has been removed. */
 static void print_target(struct tool *tool, const struct kv_attr *attr, bool quoted)
 {
     if (!S_ISLNK(attr->mode))
@@ -33,15 +33,15 @@ static void print_target(struct tool *tool, const struct kv_attr *attr, bool quo
 struct ls {
     struct tool *tool;
     bool long_form;
-    bool quoted;     /* quote names: on a terminal, and in lines that contain more than a name */
+    bool quoted;     /* quote names: on a terminal and with -l */
     char terminator; /* '\n', or '\0' for -0 */
     const char *after;
-    uint32_t limit; /* 0: all, page by page */
+    uint32_t limit; /* maximum entries; 0 lists all, page by page */
     int64_t now_s;
-    bool json_open; /* the JSON list has an entry already */
+    bool json_open; /* the JSON array already has an entry */
 };
 
-/* Widths of the columns of ls -l: those of the widest entry of the page. */
+/* Column widths for ls -l, computed per page. */
 struct widths {
     int nlink, user, group, size;
 };
@@ -84,7 +84,7 @@ static void print_plain(const struct ls *ls, const struct kv_entry *entry)
     fputc(ls->terminator, stdout);
 }
 
-/* Prints the list entry by entry, so that it need not fit in memory. */
+/* Streams the JSON array one entry at a time, so that it need not fit in memory. */
 static void print_json(struct ls *ls, const struct kv_entry *entry)
 {
     json_t *value = ls->long_form ? attr_json(&entry->attr, "name", &entry->name) : output_json_bytes(entry->name);
@@ -113,7 +113,7 @@ static void print_end(struct ls *ls)
         fputs(ls->json_open ? "\n]\n" : "[]\n", stdout);
 }
 
-/* Lists a file: as with ls(1), the output is the file itself. */
+/* Lists a single file, as ls(1) does when its argument is not a directory. */
 static int ls_file(struct ls *ls, const char *key)
 {
     struct kv_request request = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
@@ -188,14 +188,14 @@ struct tree_print {
     struct tool *tool;
     int depth_max;
     uint64_t directories, files;
-    struct buf indent; /* "│   " for each level above that has more entries */
+    struct buf indent; /* "│   " for each ancestor level that has more entries */
 };
 
 static int tree_level(struct tree_print *tree, uint64_t id, int depth);
 
 static int tree_entry(struct tree_print *tree, const struct kv_entry *entry, bool last, int depth)
 {
-    struct kv_attr attr = entry->attr; /* a copy, since the next request invalidates the entry */
+    struct kv_attr attr = entry->attr; /* a copy, because the next request invalidates the entry */
     output_bytes(buf_bytes(&tree->indent));
     fputs(last ? "└── " : "├── ", stdout);
     output_name(stdout, entry->name, true);
@@ -215,8 +215,7 @@ static int tree_entry(struct tree_print *tree, const struct kv_entry *entry, boo
     return exit_code;
 }
 
-/* Prints one directory. It keeps a copy of the current entry, since finding out whether that is the last one may fetch
- * the next page. */
+/* Prints one directory. Copies the current entry, because checking whether it is the last may fetch the next page. */
 static int tree_level(struct tree_print *tree, uint64_t id, int depth)
 {
     struct listing listing;
@@ -231,14 +230,14 @@ static int tree_level(struct tree_print *tree, uint64_t id, int depth)
         entry.name.data = name;
         exit_code = tree_entry(tree, &entry, listing_peek(&listing, &next) <= 0, depth);
     }
-    /* It is no failure if a directory was removed meanwhile. */
+    /* A directory that was removed concurrently is not an error. */
     if (rc < 0 && rc != -ENOENT && rc != -ESTALE)
         exit_code = tool_check(tree->tool, NULL, &listing.page.reply);
     listing_end(&listing);
     return exit_code;
 }
 
-static int tree_whole(struct tree_print *tree, const char *key)
+static int print_tree(struct tree_print *tree, const char *key)
 {
     struct kv_request request = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = tool_call(tree->tool, &request);
@@ -268,8 +267,8 @@ int run_tree(struct tool *tool, int argc, char **argv)
         tree.depth_max = (int)args_integer(&args, "--depth", optarg, 1, INT32_MAX);
     args_expect(&args, 0, 1);
     if (tool->json)
-        args_fail(&args, "there is no JSON form; use kv ls --json -l");
-    int exit_code = tree_whole(&tree, args.count ? args_directory(args.operands[0]) : "");
+        args_fail(&args, "JSON output is not supported; use kv ls --json -l");
+    int exit_code = print_tree(&tree, args.count ? args_directory(args.operands[0]) : "");
     buf_close(&tree.indent);
     return exit_code;
 }

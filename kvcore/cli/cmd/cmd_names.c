@@ -1,4 +1,4 @@
-/* Commands on nodes and directories: stat, mkdir, rmdir. */
+/* Commands on inodes and directories: stat, mkdir, rmdir. */
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/cli/common/args.h"
@@ -73,8 +73,8 @@ int run_stat(struct tool *tool, int argc, char **argv)
 
 /* --- mkdir, rmdir ----------------------------------------------------------------------------------------------- */
 
-/* Sends one request for each word. Tries all of them, and returns the worst exit code. */
-static int for_each_word(struct tool *tool, const struct args *args, struct kv_request *request)
+/* Sends one request per operand, continuing after failures. Returns the highest exit code. */
+static int for_each_key(struct tool *tool, const struct args *args, struct kv_request *request)
 {
     int worst = EXIT_OK;
     for (int i = 0; i < args->count; i++) {
@@ -95,7 +95,7 @@ static uint32_t mode_parse(const struct args *args, const char *text)
     char *end;
     unsigned long mode = strtoul(text, &end, 8);
     if (!*text || *end || mode > 07777)
-        args_fail(args, "mode '%s' is no octal number up to 7777", text);
+        args_fail(args, "mode '%s' is not an octal number up to 7777", text);
     return (uint32_t)mode;
 }
 
@@ -114,7 +114,7 @@ int run_mkdir(struct tool *tool, int argc, char **argv)
             request.mode = mode_parse(&args, optarg);
         }
     args_expect(&args, 1, -1);
-    return for_each_word(tool, &args, &request);
+    return for_each_key(tool, &args, &request);
 }
 
 int run_rmdir(struct tool *tool, int argc, char **argv)
@@ -122,5 +122,5 @@ int run_rmdir(struct tool *tool, int argc, char **argv)
     struct args args;
     args_parse_operands(&args, tool, argc, argv, 1, -1);
     struct kv_request request = {.op = KV_OP_RMDIR};
-    return for_each_word(tool, &args, &request);
+    return for_each_key(tool, &args, &request);
 }

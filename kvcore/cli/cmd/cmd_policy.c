@@ -1,4 +1,4 @@
-/* kv policy: shows or changes the settings of a directory (kvcore/tree/dir_policy.h). */
+/* kv policy: shows or changes a directory's eviction and expiry settings (kvcore/tree/dir_policy.h). */
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/check.h"
@@ -16,23 +16,23 @@ static const struct {
     const char *name, *xattr;
 } settings[SETTINGS] = {{"evict", XATTR_EVICT}, {"default-ttl", XATTR_DEFAULT_TTL}};
 
-static bool inherits(const char *value) { return strcmp(value, "inherit") == 0; }
+static bool is_inherit(const char *value) { return strcmp(value, "inherit") == 0; }
 
 static int change_setting(struct tool *tool, const char *key, const char *xattr, const char *value)
 {
     struct kv_request request = {
-        .op = inherits(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
-    if (!inherits(value))
+        .op = is_inherit(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
+    if (!is_inherit(value))
         request.value = bytes_of(value);
     const struct kv_reply *reply = tool_call(tool, &request);
     if (reply->error != -EPERM)
         return reply->error == -ENODATA ? EXIT_OK : tool_check(tool, key, reply);
-    tool_complain(tool, "the server is too old for settings of a directory; upgrade it");
+    tool_complain(tool, "the server is too old for directory policies; upgrade it");
     return EXIT_FAILED;
 }
 
-/* Finds the setting on the directory `key` or above it, and shortens `key` to the directory that has it. The reply is
- * ENODATA if there is none. A directory that the user may not read counts as one without the setting. */
+/* Finds the setting on the directory `key` or its nearest ancestor, and truncates `key` to that directory. The reply is
+ * ENODATA if no directory has it. A directory that the user may not read counts as not having the setting. */
 static const struct kv_reply *find_setting(struct tool *tool, char *key, const char *xattr)
 {
     for (;;) {
@@ -92,7 +92,7 @@ int run_policy(struct tool *tool, int argc, char **argv)
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         size_t i = option == 't';
         values[i] = optarg;
-        if (!inherits(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
+        if (!is_inherit(optarg) && !dir_policy_is_valid(bytes_of(settings[i].xattr), bytes_of(optarg)))
             args_fail(&args, "--%s takes %s, or inherit", settings[i].name,
                       i ? "a duration from 1ms to 100 years, such as 30m" : "never, unit");
     }

@@ -1,8 +1,8 @@
-/* kv rm: removes a name, or with -r a directory with all its contents.
+/* kv rm: removes a key, or with -r a directory and its contents.
  *
- * The recursion goes by id: if others rename something meanwhile, it is removed only where it was found. Files are
- * removed in batches, by one `del` for each page of a listing; a directory is removed when it is empty. Like rm(1), the
- * command continues after a failure and does not follow symlinks.
+ * The recursion uses inode ids, so an entry that is renamed concurrently is removed only from the directory where it
+ * was listed. Files are removed in batches, with one `del` per listing page; a directory is removed once it is empty.
+ * Like rm(1), the command continues after a failure and does not follow symlinks.
  */
 #include "kvcore/cli/cmd/commands.h"
 
@@ -25,7 +25,7 @@ struct remover {
     bool recursive;
     bool force;
     bool progress;    /* stderr is a terminal */
-    bool unreachable; /* the store does not answer any more, so stop */
+    bool unreachable; /* the store has stopped replying, so give up */
     bool shown;
     uint64_t removed;
     uint64_t shown_ns;
@@ -48,10 +48,10 @@ static void progress_clear(struct remover *remover)
     remover->shown = false;
 }
 
-static int worse(int a, int b) { return a > b ? a : b; }
+static int max_exit_code(int a, int b) { return a > b ? a : b; }
 
-/* It counts as success if somebody else has removed the key meanwhile. */
-static int check(struct remover *remover, const char *key, const struct kv_reply *reply)
+/* Returns the exit code for a reply. A key that another client has already removed counts as success. */
+static int check_reply(struct remover *remover, const char *key, const struct kv_reply *reply)
 {
     if (reply->error == -ENOENT || reply->error == -ESTALE)
         return EXIT_OK;
@@ -68,7 +68,7 @@ static int remove_files(struct remover *remover, const struct kv_ref *refs, size
     if (count == 0 || remover->unreachable)
         return EXIT_OK;
     const struct kv_reply *reply = tool_call(remover->tool, &request);
-    int exit_code = check(remover, NULL, reply);
+    int exit_code = check_reply(remover, NULL, reply);
     if (!reply->error)
         remover->removed += reply->uint;
     progress_show(remover);
@@ -81,7 +81,7 @@ static int remove_directory(struct remover *remover, const struct kv_ref *ref, c
     if (remover->unreachable)
         return EXIT_OK;
     const struct kv_reply *reply = tool_call(remover->tool, &request);
-    int exit_code = check(remover, key, reply);
+    int exit_code = check_reply(remover, key, reply);
     if (!reply->error)
         remover->removed++;
     progress_show(remover);
@@ -90,7 +90,7 @@ static int remove_directory(struct remover *remover, const struct kv_ref *ref, c
 
 static int empty_directory(struct remover *remover, uint64_t id);
 
-/* Removes everything on one page: the directories one by one, the files together. */
+/* Removes all entries of one page: directories one by one, and files in a single request. */
 static int remove_page(struct remover *remover, uint64_t dir, const struct kv_reply *page)
 {
     struct kv_ref *files = calloc(page->count, sizeof *files);
@@ -104,11 +104,11 @@ static int remove_page(struct remover *remover, uint64_t dir, const struct kv_re
             files[count++] = ref;
             continue;
         }
-        exit_code = worse(exit_code, empty_directory(remover, entry->attr.id));
+        exit_code = max_exit_code(exit_code, empty_directory(remover, entry->attr.id));
         if (exit_code == EXIT_OK)
             exit_code = remove_directory(remover, &ref, NULL);
     }
-    exit_code = worse(exit_code, remove_files(remover, files, count));
+    exit_code = max_exit_code(exit_code, remove_files(remover, files, count));
     free(files);
     return exit_code;
 }
@@ -121,10 +121,10 @@ static int empty_directory(struct remover *remover, uint64_t id)
     listing_begin(&listing, remover->tool, kv_ref_id(id), true);
     while (!remover->unreachable && (rc = listing_peek(&listing, &entry)) != 0) {
         if (rc < 0) {
-            exit_code = worse(exit_code, check(remover, NULL, &listing.page.reply));
+            exit_code = max_exit_code(exit_code, check_reply(remover, NULL, &listing.page.reply));
             break;
         }
-        exit_code = worse(exit_code, remove_page(remover, id, &listing.page.reply));
+        exit_code = max_exit_code(exit_code, remove_page(remover, id, &listing.page.reply));
         listing_skip_page(&listing);
     }
     listing_end(&listing);
@@ -144,7 +144,7 @@ static int remove_key(struct remover *remover, const char *key)
     request.op = KV_OP_STAT;
     reply = tool_call(remover->tool, &request);
     if (reply->error)
-        return check(remover, key, reply);
+        return check_reply(remover, key, reply);
     int exit_code = empty_directory(remover, reply->attr.id);
     if (exit_code == EXIT_OK)
         exit_code = remove_directory(remover, &request.node, key);
@@ -169,8 +169,8 @@ int run_rm(struct tool *tool, int argc, char **argv)
     for (int i = 0; i < args.count && exit_code != EXIT_UNREACHABLE; i++) {
         char *key = args_directory(args.operands[i]);
         if (!*key)
-            args_fail(&args, "the root stays; name what is in it");
-        exit_code = worse(exit_code, remove_key(&remover, key));
+            args_fail(&args, "cannot remove the root; name the keys in it");
+        exit_code = max_exit_code(exit_code, remove_key(&remover, key));
     }
     if (tool->json)
         output_json(json_pack("{s:I}", "removed", (json_int_t)remover.removed));

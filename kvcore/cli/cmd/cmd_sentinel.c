@@ -1,4 +1,4 @@
-/* kv sentinel: chooses the verb, and carries out status, check, failover, add and remove. */
+/* kv sentinel: dispatches the subcommands, and implements status, check, failover, add and remove. */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/address_match.h"
@@ -20,7 +20,7 @@ static void format_duration(struct buf *out, const json_t *value, const json_t *
 }
 
 /* "2/3" */
-static void format_of_members(struct buf *out, const json_t *value, const json_t *row)
+static void format_member_ratio(struct buf *out, const json_t *value, const json_t *row)
 {
     long long members = json_integer_value(json_object_get(row, "members"));
     CHECK(buf_printf(out, "%lld/%lld", (long long)json_integer_value(value), members) == 0);
@@ -32,7 +32,7 @@ static void print_status(const json_t *status)
         {"shard", "name", NULL},
         {"state", "state", NULL},
         {"primary", "primary", NULL},
-        {"in_sync", "in_sync", format_of_members},
+        {"in_sync", "in_sync", format_member_ratio},
         {"epoch", "epoch", NULL},
         {"quorum", "quorum", NULL},
         {"down_after", "down_after_ms", format_duration},
@@ -59,7 +59,7 @@ static void print_status(const json_t *status)
     unsigned notes = 0;
     rows_print_columns(shards, shard_columns);
     puts(json_array_size(shards) ? ""
-                                 : "No shard is watched: kvsentinel.conf has no `monitor NAME { ... }`, and no shard "
+                                 : "No shard is monitored: kvsentinel.conf has no `monitor NAME { ... }`, and no shard "
                                    "of a cluster has a replica.\n");
     rows_print_columns(nodes, node_columns);
     if (json_array_size(nodes))
@@ -90,7 +90,7 @@ static int run_status(struct tool *tool, int argc, char **argv)
 
 /* --- check -------------------------------------------------------------------------------------------------------- */
 
-static int run_advice(struct tool *tool, int argc, char **argv)
+static int run_health_check(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     json_t *rows;
@@ -114,9 +114,9 @@ static int run_advice(struct tool *tool, int argc, char **argv)
     return is_safe ? EXIT_OK : EXIT_NO;
 }
 
-/* --- orders ------------------------------------------------------------------------------------------------------- */
+/* --- admin commands --- */
 
-static int run_hand_over(struct tool *tool, int argc, char **argv)
+static int run_switchover(struct tool *tool, int argc, char **argv)
 {
     struct args args;
     args_parse_operands(&args, tool, argc, argv, 0, 2);
@@ -126,11 +126,11 @@ static int run_hand_over(struct tool *tool, int argc, char **argv)
     if (!tool->address.monitor[0])
         args_fail(&args, "name the shard; `kv sentinel status` shows the names");
     tool_disconnect(tool);
-    char *words[] = {argv[0], args.count == 2 ? args.operands[1] : NULL, NULL};
-    return run_failover(tool, words[1] ? 2 : 1, words);
+    char *failover_argv[] = {argv[0], args.count == 2 ? args.operands[1] : NULL, NULL};
+    return run_failover(tool, failover_argv[1] ? 2 : 1, failover_argv);
 }
 
-/* Replaces the address by its spelling in the list of sentinels, if exactly one entry matches it. */
+/* Replaces `address` with its spelling in the sentinel list, if exactly one entry matches. */
 static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BYTES])
 {
     const struct kv_reply *reply = sentinels_call(tool, KV_OP_SENTINELS, 0);
@@ -150,7 +150,8 @@ static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BY
     json_decref(rows);
 }
 
-/* The sentinel in question is not the one to ask: it has no say yet, or soon none any more. */
+/* Adds or removes a sentinel. The request goes to another sentinel, because the affected one is not yet a voter or is
+ * about to stop being one. */
 static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op op)
 {
     struct args args;
@@ -170,9 +171,9 @@ static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op
     memcpy(node.host, parsed.host, sizeof node.host);
     node.port = parsed.port;
     sentinels_exclude(tool, &node);
-    if (tool->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel tries for 30 s, and then says what is missing */
+    if (tool->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel retries for 30 s before it reports the cause */
         tool->timeout_ms += 30000;
-    return shard_order(tool, &(struct kv_request){.op = op, .name = bytes_of(address)});
+    return run_admin_request(tool, &(struct kv_request){.op = op, .name = bytes_of(address)});
 }
 
 static int run_add(struct tool *tool, int argc, char **argv)
@@ -190,8 +191,9 @@ int run_sentinel(struct tool *tool, int argc, char **argv)
     static const struct {
         const char *name;
         command_run *run;
-    } verbs[] = {{"status", run_status}, {"events", run_events}, {"check", run_advice},   {"failover", run_hand_over},
-                 {"add", run_add},       {"remove", run_remove}, {"release", run_release}};
+    } verbs[] = {{"status", run_status},       {"events", run_events}, {"check", run_health_check},
+                 {"failover", run_switchover}, {"add", run_add},       {"remove", run_remove},
+                 {"release", run_release}};
     int at = 1;
     while (at < argc && argv[at][0] == '-') /* no option takes a value */
         at++;
@@ -202,5 +204,6 @@ int run_sentinel(struct tool *tool, int argc, char **argv)
     for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
         if (strcmp(verbs[i].name, verb) == 0)
             return verbs[i].run(tool, argc - 1, argv + 1);
-    args_fail(&(struct args){.tool = tool}, "there is no '%s'; a shard is shown by `kv sentinel status NAME`", verb);
+    args_fail(&(struct args){.tool = tool}, "unknown subcommand '%s'; to show a shard, use `kv sentinel status NAME`",
+              verb);
 }

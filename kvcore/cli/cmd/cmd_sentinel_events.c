@@ -1,7 +1,8 @@
-/* kv sentinel events. With --follow it asks again and again for what is newer than the last event.
+/* kv sentinel events. With --follow, polls for events newer than the last one printed.
  *
- * Each sentinel numbers its own events. So when another one answers, that is asked for all it has, and the output goes
- * on by time. Two sentinels note one happening a moment apart: what was printed just before is not printed again.
+ * Event numbers are local to each sentinel. When a different sentinel replies, the command therefore fetches all its
+ * events and continues by timestamp. Two sentinels record the same event at slightly different times, so an event that
+ * matches a recently printed one is skipped.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/cmd/commands.h"
@@ -13,18 +14,18 @@
 #include <time.h>
 
 enum {
-    ASK_EACH_MS = 200,
-    ANSWER_MS = 1000, /* a sentinel that is silent for so long is left for another */
+    POLL_MS = 200,
+    REPLY_TIMEOUT_MS = 1000, /* after this timeout, switch to another sentinel */
     RECENT_MAX = 32,
-    SAME_WITHIN_MS = 2000,
+    DUPLICATE_WINDOW_MS = 2000,
 };
 
-struct follower {
+struct event_tail {
     struct tool *tool;
-    struct address_node sentinel; /* the one that has answered last */
-    uint64_t since;               /* the number of its last event */
-    json_t *recent;               /* the last events that were printed */
-    int name_width;               /* of the longest name of a shard so far */
+    struct address_node sentinel; /* the sentinel that replied last */
+    uint64_t since;               /* number of that sentinel's last event */
+    json_t *recent;               /* the most recently printed events */
+    int name_width;               /* length of the longest shard name so far */
 };
 
 static int64_t time_ns_of(const json_t *event) { return json_integer_value(json_object_get(event, "time_ns")); }
@@ -48,77 +49,77 @@ static bool is_equal(const json_t *a, const json_t *b, const char *field)
     return strcmp(sentinels_text(a, field), sentinels_text(b, field)) == 0;
 }
 
-/* Has another sentinel's account covered this event? */
-static bool is_covered(const json_t *recent, const json_t *event)
+/* Returns whether the events printed from another sentinel already cover this event. */
+static bool is_duplicate(const json_t *recent, const json_t *event)
 {
     for (size_t i = 0; i < json_array_size(recent); i++) {
         const json_t *printed = json_array_get(recent, i);
         int64_t later_ms = (time_ns_of(event) - time_ns_of(printed)) / 1000000;
         if (time_ns_of(event) <= time_ns_of(printed) ||
-            (later_ms < SAME_WITHIN_MS && is_equal(event, printed, "name") && is_equal(event, printed, "text")))
+            (later_ms < DUPLICATE_WINDOW_MS && is_equal(event, printed, "name") && is_equal(event, printed, "text")))
             return true;
     }
     return false;
 }
 
-static void take_events(struct follower *follower, const struct kv_reply *reply)
+static void print_new_events(struct event_tail *tail, const struct kv_reply *reply)
 {
-    json_t *events = rows_json(reply), *before = follower->since ? NULL : json_copy(follower->recent);
-    follower->name_width = wider(follower->name_width, follower->tool->address.monitor);
+    json_t *events = rows_json(reply), *before = tail->since ? NULL : json_copy(tail->recent);
+    tail->name_width = wider(tail->name_width, tail->tool->address.monitor);
     for (size_t i = 0; i < json_array_size(events); i++)
-        follower->name_width = wider(follower->name_width, sentinels_text(json_array_get(events, i), "name"));
+        tail->name_width = wider(tail->name_width, sentinels_text(json_array_get(events, i), "name"));
     for (size_t i = 0; i < json_array_size(events); i++) {
         json_t *event = json_array_get(events, i);
-        follower->since = (uint64_t)json_integer_value(json_object_get(event, "number"));
-        if (is_covered(before, event))
+        tail->since = (uint64_t)json_integer_value(json_object_get(event, "number"));
+        if (is_duplicate(before, event))
             continue;
-        if (follower->tool->json)
+        if (tail->tool->json)
             output_json(json_incref(event));
         else
-            print_event(event, follower->name_width);
-        json_array_append(follower->recent, event);
-        if (json_array_size(follower->recent) > RECENT_MAX)
-            json_array_remove(follower->recent, 0);
+            print_event(event, tail->name_width);
+        json_array_append(tail->recent, event);
+        if (json_array_size(tail->recent) > RECENT_MAX)
+            json_array_remove(tail->recent, 0);
     }
     json_decref(before);
     json_decref(events);
     fflush(stdout);
 }
 
-/* Notes who has answered. True: another sentinel than before. */
-static bool has_changed(struct follower *follower)
+/* Records which sentinel replied. Returns whether it differs from the previous one. */
+static bool update_sentinel(struct event_tail *tail)
 {
-    struct address_node before = follower->sentinel;
-    client_node(follower->tool->client, &follower->sentinel);
-    return before.port != follower->sentinel.port || strcmp(before.host, follower->sentinel.host) != 0;
+    struct address_node before = tail->sentinel;
+    client_node(tail->tool->client, &tail->sentinel);
+    return before.port != tail->sentinel.port || strcmp(before.host, tail->sentinel.host) != 0;
 }
 
-static bool is_absence(int error) { return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET; }
+static bool is_unreachable(int error) { return error == -ETIMEDOUT || error == -ECONNREFUSED || error == -ECONNRESET; }
 
-/* `reply`: the first answer. */
-static int follow(struct follower *follower, const struct kv_reply *reply)
+/* Prints the events of the first `reply`, and then polls for more. */
+static int follow(struct event_tail *tail, const struct kv_reply *reply)
 {
-    struct tool *tool = follower->tool;
-    bool is_away = false;
-    has_changed(follower);
-    take_events(follower, reply);
-    tool->timeout_ms = ANSWER_MS;
+    struct tool *tool = tail->tool;
+    bool is_disconnected = false;
+    update_sentinel(tail);
+    print_new_events(tail, reply);
+    tool->timeout_ms = REPLY_TIMEOUT_MS;
     tool_disconnect(tool);
-    for (uv_sleep(ASK_EACH_MS); !output_failed(); uv_sleep(ASK_EACH_MS)) {
-        reply = sentinels_call(tool, KV_OP_EVENTS, follower->since);
-        if (reply->error && !is_absence(reply->error))
+    for (uv_sleep(POLL_MS); !output_failed(); uv_sleep(POLL_MS)) {
+        reply = sentinels_call(tool, KV_OP_EVENTS, tail->since);
+        if (reply->error && !is_unreachable(reply->error))
             return tool_check(tool, NULL, reply);
-        if (reply->error && !is_away)
-            tool_complain(tool, "%s; trying on", reply->text);
-        is_away = reply->error;
-        if (is_away)
+        if (reply->error && !is_disconnected)
+            tool_complain(tool, "%s; retrying", reply->text);
+        is_disconnected = reply->error;
+        if (is_disconnected)
             tool_disconnect(tool);
-        else if (has_changed(follower))
-            follower->since = 0;
+        else if (update_sentinel(tail))
+            tail->since = 0;
         else
-            take_events(follower, reply);
+            print_new_events(tail, reply);
     }
-    return EXIT_OK; /* output_finish tells of the failure */
+    return EXIT_OK; /* output_finish reports the write error */
 }
 
 int run_events(struct tool *tool, int argc, char **argv)
@@ -136,13 +137,13 @@ int run_events(struct tool *tool, int argc, char **argv)
     const struct kv_reply *reply = sentinels_call(tool, KV_OP_EVENTS, 0);
     if (reply->error)
         return tool_check(tool, NULL, reply);
-    struct follower follower = {.tool = tool, .recent = json_array()};
+    struct event_tail tail = {.tool = tool, .recent = json_array()};
     if (follows)
-        exit_code = follow(&follower, reply);
+        exit_code = follow(&tail, reply);
     else if (tool->json)
         output_json(rows_json(reply));
     else
-        take_events(&follower, reply);
-    json_decref(follower.recent);
+        print_new_events(&tail, reply);
+    json_decref(tail.recent);
     return exit_code;
 }

@@ -1,4 +1,4 @@
-/* Commands about the store's users: clients, locks. */
+/* Commands that show sessions and their locks: clients, locks. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/cli/cmd/commands.h"
@@ -12,7 +12,7 @@ static int run_kill(struct tool *tool, uint64_t session)
     return tool_check(tool, NULL, tool_call(tool, &request));
 }
 
-/* The number at the start of the last row. */
+/* Returns the session id of the last row, which is its first field. */
 static uint64_t last_session(const struct kv_reply *reply)
 {
     const struct kv_field *field = &reply->fields[reply->count - 1];
@@ -29,7 +29,7 @@ static uint32_t count_rows(const struct kv_reply *reply)
     return rows;
 }
 
-/* Adds the rows, each with the column `server` unless that is "". */
+/* Adds the rows of a reply, with an extra `server` column unless `server` is "". */
 static void add_rows(struct rows *rows, const struct tool *tool, const struct kv_reply *reply, const char *server)
 {
     const struct kv_field column = {.name = "server", .text = bytes_of(server)};
@@ -45,8 +45,8 @@ static void add_rows(struct rows *rows, const struct tool *tool, const struct kv
     buf_close(&fields);
 }
 
-/* Reads page by page up to the first one that is not full. An empty page may never come, since others may connect
- * meanwhile. */
+/* Reads pages until one is not full. Waiting for an empty page might never end, because new clients may keep
+ * connecting. */
 static int read_clients(struct tool *tool, const char *server, struct rows *rows)
 {
     struct kv_request request = {.op = KV_OP_CLIENTS, .options = KV_OPT_SINCE | KV_OPT_LIMIT, .limit = LISTING_MAX};
@@ -61,7 +61,7 @@ static int read_clients(struct tool *tool, const char *server, struct rows *rows
     }
 }
 
-/* Of several shards, those that answer are shown. */
+/* Prints the sessions. With `all`, prints those of every reachable shard even if other shards fail. */
 static int show_clients(struct tool *tool, bool all)
 {
     struct shards shards = {0};
@@ -90,10 +90,10 @@ int run_clients(struct tool *tool, int argc, char **argv)
         if (option == 'a')
             all = true;
         else
-            kill = args_integer(&args, "a session", optarg, 1, INT64_MAX);
+            kill = args_integer(&args, "SESSION", optarg, 1, INT64_MAX);
     args_expect(&args, 0, 0);
     if (kill && all)
-        args_fail(&args, "each node numbers its sessions by itself: name the one that has it, by -s kv://SERVER");
+        args_fail(&args, "session ids are local to each node: name the session's node with -s kv://SERVER");
     return kill ? run_kill(tool, (uint64_t)kill) : show_clients(tool, all);
 }
 
@@ -112,7 +112,8 @@ int run_locks(struct tool *tool, int argc, char **argv)
         return exit_code;
     rows_add(&rows, tool, reply);
     if (count_rows(reply) >= request.limit)
-        tool_complain(tool, "these are the first %u, there may be more; `kv info locks` counts them", request.limit);
+        tool_complain(tool, "showing the first %u locks, there may be more; `kv info locks` shows the total",
+                      request.limit);
     rows_print(&rows);
     rows_close(&rows);
     return exit_code;

@@ -1,5 +1,6 @@
-/* Commands about a node as a member of a shard: replicas, replicaof, promote, sentinel release; and failover and
- * forget, about the whole shard. */
+/* Replication commands. replicas, replicaof, promote and `sentinel release` address one node; failover and forget
+ * address the whole shard.
+ */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
@@ -31,7 +32,8 @@ static const struct column columns[] = {
     {0},
 };
 
-/* Not rows_print_notes: a note may quote a replica's error message, which need not be UTF-8 as JSON requires. */
+/* rows_print_notes cannot be used here: a note may quote a replica's error message, which need not be valid UTF-8 as
+ * JSON requires. */
 static void print_notes(const struct kv_reply *reply)
 {
     struct bytes address = bytes_of("");
@@ -61,17 +63,18 @@ int run_replicas(struct tool *tool, int argc, char **argv)
         return EXIT_OK;
     }
     if (!reply->count)
-        tool_complain(tool, "this node has no replicas, and is none; `kv replicaof`, asked of another node, makes that "
-                            "one a replica of this");
+        tool_complain(
+            tool,
+            "this node is not a replica and has no replicas; to add one, run `kv replicaof` against another node");
     rows_print_columns(rows, columns);
     print_notes(reply);
     json_decref(rows);
     return EXIT_OK;
 }
 
-/* --- orders ------------------------------------------------------------------------------------------------------- */
+/* --- admin commands --- */
 
-/* Reads the options that were given, as those of a request. Words follow in `args`. */
+/* Parses the command's options and returns them as request options. The operands are left in `args`. */
 static uint64_t read_options(struct args *args, struct tool *tool, int argc, char **argv, const struct option *longs)
 {
     uint64_t options = 0;
@@ -81,7 +84,7 @@ static uint64_t read_options(struct args *args, struct tool *tool, int argc, cha
     return options;
 }
 
-int shard_order(struct tool *tool, const struct kv_request *request)
+int run_admin_request(struct tool *tool, const struct kv_request *request)
 {
     const struct kv_reply *reply = tool_call(tool, request);
     int exit_code = tool_check(tool, NULL, reply);
@@ -97,17 +100,16 @@ int shard_order(struct tool *tool, const struct kv_request *request)
     return EXIT_OK;
 }
 
-/* Ends the program if it is left open which node is to do this. */
+/* Exits unless the address names exactly one node. */
 static void expect_one_node(const struct args *args)
 {
     if (args->tool->address.by_sentinels)
-        args_fail(args, "%s names sentinels: name the node that is meant, with -s kv://HOST:PORT",
-                  args->tool->address.text);
+        args_fail(args, "%s names sentinels: name a single node with -s kv://HOST:PORT", args->tool->address.text);
     if (args->tool->address.other_count)
-        args_fail(args, "%s names several nodes: name the one that is meant, with -s", args->tool->address.text);
+        args_fail(args, "%s names several nodes: name a single node with -s", args->tool->address.text);
 }
 
-/* Reads a member's address into the request. A wrong one ends the program. */
+/* Parses a member's address. Exits if it is invalid. */
 static void read_address(const struct args *args, char *text, char address[MEMBER_ADDRESS_BYTES])
 {
     struct errmsg errmsg;
@@ -123,19 +125,19 @@ int run_replicaof(struct tool *tool, int argc, char **argv)
         {"force", no_argument, NULL, 'f'}, {"sub", no_argument, NULL, 's'}, ARGS_COMMON};
     uint64_t options = read_options(&args, tool, argc, argv, longs);
     if (args.count == 2 && strcasecmp(args.operands[0], "no") == 0 && strcasecmp(args.operands[1], "one") == 0)
-        args_fail(&args, "write `none`");
+        args_fail(&args, "use `none` instead");
     if (args.count == 2)
-        args_fail(&args, "write host and port as one word, %s:%s", args.operands[0], args.operands[1]);
+        args_fail(&args, "give host and port as one argument, %s:%s", args.operands[0], args.operands[1]);
     args_expect(&args, 1, 1);
     expect_one_node(&args);
     if (strcmp(args.operands[0], "none") != 0)
         read_address(&args, args.operands[0], address);
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of(address), .options = options};
-    return shard_order(tool, &request);
+    return run_admin_request(tool, &request);
 }
 
-/* Is this the number of a node, as `kv replicas` shows it? */
-static bool is_node_number(const char *text)
+/* Returns whether `text` is a node id as `kv replicas` prints it. */
+static bool is_node_id(const char *text)
 {
     size_t digits = 0;
     while (isxdigit((unsigned char)text[digits]))
@@ -143,37 +145,43 @@ static bool is_node_number(const char *text)
     return digits == 2 * sizeof(uint64_t) && !text[digits];
 }
 
-/* Asks the primary for something that concerns one of its members; `least`: how many must be named. */
-static int order_about(struct tool *tool, int argc, char **argv, enum kv_op op, int least)
+/* Sends the primary a command about one of its members, which is optional if `min_operands` is 0. */
+static int run_member_command(struct tool *tool, int argc, char **argv, enum kv_op op, int min_operands)
 {
     struct args args;
     char address[MEMBER_ADDRESS_BYTES];
     struct kv_request request = {.op = op};
-    args_parse_operands(&args, tool, argc, argv, least, 1);
-    if (args.count && is_node_number(args.operands[0])) {
+    args_parse_operands(&args, tool, argc, argv, min_operands, 1);
+    if (args.count && is_node_id(args.operands[0])) {
         request.name = bytes_of(args.operands[0]);
     } else if (args.count) {
         read_address(&args, args.operands[0], address);
         request.name = bytes_of(address);
     }
-    return shard_order(tool, &request);
+    return run_admin_request(tool, &request);
 }
 
-int run_failover(struct tool *tool, int argc, char **argv) { return order_about(tool, argc, argv, KV_OP_FAILOVER, 0); }
+int run_failover(struct tool *tool, int argc, char **argv)
+{
+    return run_member_command(tool, argc, argv, KV_OP_FAILOVER, 0);
+}
 
-int run_forget(struct tool *tool, int argc, char **argv) { return order_about(tool, argc, argv, KV_OP_FORGET, 1); }
+int run_forget(struct tool *tool, int argc, char **argv)
+{
+    return run_member_command(tool, argc, argv, KV_OP_FORGET, 1);
+}
 
-/* Asks one node to become the primary. */
-static int order_to_lead(struct tool *tool, int argc, char **argv, enum kv_op op)
+/* Tells the addressed node to become the primary. */
+static int run_promotion(struct tool *tool, int argc, char **argv, enum kv_op op)
 {
     static const struct option longs[] = {{"force", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
     const struct kv_request request = {.op = op, .options = read_options(&args, tool, argc, argv, longs)};
     args_expect(&args, 0, 0);
     expect_one_node(&args);
-    return shard_order(tool, &request);
+    return run_admin_request(tool, &request);
 }
 
-int run_promote(struct tool *tool, int argc, char **argv) { return order_to_lead(tool, argc, argv, KV_OP_PROMOTE); }
+int run_promote(struct tool *tool, int argc, char **argv) { return run_promotion(tool, argc, argv, KV_OP_PROMOTE); }
 
-int run_release(struct tool *tool, int argc, char **argv) { return order_to_lead(tool, argc, argv, KV_OP_UNMONITOR); }
+int run_release(struct tool *tool, int argc, char **argv) { return run_promotion(tool, argc, argv, KV_OP_UNMONITOR); }

@@ -1,4 +1,4 @@
-/* kv passwd, kv whoami. */
+/* User commands: passwd, whoami. */
 #include "kvcore/auth/hashes.h"
 #include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
@@ -26,7 +26,7 @@ int run_whoami(struct tool *tool, int argc, char **argv)
     if (reply->error)
         return tool_check(tool, NULL, reply);
     if (!tool->json && reply->count && !reply->fields[0].text.len) {
-        puts("no user: this connection may do everything");
+        puts("no user: this connection has full access");
         return EXIT_OK;
     }
     rows_add(&rows, tool, reply);
@@ -37,16 +37,16 @@ int run_whoami(struct tool *tool, int argc, char **argv)
 
 /* --- the password --- */
 
-static bool ask(const struct tool *tool, const char *prompt, char ret_password[PASSWORD_BYTES])
+static bool prompt_password(const struct tool *tool, const char *prompt, char ret_password[PASSWORD_BYTES])
 {
     const char *typed = getpass(prompt);
     if (typed && typed[0] && strlen(typed) < PASSWORD_BYTES)
         return strcpy(ret_password, typed);
-    tool_complain(tool, "a password has 1 to %d bytes", PASSWORD_BYTES - 1);
+    tool_complain(tool, "a password must have 1 to %d bytes", PASSWORD_BYTES - 1);
     return false;
 }
 
-/* False after a message. */
+/* Reads the password from the terminal, twice, or from standard input. Returns false after printing a message. */
 static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BYTES])
 {
     char again[PASSWORD_BYTES];
@@ -57,36 +57,37 @@ static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BY
         tool_complain(tool, "%s", errmsg.text);
         return false;
     }
-    if (!ask(tool, "Password: ", ret_password) || !ask(tool, "The same again: ", again))
+    if (!prompt_password(tool, "Password: ", ret_password) || !prompt_password(tool, "Retype password: ", again))
         return false;
     if (strcmp(ret_password, again) != 0)
-        tool_complain(tool, "the two differ; nothing was done");
+        tool_complain(tool, "the passwords do not match; nothing was changed");
     return strcmp(ret_password, again) == 0;
 }
 
-/* --- the line, and the file --- */
+/* --- the users file --- */
 
-static void add_rights(struct buf *text, const struct args *args)
+static void append_permissions(struct buf *text, const struct args *args)
 {
     for (int i = 1; i < args->count; i++)
         CHECK(buf_printf(text, " %s", args->operands[i]) == 0);
 }
 
-/* Ends the program unless the words make one valid line. */
-static void check_words(const struct args *args)
+/* Exits unless the operands form a valid line of the users file. */
+static void validate_operands(const struct args *args)
 {
     static const char some_hash[] = "$y$j9T$0123456789012345678901$0123456789012345678901234567890123456789012";
     struct buf line = {0};
     struct users *users;
     struct errmsg errmsg;
     if (!user_name_is_valid(bytes_of(args->operands[0])))
-        args_fail(args, "'%s' is no name for a user: write 1 to %d letters, digits, '.', '_', '-' and '@'",
+        args_fail(args, "'%s' is not a valid user name: use 1 to %d letters, digits, '.', '_', '-' and '@'",
                   args->operands[0], USER_NAME_BYTES - 1);
     for (int i = 1; i < args->count; i++)
         if (strpbrk(args->operands[i], " \t\r\n"))
-            args_fail(args, "'%s': each right is one word; a space in a prefix is written %%20", args->operands[i]);
+            args_fail(args, "'%s': a permission cannot contain white space; write a space in a prefix as %%20",
+                      args->operands[i]);
     CHECK(buf_printf(&line, "%s %s", args->operands[0], some_hash) == 0);
-    add_rights(&line, args);
+    append_permissions(&line, args);
     if (users_parse(buf_bytes(&line), &users, &errmsg) < 0)
         args_fail(args, "%s", errmsg.text + (strncmp(errmsg.text, "line 1: ", 8) == 0 ? 8 : 0));
     users_free(users);
@@ -100,14 +101,14 @@ static const char *skip(const char *at, const char *end, const char *set, bool w
     return at;
 }
 
-/* What is to become of a user's line. */
-struct edit {
-    const struct args *args; /* the name, and the new rights; without any the line keeps its own */
-    const char *hash;        /* NULL: it keeps its own */
+/* A change to one user's line. */
+struct user_edit {
+    const struct args *args; /* the user name and the new permissions; if none are given, the old ones stay */
+    const char *hash;        /* the new password hash; NULL keeps the old one */
     bool deletes;
 };
 
-/* Where the user's line begins, or else the end. */
+/* Returns the start of the user's line, or the end of the text if the user has none. */
 static const char *find_line(struct bytes text, const char *name)
 {
     const char *end = text.data + text.len, *line = text.data + text_mark_len(text);
@@ -121,8 +122,9 @@ static const char *find_line(struct bytes text, const char *name)
     return line;
 }
 
-/* Makes the new text, and returns what was done. NULL: that takes a user who is there. */
-static const char *rewrite(struct bytes old, const struct edit *edit, struct buf *text)
+/* Builds the new file contents in `text`, and returns "added", "changed" or "removed". Returns NULL if the edit
+ * requires a user that does not exist. */
+static const char *rewrite(struct bytes old, const struct user_edit *edit, struct buf *text)
 {
     const char *name = edit->args->operands[0], *end = old.data + old.len, *line = find_line(old, name);
     const char *hash = skip(skip(skip(line, end, " \t", true), end, " \t\r\n", false), end, " \t", true);
@@ -137,7 +139,7 @@ static const char *rewrite(struct bytes old, const struct edit *edit, struct buf
     } else {
         CHECK(buf_printf(text, "%s%s %.*s", line == end && old.len && end[-1] != '\n' ? "\n" : "", name,
                          (int)new_hash.len, new_hash.data) == 0);
-        add_rights(text, edit->args);
+        append_permissions(text, edit->args);
         rest = edit->args->count > 1 ? skip(rest, end, "\r\n", false) : rest;
     }
     CHECK(buf_append(text, rest, (size_t)(end - rest)) == 0);
@@ -146,33 +148,35 @@ static const char *rewrite(struct bytes old, const struct edit *edit, struct buf
     return edit->deletes ? "removed" : line == end ? "added" : "changed";
 }
 
-/* By a rename, so that a node never reads half of it. `old`: the file that is replaced, whose owner and mode stay. */
-static int replace(const char *path, const struct stat *old, struct bytes text)
+/* Replaces the file by a rename, so that a node never reads a partial file. The new file gets the owner and mode in
+ * `old`. */
+static int replace_file(const char *path, const struct stat *old, struct bytes text)
 {
-    char draft[PATH_MAX + 16];
-    snprintf(draft, sizeof draft, "%s.XXXXXX", path);
-    int fd = mkostemp(draft, O_CLOEXEC);
+    char temp_path[PATH_MAX + 16];
+    snprintf(temp_path, sizeof temp_path, "%s.XXXXXX", path);
+    int fd = mkostemp(temp_path, O_CLOEXEC);
     if (fd < 0)
         return -errno;
-    errno = ENOSPC; /* for a short write */
+    errno = ENOSPC; /* reported if the write is short */
     bool is_done = write(fd, text.data, text.len) == (ssize_t)text.len && fchown(fd, old->st_uid, old->st_gid) == 0 &&
-                   fchmod(fd, old->st_mode & 07777) == 0 && fsync(fd) == 0 && rename(draft, path) == 0;
+                   fchmod(fd, old->st_mode & 07777) == 0 && fsync(fd) == 0 && rename(temp_path, path) == 0;
     int rc = is_done ? 0 : -errno;
     close(fd);
     if (rc < 0)
-        unlink(draft);
+        unlink(temp_path);
     return rc;
 }
 
-/* Opens the file that has this name now, and locks it against another kv passwd. */
-static int open_locked(const char *given, int flags, char ret_path[PATH_MAX], struct stat *ret_stat)
+/* Opens the file and locks it against another `kv passwd`. Retries if the file was replaced while waiting for the
+ * lock. */
+static int open_locked(const char *path, int flags, char ret_path[PATH_MAX], struct stat *ret_stat)
 {
     for (;;) {
         struct stat named;
-        int fd = open(given, O_RDWR | O_CLOEXEC | flags, 0600);
+        int fd = open(path, O_RDWR | O_CLOEXEC | flags, 0600);
         if (fd < 0)
             return -errno;
-        int rc = lockf(fd, F_LOCK, 0) < 0 || fstat(fd, ret_stat) < 0 || !realpath(given, ret_path) ? -errno : 0;
+        int rc = lockf(fd, F_LOCK, 0) < 0 || fstat(fd, ret_stat) < 0 || !realpath(path, ret_path) ? -errno : 0;
         if (rc == 0 && !S_ISREG(ret_stat->st_mode))
             rc = -EINVAL;
         if (rc == 0 && stat(ret_path, &named) == 0 && named.st_ino == ret_stat->st_ino)
@@ -183,7 +187,7 @@ static int open_locked(const char *given, int flags, char ret_path[PATH_MAX], st
     }
 }
 
-static int edit_file(const struct tool *tool, const char *file, const struct edit *edit)
+static int edit_file(const struct tool *tool, const char *file, const struct user_edit *edit)
 {
     char path[PATH_MAX];
     struct errmsg errmsg = {0};
@@ -194,13 +198,13 @@ static int edit_file(const struct tool *tool, const char *file, const struct edi
     int fd = open_locked(file, edit->hash ? O_CREAT : 0, path, &found);
     int rc = fd < 0 ? fd : buf_read_all(&old, fd, USERS_FILE_BYTES_MAX);
     if (rc == 0 && !(done = rewrite(old.len ? buf_bytes(&old) : bytes_of(""), edit, &text)))
-        errmsg_set(&errmsg, rc, "it has no user %s", name);
+        errmsg_set(&errmsg, rc, "no such user: %s", name);
     if (rc == 0)
         rc = done ? users_parse(buf_bytes(&text), &users, &errmsg) : -ENOENT;
     if (rc == 0)
-        rc = replace(path, &found, buf_bytes(&text));
+        rc = replace_file(path, &found, buf_bytes(&text));
     if (rc < 0)
-        tool_complain(tool, "%s is not changed: %s", file, errmsg.text[0] ? errmsg.text : error_text(rc));
+        tool_complain(tool, "%s was not changed: %s", file, errmsg.text[0] ? errmsg.text : error_text(rc));
     else if (tool->json)
         output_json(json_string(done));
     else
@@ -217,7 +221,7 @@ static int print_line(const struct tool *tool, const struct args *args, const ch
 {
     struct buf line = {0};
     CHECK(buf_printf(&line, "%s%s%s", args->count ? args->operands[0] : "", args->count ? " " : "", hash) == 0);
-    add_rights(&line, args);
+    append_permissions(&line, args);
     if (tool->json)
         output_json(json_stringn(line.data, line.len));
     else
@@ -234,21 +238,21 @@ int run_passwd(struct tool *tool, int argc, char **argv)
                                           ARGS_COMMON};
     char password[PASSWORD_BYTES], hash[USER_HASH_BYTES];
     const char *file = NULL;
-    bool keeps = false;
+    bool keeps_password = false;
     struct args args;
-    struct edit edit = {.args = &args};
+    struct user_edit edit = {.args = &args};
     args_begin(&args, tool, argc, argv, "f:kD", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         file = option == 'f' ? optarg : file;
-        keeps |= option == 'k';
+        keeps_password |= option == 'k';
         edit.deletes |= option == 'D';
     }
-    if ((keeps || edit.deletes) && !file)
-        args_fail(&args, "-k and -D change a users file: name it by -f");
-    args_expect(&args, keeps ? 2 : file ? 1 : 0, edit.deletes ? 1 : -1);
+    if ((keeps_password || edit.deletes) && !file)
+        args_fail(&args, "-k and -D modify a users file: name it with -f");
+    args_expect(&args, keeps_password ? 2 : file ? 1 : 0, edit.deletes ? 1 : -1);
     if (args.count)
-        check_words(&args);
-    if (keeps || edit.deletes)
+        validate_operands(&args);
+    if (keeps_password || edit.deletes)
         return edit_file(tool, file, &edit);
     if (!read_password(tool, password))
         return EXIT_FAILED;
@@ -256,6 +260,6 @@ int run_passwd(struct tool *tool, int argc, char **argv)
     edit.hash = hash;
     if (rc == 0)
         return file ? edit_file(tool, file, &edit) : print_line(tool, &args, hash);
-    tool_complain(tool, "crypt(3) makes no hash: %s", error_text(rc));
+    tool_complain(tool, "cannot hash the password with crypt(3): %s", error_text(rc));
     return EXIT_FAILED;
 }

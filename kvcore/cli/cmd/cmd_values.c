@@ -1,4 +1,4 @@
-/* Commands on values and parts of them: get, set, append, getrange, setrange, mget, mset. */
+/* Commands on values and byte ranges: get, set, append, getrange, setrange, mget, mset. */
 #include "kvcore/cli/cmd/commands.h"
 
 #include "kvcore/base/buf.h"
@@ -12,12 +12,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { READ_PIECE_BYTES = 8 << 20 };
+enum { READ_CHUNK_BYTES = 8 << 20 };
 
 /* --- reading a value ---------------------------------------------------------------------------------------------- */
 
-/* Is stdin a file that is longer than one request can carry? */
-static bool input_is_long(void)
+/* Returns whether stdin is a file that is too long for one request. */
+static bool is_input_too_long(void)
 {
     struct stat file;
     off_t at = lseek(STDIN_FILENO, 0, SEEK_CUR);
@@ -25,10 +25,10 @@ static bool input_is_long(void)
            file.st_size - at > (off_t)READ_BYTES_MAX;
 }
 
-/* Advises to write a long value through a mount, which takes any length. People type in what is advised here, so it
- * must do what the command would have done. With a condition or a time to live no shell command does, so there is no
- * advice. */
-static void mount_advise(const char *key, const struct kv_request *request)
+/* Suggests writing a long value through a mount, which accepts any length. Users will run the suggested command, so it
+ * must have the same effect as the request. No shell command supports conditions or a TTL, so such requests get no
+ * suggestion. */
+static void suggest_mount(const char *key, const struct kv_request *request)
 {
     if (request->options)
         return;
@@ -42,19 +42,19 @@ static void mount_advise(const char *key, const struct kv_request *request)
     fputc('\n', stderr);
 }
 
-/* Gets the value for `request`: this word, or stdin if it is NULL. 0, or an exit code after a message. */
-static int value_take(struct tool *tool, const char *key, const char *word, struct kv_request *request,
+/* Sets the request's value to `operand`, or to the contents of stdin if that is NULL. Returns 0, or an exit code after
+ * printing a message. */
+static int read_value(struct tool *tool, const char *key, const char *operand, struct kv_request *request,
                       struct buf *input)
 {
-    if (word) {
-        request->value = bytes_of(word);
+    if (operand) {
+        request->value = bytes_of(operand);
         return 0;
     }
-    int rc = input_is_long() ? -EFBIG : buf_read_all(input, STDIN_FILENO, READ_BYTES_MAX);
+    int rc = is_input_too_long() ? -EFBIG : buf_read_all(input, STDIN_FILENO, READ_BYTES_MAX);
     if (rc == -EFBIG) {
-        tool_complain(tool, "the value is longer than %u bytes, the most that one request carries (EFBIG)",
-                      READ_BYTES_MAX);
-        mount_advise(key, request);
+        tool_complain(tool, "the value is longer than %u bytes, the limit for one request (EFBIG)", READ_BYTES_MAX);
+        suggest_mount(key, request);
         return EXIT_FAILED;
     }
     if (rc < 0) {
@@ -67,7 +67,7 @@ static int value_take(struct tool *tool, const char *key, const char *word, stru
 
 /* --- printing a value --------------------------------------------------------------------------------------------- */
 
-/* Prints the raw value. On a terminal a newline follows, so that the prompt gets a line of its own. */
+/* Prints the raw value. On a terminal, adds a missing final newline so that the prompt starts on its own line. */
 static void value_print(const struct tool *tool, struct bytes value)
 {
     if (tool->json) {
@@ -87,9 +87,9 @@ static void count_print(const struct tool *tool, uint64_t count)
 
 /* --- get ------------------------------------------------------------------------------------------------------ */
 
-/* Reads a value that is too long for one answer in pieces. They are not of one instant, so a change meanwhile is an
- * error. */
-static int get_in_pieces(struct tool *tool, const char *key)
+/* Reads a value that is too long for one reply in chunks. The chunks are not read atomically, so a concurrent write is
+ * reported as an error. */
+static int get_in_chunks(struct tool *tool, const char *key)
 {
     struct kv_request stat = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = tool_call(tool, &stat);
@@ -98,27 +98,27 @@ static int get_in_pieces(struct tool *tool, const char *key)
         return exit_code;
     struct kv_attr attr = reply->attr;
     if (tool->json) {
-        tool_complain(tool, "%s: %llu bytes are too long for JSON; leave --json out", key,
+        tool_complain(tool, "%s: a value of %llu bytes is too long for JSON; omit --json", key,
                       (unsigned long long)attr.size);
         return EXIT_FAILED;
     }
-    struct kv_request request = {.op = KV_OP_READ, .node = kv_ref_id(attr.id), .length = READ_PIECE_BYTES};
+    struct kv_request request = {.op = KV_OP_READ, .node = kv_ref_id(attr.id), .length = READ_CHUNK_BYTES};
     while (request.offset < attr.size && !output_failed()) {
         reply = tool_call(tool, &request);
         exit_code = tool_check(tool, key, reply);
         if (exit_code)
             return exit_code;
-        struct bytes piece = kv_reply_bytes(reply);
-        if (piece.len == 0)
+        struct bytes chunk = kv_reply_bytes(reply);
+        if (chunk.len == 0)
             break;
-        output_bytes(piece);
-        request.offset += piece.len;
+        output_bytes(chunk);
+        request.offset += chunk.len;
     }
     stat.node = kv_ref_id(attr.id);
     reply = tool_call(tool, &stat);
     exit_code = tool_check(tool, key, reply);
     if (exit_code == EXIT_OK && reply->attr.version != attr.version) {
-        tool_complain(tool, "%s changed while it was read in pieces: what was written is no single state of it", key);
+        tool_complain(tool, "%s changed while it was being read in chunks: the output may mix old and new data", key);
         return EXIT_FAILED;
     }
     return exit_code;
@@ -132,7 +132,7 @@ int run_get(struct tool *tool, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_GET, .node = tool_ref(key)};
     const struct kv_reply *reply = tool_call(tool, &request);
     if (reply->error == -EFBIG)
-        return get_in_pieces(tool, key);
+        return get_in_chunks(tool, key);
     int exit_code = tool_check(tool, key, reply);
     if (exit_code == EXIT_OK)
         value_print(tool, kv_reply_bytes(reply));
@@ -162,7 +162,7 @@ static void set_parse(struct args *args, struct tool *tool, int argc, char **arg
             request->options |= KV_OPT_TTL;
             request->ttl_ms = args_duration_ms(args, optarg);
             if (request->ttl_ms == 0)
-                args_fail(args, "with --ttl 0 the key would be gone at once; without --ttl it stays");
+                args_fail(args, "--ttl 0 would expire the key immediately; omit --ttl for a key that does not expire");
             break;
         case 'v':
             request->options |= KV_OPT_IF_VERSION;
@@ -171,16 +171,16 @@ static void set_parse(struct args *args, struct tool *tool, int argc, char **arg
         }
     args_expect(args, 1, 2);
     if ((request->options & KV_OPT_NX) && (request->options & (KV_OPT_XX | KV_OPT_IF_VERSION)))
-        args_fail(args, "--nx asks for a key that is not there, --xx and --if-version for one that is");
+        args_fail(args, "--nx cannot be combined with --xx or --if-version, which require an existing key");
 }
 
-/* Sends a request with a value from a word or stdin, and prints the answer with `print`. */
-static int send_value(struct tool *tool, const char *key, const char *word, struct kv_request *request,
-                      void (*print)(const struct tool *tool, uint64_t answer))
+/* Sends a request whose value is `operand` or stdin, and prints the number in the reply with `print`. */
+static int send_value(struct tool *tool, const char *key, const char *operand, struct kv_request *request,
+                      void (*print)(const struct tool *tool, uint64_t number))
 {
     struct buf input = {0};
     request->node = tool_ref(key);
-    int exit_code = value_take(tool, key, word, request, &input);
+    int exit_code = read_value(tool, key, operand, request, &input);
     if (exit_code == EXIT_OK) {
         const struct kv_reply *reply = tool_call(tool, request);
         exit_code = tool_check(tool, key, reply);
@@ -224,15 +224,15 @@ int run_setrange(struct tool *tool, int argc, char **argv)
     return send_value(tool, args.operands[0], args_value(&args, 2), &request, count_print);
 }
 
-/* --- parts, and several --------------------------------------------------------------------------------------- */
+/* --- getrange, mget, mset --- */
 
-/* Every second word as a value. */
-static struct bytes *values_new(char **words, int count)
+/* Returns every second operand as a value. The caller frees the array. */
+static struct bytes *values_new(char **operands, int count)
 {
     struct bytes *values = calloc((size_t)count / 2, sizeof *values);
     CHECK(values);
     for (int i = 0; i < count / 2; i++)
-        values[i] = bytes_of(words[2 * i + 1]);
+        values[i] = bytes_of(operands[2 * i + 1]);
     return values;
 }
 
@@ -288,19 +288,20 @@ int run_mget(struct tool *tool, int argc, char **argv)
     return EXIT_OK;
 }
 
-/* Has the request failed because of the kind of a node on its path? */
-static bool is_about_path(int code) { return code == -EISDIR || code == -EINVAL || code == -ENOTDIR || code == -ELOOP; }
+/* Returns whether the error is caused by the type of an inode on the key's path. */
+static bool is_path_error(int code) { return code == -EISDIR || code == -EINVAL || code == -ENOTDIR || code == -ELOOP; }
 
-/* Finds the key that made an mset fail with this code, since the server does not name it. NULL: none is found. */
-static const char *mset_culprit(struct tool *tool, char **words, int count, int code)
+/* Finds the key that made an mset fail with `code`, because the server does not report it. Returns NULL if no key
+ * fits. */
+static const char *find_failed_key(struct tool *tool, char **operands, int count, int code)
 {
-    for (int i = 0; i < count && is_about_path(code); i += 2) {
+    for (int i = 0; i < count && is_path_error(code); i += 2) {
         struct kv_attr attr;
-        int rc = tool_stat(tool, words[i], KV_OPT_FOLLOW, &attr);
+        int rc = tool_stat(tool, operands[i], KV_OPT_FOLLOW, &attr);
         if (rc == 0 && !S_ISREG(attr.mode))
             rc = S_ISDIR(attr.mode) ? -EISDIR : -EINVAL;
         if (rc == code)
-            return words[i];
+            return operands[i];
     }
     return NULL;
 }
@@ -324,12 +325,12 @@ int run_mset(struct tool *tool, int argc, char **argv)
     const struct kv_reply *reply = tool_call(tool, &request);
     free(values);
     free(refs);
-    struct kv_reply answer = *reply; /* a copy, since looking for the key takes further requests */
-    const char *key = answer.error ? mset_culprit(tool, args.operands, args.count, answer.error) : NULL;
-    int exit_code = tool_check(tool, key, &answer);
+    struct kv_reply saved = *reply; /* a copy, because finding the key sends further requests */
+    const char *key = saved.error ? find_failed_key(tool, args.operands, args.count, saved.error) : NULL;
+    int exit_code = tool_check(tool, key, &saved);
     if (exit_code == EXIT_OK)
         puts(tool->json ? "true" : "OK");
     else if (split && count > 1)
-        fputs("kv: --split: if the keys lie on several shards, some may have been set\n", stderr);
+        fputs("kv: --split: if the keys are on several shards, some may have been set\n", stderr);
     return exit_code;
 }

@@ -1,8 +1,8 @@
 /* kv watch: prints changes as they happen.
  *
- * Each answer ends with the place from which to continue: an index, or with several shards a cursor. So no event is
- * lost or printed twice, neither between two requests nor while the server is away; then the client library repeats the
- * request by itself.
+ * Each reply ends with the position from which to resume: an index, or a cursor if the store has several shards. No
+ * event is therefore lost or printed twice, either between requests or across a disconnection, after which the client
+ * library resends the request.
  */
 #include "kvcore/cli/cmd/commands.h"
 
@@ -17,15 +17,15 @@
 #include <signal.h>
 #include <stdlib.h>
 
-struct watch {
+struct watch_command {
     struct tool *tool;
     struct kv_request request;
     struct buf cursor;
-    bool places;   /* print the place behind each page */
-    int64_t count; /* number of events still to print; 0: no limit */
-    bool raw;      /* print keys without quotes where the line stays unambiguous */
-    bool any;      /* an event was printed */
-    bool lost;     /* the connection was lost */
+    bool prints_cursors; /* --places: print the resume position after each page */
+    int64_t count;       /* events still to print; 0 means no limit */
+    bool raw;            /* print keys without quotes where the line stays unambiguous */
+    bool has_printed;    /* at least one event was printed */
+    bool is_disconnected;
     uv_signal_t interrupt;
     uv_timer_t timer;
 };
@@ -48,8 +48,8 @@ static void print_json(const struct event *event)
     fputc('\n', stdout);
 }
 
-/* What --since takes to go on behind the last row of an answer. The caller frees it. */
-static char *place_text(const struct event *last)
+/* Returns the --since argument that resumes after the last row of a reply. The caller frees it. */
+static char *cursor_text(const struct event *last)
 {
     char *text;
     CHECK((last->cursor.len ? asprintf(&text, "%.*s", (int)last->cursor.len, last->cursor.data)
@@ -57,30 +57,31 @@ static char *place_text(const struct event *last)
     return text;
 }
 
-static void print_place(const struct watch *watch, const struct event *last)
+static void print_cursor(const struct watch_command *watch, const struct event *last)
 {
-    char *text = place_text(last);
+    char *text = cursor_text(last);
     printf(watch->tool->json ? "{\"event\":\"place\",\"place\":\"%s\"}\n" : "%s place\n", text);
     free(text);
 }
 
-/* Prints the events of a page, and continues behind them. True: the requested number was printed. */
-static bool print_page(struct watch *watch, const struct kv_reply *reply)
+/* Prints the events of a page and advances the request past them. Returns true once --count events have been
+ * printed. */
+static bool print_page(struct watch_command *watch, const struct kv_reply *reply)
 {
     struct event event;
     bool enough = false;
     for (size_t at = 0; events_next(reply, &at, &event) && !(enough && event.what.data);) {
         if (!event.what.data) {
             event_go_on(&watch->request, &event, &watch->cursor);
-            if (watch->places)
-                print_place(watch, &event);
+            if (watch->prints_cursors)
+                print_cursor(watch, &event);
             continue;
         }
         if (watch->tool->json)
             print_json(&event);
         else
             event_print(stdout, &event, watch->raw);
-        watch->any = true;
+        watch->has_printed = true;
         enough = watch->count && --watch->count == 0;
     }
     fflush(stdout);
@@ -89,7 +90,7 @@ static bool print_page(struct watch *watch, const struct kv_reply *reply)
 
 /* --- the connection --------------------------------------------------------------------------------------------- */
 
-/* These three callbacks fire only while waiting for an answer, so no line is cut in two. */
+/* These three callbacks fire only while waiting for a reply, so they never interrupt a line of output. */
 
 static void on_interrupt(uv_signal_t *signal, int number)
 {
@@ -100,24 +101,24 @@ static void on_interrupt(uv_signal_t *signal, int number)
 
 static void on_timer(uv_timer_t *timer)
 {
-    const struct watch *watch = timer->data;
-    exit(output_finish(watch->any && !watch->count ? EXIT_OK : EXIT_NO));
+    const struct watch_command *watch = timer->data;
+    exit(output_finish(watch->has_printed && !watch->count ? EXIT_OK : EXIT_NO));
 }
 
-static void on_state(void *user, bool is_connected, const char *why)
+static void on_state(void *user, bool is_connected, const char *reason)
 {
-    struct watch *watch = user;
-    bool has_place = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
-    if (is_connected && watch->lost && watch->request.options & KV_OPT_CURSOR)
-        tool_complain(watch->tool, "connected again, goes on where it was");
-    else if (is_connected && watch->lost)
-        tool_complain(watch->tool, "connected again, goes on behind index %" PRIu64, watch->request.offset);
-    else if (!is_connected && has_place && !watch->lost)
-        tool_complain(watch->tool, "%s; goes on when the server is back", why);
-    watch->lost = !is_connected && has_place;
+    struct watch_command *watch = user;
+    bool has_cursor = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
+    if (is_connected && watch->is_disconnected && watch->request.options & KV_OPT_CURSOR)
+        tool_complain(watch->tool, "reconnected, resuming from the last position");
+    else if (is_connected && watch->is_disconnected)
+        tool_complain(watch->tool, "reconnected, resuming after index %" PRIu64, watch->request.offset);
+    else if (!is_connected && has_cursor && !watch->is_disconnected)
+        tool_complain(watch->tool, "%s; will resume when the server is back", reason);
+    watch->is_disconnected = !is_connected && has_cursor;
 }
 
-static int connect_to(struct watch *watch, int64_t timeout_ms)
+static int connect_to(struct watch_command *watch, int64_t timeout_ms)
 {
     struct tool *tool = watch->tool;
     struct client_options options = tool_client_options(tool, KV_OP_WATCH);
@@ -126,7 +127,7 @@ static int connect_to(struct watch *watch, int64_t timeout_ms)
     options.user = watch;
     int rc = client_new(tool->loop, &tool->address, &options, &tool->client);
     if (rc < 0) {
-        tool_complain(tool, "the connection cannot be made: %s", uv_strerror(rc));
+        tool_complain(tool, "cannot connect: %s", uv_strerror(rc));
         return EXIT_FAILED;
     }
     uv_signal_init(tool->loop, &watch->interrupt);
@@ -139,12 +140,12 @@ static int connect_to(struct watch *watch, int64_t timeout_ms)
     return EXIT_OK;
 }
 
-static int follow(struct watch *watch)
+static int follow(struct watch_command *watch)
 {
     while (!output_failed()) {
         const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
-        if (reply->error == -ETIMEDOUT && watch->lost)
-            continue; /* the server may stay away for longer than a request waits */
+        if (reply->error == -ETIMEDOUT && watch->is_disconnected)
+            continue; /* the outage may last longer than the request timeout */
         int exit_code = tool_check(watch->tool, NULL, reply);
         if (exit_code)
             return exit_code;
@@ -156,8 +157,8 @@ static int follow(struct watch *watch)
 
 /* --- the command ------------------------------------------------------------------------------------------------ */
 
-/* Prints the store's present place, for a later --since. */
-static int print_index(struct watch *watch)
+/* Prints the store's current position, for a later --since. */
+static int print_index(struct watch_command *watch)
 {
     const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
     int exit_code = tool_check(watch->tool, NULL, reply);
@@ -165,19 +166,19 @@ static int print_index(struct watch *watch)
     size_t at = 0;
     if (exit_code != EXIT_OK || !events_next(reply, &at, &last))
         return exit_code;
-    char *text = place_text(&last);
+    char *text = cursor_text(&last);
     printf(watch->tool->json && last.cursor.len ? "\"%s\"\n" : "%s\n", text);
     free(text);
     return EXIT_OK;
 }
 
-/* An index, or a cursor. */
+/* Parses the argument of --since, which is an index or a cursor. */
 static void parse_since(const struct args *args, const char *text, struct kv_request *request)
 {
-    struct watch_place place = {0};
+    struct watch_place cursor = {0};
     request->after = bytes_of(text);
-    request->options = watch_place_decode(&place, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
-    watch_place_close(&place);
+    request->options = watch_place_decode(&cursor, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
+    watch_place_close(&cursor);
     if (request->options == KV_OPT_SINCE)
         request->offset = (uint64_t)args_integer(args, "--since", text, 0, INT64_MAX);
 }
@@ -193,7 +194,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
                                             {"places", no_argument, NULL, OPTION_PLACES},
                                             ARGS_COMMON};
     struct args args;
-    struct watch watch = {.tool = tool, .request = {.op = KV_OP_WATCH}};
+    struct watch_command watch = {.tool = tool, .request = {.op = KV_OP_WATCH}};
     int64_t timeout_ms = 0;
     bool only_index = false;
     args_begin(&args, tool, argc, argv, "s:c:", options);
@@ -212,7 +213,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
             watch.raw = true;
             break;
         case OPTION_PLACES:
-            watch.places = true;
+            watch.prints_cursors = true;
             break;
         case OPTION_INDEX:
             only_index = true;
@@ -231,7 +232,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
         exit_code = follow(&watch);
         uv_close((uv_handle_t *)&watch.interrupt, NULL);
         uv_close((uv_handle_t *)&watch.timer, NULL);
-        client_free(tool->client, NULL, NULL); /* also stops the client's further messages */
+        client_free(tool->client, NULL, NULL); /* also stops further on_state messages */
         tool->client = NULL;
         uv_run(tool->loop, UV_RUN_DEFAULT);
     }

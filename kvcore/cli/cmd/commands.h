@@ -1,4 +1,6 @@
-/* The commands of kv, each in the file of its kind. The table in kv.c names them. */
+/* Entry points of the `kv` commands, grouped by source file. To add a command, declare it here and add an entry to the
+ * table in kv.c.
+ */
 #ifndef KV_CLI_CMD_COMMANDS_H
 #define KV_CLI_CMD_COMMANDS_H
 
@@ -29,8 +31,8 @@ command_run run_clients;
 command_run run_locks;
 /* cmd_shard.c */
 command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, run_release;
-/* Sends a request that is answered by a text, and prints that. */
-int shard_order(struct tool *tool, const struct kv_request *request);
+/* Sends an admin request and prints its text reply. Returns an exit code. */
+int run_admin_request(struct tool *tool, const struct kv_request *request);
 /* cmd_sentinel.c, cmd_sentinel_events.c */
 command_run run_sentinel, run_events;
 /* cmd_disk.c */
