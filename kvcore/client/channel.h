@@ -6,7 +6,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
-#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/link/identity_check.h"
 #include "kvcore/client/route/router.h"
 
 struct channel;
@@ -20,7 +20,7 @@ struct channel_options {
     /* Why a willing node must not serve the channel; NULL: it may. A static text. */
     const char *(*refusal)(void *user, const struct identity *willing, bool is_same_node);
     bool is_choosy;    /* `refusal` may refuse from the start: no session begins before the node has said who it is */
-    bool checks_store; /* see uplink.h */
+    bool checks_store; /* see primary_conn.h */
     const struct uplink *inherits; /* see uplink_inherit; borrowed for the call */
     /* The node has said who it is: `is_new` on a new connection, before anything is sent; later from time to time. */
     void (*on_identity)(void *user, const struct identity *identity, bool is_new);

@@ -4,7 +4,7 @@
 
 #include "kvcore/client/channel.h"
 #include "kvcore/client/lease.h"
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/pending.h"
 #include "kvcore/os/boottime_timer.h"
 

@@ -4,13 +4,13 @@
  * request where it belongs (router.h), also if the node joins the cluster later. What follows holds for each shard.
  *
  * A client is a struct backend. Requests are encoded at once and pipelined; answers may come in any order. After the
- * connection breaks the client connects again, to whichever node is the primary then (uplink.h); new requests wait for
- * the new connection. A request that was in flight is sent again if its operation has the flag I. Otherwise it ends
- * with KV_UNCERTAIN, since the server may or may not have carried it out.
+ * connection breaks the client connects again, to whichever node is the primary then (primary_conn.h); new requests
+ * wait for the new connection. A request that was in flight is sent again if its operation has the flag I. Otherwise it
+ * ends with KV_UNCERTAIN, since the server may or may not have carried it out.
  *
- * With `lasting` the client has a session that outlives its connections (kvcore/store/state/sessions.h). Then changes in
- * flight are sent again, too, and each happens exactly once. KV_UNCERTAIN remains possible if the server has forgotten
- * the session, and for an order to the server itself, such as `failover`.
+ * With `lasting` the client has a session that outlives its connections (kvcore/store/state/sessions.h). Then changes
+ * in flight are sent again, too, and each happens exactly once. KV_UNCERTAIN remains possible if the server has
+ * forgotten the session, and for an order to the server itself, such as `failover`.
  *
  * If the client itself breaks the connection, because of an answer that is not valid, it sends nothing again: requests
  * in flight end with -EPROTO or KV_UNCERTAIN.

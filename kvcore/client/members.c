@@ -1,7 +1,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/root.h"
 #include "kvcore/os/random.h"
 

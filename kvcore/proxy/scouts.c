@@ -2,7 +2,7 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 
 #include <stdlib.h>
 

@@ -1,8 +1,8 @@
 /* Knows where the primary of each shard is, for tunnels.
  *
- * A scout is an uplink (kvcore/client/link/uplink.h) that carries no requests. It finds the primary as any client does, and
- * always expects an answer, so it pings the primary and asks the other members when that is silent. A client in a
- * tunnel cannot do so itself: it reaches no node but through the proxy.
+ * A scout is an uplink (kvcore/client/link/primary_conn.h) that carries no requests. It finds the primary as any client
+ * does, and always expects an answer, so it pings the primary and asks the other members when that is silent. A client
+ * in a tunnel cannot do so itself: it reaches no node but through the proxy.
  *
  * In a cluster a shard gets its scout when it is first asked for, at the addresses in the map. A single shard has one
  * from the start, which learns the members before it needs them. The map is read every CLIENT_MEMBERS_MS, which also

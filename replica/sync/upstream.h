@@ -8,7 +8,7 @@
 #define KV_REPLICA_SYNC_UPSTREAM_H
 
 #include "kvcore/base/errmsg.h"
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/engine/follow.h"
 #include "kvcore/persist/recovery/copy.h"

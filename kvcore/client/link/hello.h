@@ -1,10 +1,10 @@
-/* What a client says first on a connection, and what the node answers (docs/reference/protocol.md, hello). Pure: no connection,
- * no clock. */
+/* What a client says first on a connection, and what the node answers (docs/reference/protocol.md, hello). Pure: no
+ * connection, no clock. */
 #ifndef KV_CLIENT_LINK_HELLO_H
 #define KV_CLIENT_LINK_HELLO_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/link/identity_check.h"
 #include "kvcore/rpc/message.h"
 #include "kvcore/topology/login.h"
 

@@ -1,5 +1,5 @@
 /* The nodes at which a client looks for its store, and how its last attempt at each has ended. Pure lists and texts;
- * uplink.c makes the attempts.
+ * primary_conn.c makes the attempts.
  *
  * Who knows of a node decides how long it stays in the list:
  *
@@ -12,7 +12,7 @@
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/link/identity_check.h"
 #include "kvcore/topology/address.h"
 
 #include <stdint.h>

@@ -1,5 +1,5 @@
 /* Decides whether a client replaces an unresponsive connection by another one to the same primary, or to another proxy.
- * Pure. A newer primary is always followed, and is not decided here (uplink.h).
+ * Pure. A newer primary is always followed, and is not decided here (primary_conn.h).
  *
  * A heartbeat is queued after the requests on its connection, so a large value on a slow link delays it just as a dead
  * peer does. A new connection would start the transfer again, and never finish it. The old connection is therefore kept

@@ -1,4 +1,4 @@
-#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/link/identity_check.h"
 
 #include <stddef.h>
 

@@ -8,8 +8,8 @@
  * The node that served the client last is an exception: it has the client's data, also after it has left its shard. Its
  * id tells it from a node with an empty disk, which has drawn a new id.
  */
-#ifndef KV_CLIENT_LINK_AFFINITY_H
-#define KV_CLIENT_LINK_AFFINITY_H
+#ifndef KV_CLIENT_LINK_IDENTITY_CHECK_H
+#define KV_CLIENT_LINK_IDENTITY_CHECK_H
 
 #include <stdbool.h>
 #include <stdint.h>

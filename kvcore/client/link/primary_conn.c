@@ -1,9 +1,9 @@
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/client/link/primary_conn_internal.h"
 #include "kvcore/client/link/store_vote.h"
-#include "kvcore/client/link/uplink_parts.h"
 
 #include <stdarg.h>
 #include <stdio.h>

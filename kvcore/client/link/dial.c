@@ -1,5 +1,5 @@
 #include "kvcore/base/error.h"
-#include "kvcore/client/link/uplink_parts.h"
+#include "kvcore/client/link/primary_conn_internal.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 
@@ -280,8 +280,8 @@ static bool is_alone(const struct line *line)
 }
 
 /* A node writes a lasting session to its log. So the first hello asks for one only where the node will not be refused
- * for its answer (affinity.h): an emptied member with a session in its log could not join its shard again. After a
- * timeout it does not either: a deposed primary holds that reply back, and the client needs its list of members. */
+ * for its answer (identity_check.h): an emptied member with a session in its log could not join its shard again. After
+ * a timeout it does not either: a deposed primary holds that reply back, and the client needs its list of members. */
 static bool may_begin_session(const struct line *line)
 {
     const struct uplink *uplink = line->uplink;

@@ -20,8 +20,8 @@
  * CLIENT_MEMBERS_MS: replicas come and go, and a store may get its first one long after the client has connected. An
  * idle client does not ask.
  *
- * WHICH STORE. A willing node is refused if it is not of the client's shard (affinity.h). A node outside any shard and
- * any cluster is taken only after the other nodes have failed, or have had a moment to answer. A new client
+ * WHICH STORE. A willing node is refused if it is not of the client's shard (identity_check.h). A node outside any
+ * shard and any cluster is taken only after the other nodes have failed, or have had a moment to answer. A new client
  * does not know its shard yet, and takes it from the given nodes (store_vote.h).
  *
  * WHEN. An attempt at a node takes at most CLIENT_CONNECT_MS. After it the node rests for a wait that doubles from
@@ -55,10 +55,10 @@
  * Nothing is sent before the answer to `hello`, which brings the name and the password. Names of hosts are resolved
  * anew in every attempt, since a failover may move them.
  */
-#ifndef KV_CLIENT_LINK_UPLINK_H
-#define KV_CLIENT_LINK_UPLINK_H
+#ifndef KV_CLIENT_LINK_PRIMARY_CONN_H
+#define KV_CLIENT_LINK_PRIMARY_CONN_H
 
-#include "kvcore/client/link/affinity.h"
+#include "kvcore/client/link/identity_check.h"
 #include "kvcore/client/link/nodes.h"
 #include "kvcore/client/link/stall.h"
 #include "kvcore/net/conn.h"

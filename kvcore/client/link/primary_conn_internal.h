@@ -1,10 +1,10 @@
-/* What uplink.c and attempt.c share. uplink.c decides which node serves the client; attempt.c makes the attempts to
- * reach the nodes, and knows when the next is due. */
-#ifndef KV_CLIENT_LINK_UPLINK_PARTS_H
-#define KV_CLIENT_LINK_UPLINK_PARTS_H
+/* What primary_conn.c and dial.c share. primary_conn.c decides which node serves the client; dial.c makes the attempts
+ * to reach the nodes, and knows when the next is due. */
+#ifndef KV_CLIENT_LINK_PRIMARY_CONN_INTERNAL_H
+#define KV_CLIENT_LINK_PRIMARY_CONN_INTERNAL_H
 
 #include "kvcore/client/link/hello.h"
-#include "kvcore/client/link/uplink.h"
+#include "kvcore/client/link/primary_conn.h"
 #include "kvcore/net/dialer.h"
 
 enum { HURRY_FOR_MS = 1000 }; /* how long the nodes of a shard are tried in short intervals after a break */
@@ -40,7 +40,7 @@ static inline int64_t uplink_now_ms(const struct uplink *uplink) { return (int64
 /* Would writers at a new primary wait for this client? Then it has to get there soon, also while it is idle. */
 static inline bool uplink_stands_by(const struct uplink *uplink) { return uplink->lease_ms && uplink->served.in_shard; }
 
-/* --- uplink.c --- */
+/* --- primary_conn.c --- */
 
 extern const struct conn_handler uplink_line_handler;
 
@@ -51,7 +51,7 @@ void uplink_settle(struct uplink *uplink);
 static inline void uplink_opened(struct uplink *uplink) { uplink->open++; }
 void uplink_closed(struct uplink *uplink);
 
-/* --- attempt.c --- */
+/* --- dial.c --- */
 
 void attempt_begin(struct uplink *uplink, struct client_node *node);
 
