@@ -26,17 +26,17 @@ static void tell_soon(struct channel *channel)
 
 static void timeout_explain(struct channel *channel, const struct pending *ended, struct errmsg *errmsg)
 {
-    const struct uplink *uplink = &channel->uplink;
+    const struct primary_conn *uplink = &channel->uplink;
     bool writes = kv_op_info(ended->op)->flags & KV_OP_W;
     errmsg_append(errmsg, "%s: no answer within %g s", channel->text, channel->options.timeout_ms / 1000.0);
     if (ended->was_sent && writes)
         errmsg_append(errmsg, "; the change may or may not have happened");
-    else if (!uplink_is_up(uplink) && uplink->failures)
+    else if (!primary_conn_is_up(uplink) && uplink->failures)
         errmsg_append(errmsg, "; connected %u time%s in vain, last: %s", uplink->failures,
-                      uplink->failures == 1 ? "" : "s", uplink->why);
-    else if (!uplink_is_up(uplink) && uplink->address.by_sentinels && uplink->why[0] && !uplink->was_up)
-        errmsg_append(errmsg, "; a sentinel says: %s", uplink->why);
-    else if (!ended->was_sent && uplink_is_up(uplink))
+                      uplink->failures == 1 ? "" : "s", uplink->last_error);
+    else if (!primary_conn_is_up(uplink) && uplink->address.by_sentinels && uplink->last_error[0] && !uplink->was_up)
+        errmsg_append(errmsg, "; a sentinel says: %s", uplink->last_error);
+    else if (!ended->was_sent && primary_conn_is_up(uplink))
         errmsg_append(errmsg, "; %zu requests before it are without one", channel->table.sent_count);
 }
 
@@ -50,9 +50,9 @@ static void reply_for_ended(struct channel *channel, const struct pending *ended
     else if (ended->code == KV_UNCERTAIN)
         errmsg_append(&errmsg,
                       "%s: the connection broke before the answer (%s): the change may or may not have happened",
-                      channel->text, channel->uplink.why);
+                      channel->text, channel->uplink.last_error);
     else if (ended->code == channel->down_code)
-        errmsg_append(&errmsg, "%s: %s", channel->text, channel->uplink.why);
+        errmsg_append(&errmsg, "%s: %s", channel->text, channel->uplink.last_error);
     kv_reply_fail(ret_reply, ended->code, "%s", errmsg.text);
 }
 
@@ -132,9 +132,9 @@ static int request_of(const struct pending *pending, struct decoder *decoder, st
 /* Options that the peer would reject: `split` is for a proxy, and an older node lacks `traverse` and fencing. */
 static uint64_t unsupported_options(const struct channel *channel)
 {
-    const struct uplink *uplink = &channel->uplink;
+    const struct primary_conn *uplink = &channel->uplink;
     bool lacks_fencing = uplink->session && !uplink->has_fencing;
-    return (uplink->served.is_proxy ? 0 : KV_OPT_SPLIT) | (uplink->takes_traverse ? 0 : KV_OPT_TRAVERSE) |
+    return (uplink->server.is_proxy ? 0 : KV_OPT_SPLIT) | (uplink->supports_traverse ? 0 : KV_OPT_TRAVERSE) |
            (lacks_fencing ? KV_FENCING_OPTIONS : 0);
 }
 
@@ -158,9 +158,9 @@ static void send_waiting(struct channel *channel)
 {
     struct pending_table *table = &channel->table;
     struct pending *pending;
-    if (!uplink_is_up(&channel->uplink) || channel->is_greeted)
+    if (!primary_conn_is_up(&channel->uplink) || channel->is_greeted)
         return;
-    struct conn *conn = uplink_conn(&channel->uplink);
+    struct conn *conn = primary_conn_socket(&channel->uplink);
     bool sent = false;
     while ((pending = TAILQ_FIRST(&table->waiting)) && may_send(channel, conn)) {
         conn_reuse_buffer(conn);
@@ -182,19 +182,19 @@ static void send_waiting(struct channel *channel)
         conn_flush(conn);
     else
         conn_flush_soon(conn);
-    uplink_expect(&channel->uplink);
+    primary_conn_expect_reply(&channel->uplink);
 }
 
 void channel_tell(struct channel *channel, const struct kv_request *request)
 {
     /* A node cannot tell a forgotten session from a new one, so its successor would accept the reclaim. */
-    if (!uplink_is_up(&channel->uplink) || (request->options & KV_OPT_RECLAIM && channel->was_forgotten))
+    if (!primary_conn_is_up(&channel->uplink) || (request->options & KV_OPT_RECLAIM && channel->was_forgotten))
         return;
-    struct conn *conn = uplink_conn(&channel->uplink);
+    struct conn *conn = primary_conn_socket(&channel->uplink);
     struct kv_request rooted = root_request(channel->root, request);
     rooted.options &= ~unsupported_options(channel);
     if (encode_notification(&conn->out, &rooted) < 0)
-        uplink_break(&channel->uplink, -ENOMEM, "no memory for what the server has to know");
+        primary_conn_break(&channel->uplink, -ENOMEM, "no memory for what the server has to know");
     else
         conn_flush_soon(conn);
 }
@@ -244,25 +244,25 @@ static bool minds_locks(const struct channel *channel)
 void channel_mind_locks(struct channel *channel)
 {
     channel->has_locked = true;
-    if (minds_locks(channel) && uplink_is_up(&channel->uplink))
-        uplink_expect(&channel->uplink);
+    if (minds_locks(channel) && primary_conn_is_up(&channel->uplink))
+        primary_conn_expect_reply(&channel->uplink);
 }
 
-static void on_up(struct uplink *uplink)
+static void on_up(struct primary_conn *uplink)
 {
     struct channel *channel = uplink->owner;
     struct address_node node;
     struct errmsg errmsg = {0};
     channel->is_greeted = true;
-    channel->on_identity(channel->options.user, &uplink->served, true);
+    channel->on_identity(channel->options.user, &uplink->server, true);
     channel->is_greeted = false;
     if (channel->closing)
         return;
     errmsg_append(&errmsg, "connected to %s", channel->text);
-    if (uplink->in_shard && uplink_node(uplink, &node))
+    if (uplink->in_shard && primary_conn_node(uplink, &node))
         errmsg_append(&errmsg, ", at %s port %d", node.host, node.port);
     channel->refused = 0;
-    channel->table.rounds = uplink->takes_rounds;
+    channel->table.rounds = uplink->supports_round;
     if (channel->table.lasting && !uplink->resumed) {
         channel->was_forgotten |= channel->ever_up;
         pending_session_lost(&channel->table);
@@ -274,18 +274,18 @@ static void on_up(struct uplink *uplink)
         channel->options.on_restart(channel->options.user);
     if (uplink->restarted)
         claim_nothing(channel);
-    if (!uplink_is_up(uplink))
+    if (!primary_conn_is_up(uplink))
         return; /* there was no memory for the claims, which broke the connection */
     channel_lease_up(channel);
     send_waiting(channel);
     if (channel->options.on_connect)
         channel->options.on_connect(channel->options.user);
     if (minds_locks(channel))
-        uplink_expect(uplink);
+        primary_conn_expect_reply(uplink);
     tell_state(channel, true, errmsg.text);
 }
 
-static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
+static void on_down(struct primary_conn *uplink, int code, bool was_up, bool refused)
 {
     struct channel *channel = uplink->owner;
     struct errmsg errmsg = {0};
@@ -312,7 +312,7 @@ static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
                   is_shut_out ? CLIENT_SHUT_OUT_TEXT
                   : was_up    ? "lost"
                               : "cannot reach",
-                  channel->text, uplink->why);
+                  channel->text, uplink->last_error);
     tell_state(channel, false, errmsg.text);
 }
 
@@ -336,22 +336,22 @@ static void answer_deliver(struct channel *channel, struct pending *pending)
 {
     struct kv_reply reply;
     enum kv_op op = pending->op;
-    int rc = decode_result(channel->uplink.hub.decoder, op, pending->options, &reply);
+    int rc = decode_result(channel->uplink.group.decoder, op, pending->options, &reply);
     if (rc == -ENOMEM) {
         reply = (struct kv_reply){0};
         kv_reply_fail(&reply, rc, "no memory for the answer");
     } else if (rc < 0) {
         pending_end(&channel->table, pending, -EPROTO);
-        uplink_break(&channel->uplink, -EPROTO, "its answer to %s has another shape than that of %s",
-                     kv_op_info(op)->name, kv_op_info(op)->name);
+        primary_conn_break(&channel->uplink, -EPROTO, "its answer to %s has another shape than that of %s",
+                           kv_op_info(op)->name, kv_op_info(op)->name);
         return;
     }
-    if (reply.error == KV_MOVED && !reply.stamp && channel->uplink.serves == UPLINK_PRIMARY &&
+    if (reply.error == KV_MOVED && !reply.stamp && channel->uplink.mode == CONNECT_PRIMARY &&
         pending_may_resend(&channel->table, pending)) {
-        uplink_moved(&channel->uplink, reply.primary);
+        primary_conn_redirect(&channel->uplink, reply.primary);
         return;
     }
-    uplink_proved(&channel->uplink);
+    primary_conn_reset_backoff(&channel->uplink);
     if (op == KV_OP_LOCK && !reply.error && pending->call && !pending->ending && channel_lease_is_over(channel)) {
         /* The node may have expired the session since it granted the lock, and granted it to another client. */
         pending_resend(&channel->table, pending, deadline_from_now(channel));
@@ -374,10 +374,10 @@ static void answer_deliver(struct channel *channel, struct pending *pending)
         send_waiting(channel);
 }
 
-static void on_message(struct uplink *uplink, const struct message *message)
+static void on_message(struct primary_conn *uplink, const struct message *message)
 {
     struct channel *channel = uplink->owner;
-    uplink_refresh(uplink);
+    primary_conn_refresh(uplink);
     if (message->type == MESSAGE_NOTIFICATION && message->is_recall && channel->lease.term_ms) {
         root_recall(channel->root, &message->recall);
         channel->options.on_recall(channel->options.user, &message->recall);
@@ -392,38 +392,38 @@ static void on_message(struct uplink *uplink, const struct message *message)
         return;
     }
     if (message->type != MESSAGE_RESPONSE) {
-        uplink_break(uplink, -EPROTO, "it sent a request, where only answers are expected");
+        primary_conn_break(uplink, -EPROTO, "it sent a request, where only answers are expected");
         return;
     }
     struct pending *pending = pending_find(&channel->table, message->id);
     if (pending)
         answer_deliver(channel, pending);
     else
-        uplink_break(uplink, -EPROTO, "it answered a request that was never sent (message id %u)", message->id);
+        primary_conn_break(uplink, -EPROTO, "it answered a request that was never sent (message id %u)", message->id);
 }
 
-static bool awaits(const struct uplink *uplink)
+static bool awaits(const struct primary_conn *uplink)
 {
     const struct channel *channel = uplink->owner;
     return channel->table.sent_count > 0 || minds_locks(channel);
 }
 
-static struct in_flight in_flight(const struct uplink *uplink)
+static struct in_flight in_flight(const struct primary_conn *uplink)
 {
     const struct channel *channel = uplink->owner;
     return pending_in_flight(&channel->table);
 }
 
-static const char *refusal_of(const struct uplink *uplink, const struct identity *willing)
+static const char *refusal_of(const struct primary_conn *uplink, const struct identity *willing)
 {
     const struct channel *channel = uplink->owner;
-    return channel->refusal_of(channel->options.user, willing, willing->node == uplink->served.node);
+    return channel->refusal_of(channel->options.user, willing, willing->node == uplink->server.node);
 }
 
-static void on_identity(struct uplink *uplink)
+static void on_identity(struct primary_conn *uplink)
 {
     const struct channel *channel = uplink->owner;
-    channel->on_identity(channel->options.user, &uplink->served, false);
+    channel->on_identity(channel->options.user, &uplink->server, false);
 }
 
 /* --- the backend ---------------------------------------------------------------------------------------------- */
@@ -443,7 +443,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     if (channel->given_up)
         return refuse(channel, -ENOTCONN, "the connection is being closed");
     if (channel->refused)
-        return refuse(channel, channel->refused, channel->uplink.why);
+        return refuse(channel, channel->refused, channel->uplink.last_error);
     if (channel->options.from_replica && (kv_op_info(request->op)->flags & KV_OP_W || request->op == KV_OP_LOCK))
         return refuse(channel, KV_READONLY, "it is only read here, from a replica");
     struct kv_request rooted;
@@ -483,7 +483,7 @@ static void withdraw(struct backend *backend, struct kv_call *call)
         cancel(backend, call, -EINTR);
         return;
     }
-    struct conn *conn = uplink_conn(&channel->uplink);
+    struct conn *conn = primary_conn_socket(&channel->uplink);
     if (send_cancel(conn, pending) < 0)
         cancel(backend, call, -EINTR);
     else
@@ -499,11 +499,11 @@ void channel_give_up(struct channel *channel)
 
 void channel_break(struct channel *channel, const char *why)
 {
-    if (uplink_is_up(&channel->uplink))
-        uplink_break(&channel->uplink, -ETIMEDOUT, "%s", why);
+    if (primary_conn_is_up(&channel->uplink))
+        primary_conn_break(&channel->uplink, -ETIMEDOUT, "%s", why);
 }
 
-static bool connected(struct backend *backend) { return uplink_is_up(&((struct channel *)backend)->uplink); }
+static bool connected(struct backend *backend) { return primary_conn_is_up(&((struct channel *)backend)->uplink); }
 
 static const struct backend_ops backend_ops = {
     .submit = submit, .cancel = cancel, .withdraw = withdraw, .connected = connected};
@@ -512,20 +512,20 @@ void channel_set_root(struct channel *channel, uint64_t id) { channel->root = id
 
 struct backend *channel_backend(struct channel *channel) { return &channel->backend; }
 
-const struct uplink *channel_uplink(const struct channel *channel) { return &channel->uplink; }
+const struct primary_conn *channel_uplink(const struct channel *channel) { return &channel->uplink; }
 
-bool channel_lacks_primary(const struct channel *channel) { return uplink_lacks_primary(&channel->uplink); }
+bool channel_lacks_primary(const struct channel *channel) { return primary_conn_lacks_primary(&channel->uplink); }
 
 bool channel_node(const struct channel *channel, struct address_node *ret_node)
 {
-    return uplink_node(&channel->uplink, ret_node);
+    return primary_conn_node(&channel->uplink, ret_node);
 }
 
 /* --- as one of many ------------------------------------------------------------------------------------------- */
 
 uint64_t channel_session(const struct channel *channel) { return channel->uplink.session; }
 
-void channel_ask_identity(struct channel *channel) { uplink_ask_identity(&channel->uplink); }
+void channel_ask_identity(struct channel *channel) { primary_conn_query_identity(&channel->uplink); }
 
 void channel_describe(struct channel *channel, const char *text, uint32_t number, struct bytes members)
 {
@@ -537,7 +537,7 @@ void channel_describe(struct channel *channel, const char *text, uint32_t number
     if (channel->uplink.tunnel)
         channel->uplink.tunnel = number;
     else
-        uplink_meet(&channel->uplink, members);
+        primary_conn_add_members(&channel->uplink, members);
 }
 
 /* `keep` and `release` are about this node's session, so they stay even if they have not been sent. */
@@ -618,16 +618,16 @@ static void on_handle_closed(uv_handle_t *handle) { closed(handle->data); }
 
 static void on_alarm_closed(struct boottime_timer *alarm) { closed(alarm->data); }
 
-static void on_uplink_closed(struct uplink *uplink) { closed(uplink->owner); }
+static void on_uplink_closed(struct primary_conn *uplink) { closed(uplink->owner); }
 
-static const struct uplink_events uplink_events = {.on_up = on_up,
-                                                   .on_down = on_down,
-                                                   .on_message = on_message,
-                                                   .awaits = awaits,
-                                                   .in_flight = in_flight,
-                                                   .refusal = refusal_of,
-                                                   .on_identity = on_identity,
-                                                   .on_closed = on_uplink_closed};
+static const struct primary_conn_events uplink_events = {.on_up = on_up,
+                                                         .on_down = on_down,
+                                                         .on_message = on_message,
+                                                         .is_waiting = awaits,
+                                                         .in_flight = in_flight,
+                                                         .check_node = refusal_of,
+                                                         .on_identity = on_identity,
+                                                         .on_closed = on_uplink_closed};
 
 static void on_unused_alarm_closed(struct boottime_timer *alarm) { channel_discard(alarm->data); }
 
@@ -649,7 +649,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
         return rc;
     }
     uv_update_time(loop);
-    rc = uplink_start(&channel->uplink, loop, address, options->name, &uplink_events, channel);
+    rc = primary_conn_start(&channel->uplink, loop, address, options->name, &uplink_events, channel);
     if (rc < 0) {
         if (wants_lease)
             boottime_timer_close(&channel->lease_alarm, on_unused_alarm_closed);
@@ -666,12 +666,12 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->on_identity = all_options->on_identity;
     channel->on_stamp = all_options->on_stamp;
     channel->on_down = all_options->on_down;
-    channel->is_routed = channel->uplink.is_choosy = all_options->is_choosy;
+    channel->is_routed = channel->uplink.verifies_first_node = all_options->is_choosy;
     channel->uplink.session = all_options->session;
     channel->uplink.tunnel = all_options->tunnel;
     channel->uplink.in_shard |= all_options->tunnel != 0;
     channel->uplink.checks_store = all_options->checks_store;
-    uplink_inherit(&channel->uplink, all_options->inherits);
+    primary_conn_inherit(&channel->uplink, all_options->inherits);
     pending_init(&channel->table);
     uv_timer_init(loop, &channel->deadline);
     uv_timer_init(loop, &channel->teller);
@@ -680,7 +680,7 @@ int channel_new(uv_loop_t *loop, const struct address *address, const struct cha
     channel->uplink.wants_session = channel->table.lasting = options->lasting || channel->uplink.wants_lease;
     channel->uplink.wants_shard_session = options->lasting_in_shard;
     bool this_node = options->this_node && !address->by_sentinels;
-    channel->uplink.serves = options->from_replica ? UPLINK_READER : this_node ? UPLINK_ANYBODY : UPLINK_PRIMARY;
+    channel->uplink.mode = options->from_replica ? CONNECT_REPLICA : this_node ? CONNECT_ANY_NODE : CONNECT_PRIMARY;
     channel->open = 3 + wants_lease;
     *ret_channel = channel;
     return 0;
@@ -697,7 +697,7 @@ void channel_free(struct channel *channel, void (*on_closed)(void *user), void *
     const struct kv_request bye = {.op = KV_OP_BYE};
     if (channel->table.lasting)
         channel_tell(channel, &bye);
-    uplink_close(&channel->uplink);
+    primary_conn_close(&channel->uplink);
     uv_close((uv_handle_t *)&channel->deadline, on_handle_closed);
     if (channel->uplink.wants_lease)
         boottime_timer_close(&channel->lease_alarm, on_alarm_closed);
@@ -710,8 +710,8 @@ bool channel_has_tried(const struct channel *channel) { return channel->told != 
 
 int channel_outcome(const struct channel *channel, uint32_t timeout_ms, struct errmsg *errmsg)
 {
-    const struct uplink *uplink = &channel->uplink;
-    if (uplink_is_up(uplink))
+    const struct primary_conn *uplink = &channel->uplink;
+    if (primary_conn_is_up(uplink))
         return 0;
     if (!uplink->failures)
         return errmsg_set(errmsg, -ETIMEDOUT, "cannot reach %s: no answer within %g s", channel->text,
@@ -719,5 +719,5 @@ int channel_outcome(const struct channel *channel, uint32_t timeout_ms, struct e
     if (uplink->forbidden)
         return errmsg_set(errmsg, -EACCES, "%s: you may not use this store: permission denied", channel->text);
     return errmsg_set(errmsg, channel->refused ? channel->refused : -ECONNREFUSED,
-                      channel->refused ? "%s: %s" : "cannot reach %s: %s", channel->text, uplink->why);
+                      channel->refused ? "%s: %s" : "cannot reach %s: %s", channel->text, uplink->last_error);
 }

@@ -10,7 +10,7 @@
 #include "kvcore/client/route/router.h"
 
 struct channel;
-struct uplink;
+struct primary_conn;
 
 struct channel_options {
     struct client_options client; /* its `user` goes to the callbacks below, too; on_map is not used */
@@ -21,7 +21,7 @@ struct channel_options {
     const char *(*refusal)(void *user, const struct identity *willing, bool is_same_node);
     bool is_choosy;    /* `refusal` may refuse from the start: no session begins before the node has said who it is */
     bool checks_store; /* see primary_conn.h */
-    const struct uplink *inherits; /* see uplink_inherit; borrowed for the call */
+    const struct primary_conn *inherits; /* see primary_conn_inherit; borrowed for the call */
     /* The node has said who it is: `is_new` on a new connection, before anything is sent; later from time to time. */
     void (*on_identity)(void *user, const struct identity *identity, bool is_new);
     /* An answer with a stamp is about to be delivered. */
@@ -49,7 +49,7 @@ bool channel_node(const struct channel *channel, struct address_node *ret_node);
 bool channel_lacks_primary(const struct channel *channel);
 void channel_set_root(struct channel *channel, uint64_t id);
 
-const struct uplink *channel_uplink(const struct channel *channel);
+const struct primary_conn *channel_uplink(const struct channel *channel);
 
 /* Does the node at the other end grant leases? A proxy and a replica do not. */
 bool channel_has_leases(const struct channel *channel);

@@ -66,13 +66,13 @@ void channel_on_lease_alarm(struct boottime_timer *alarm)
 
 void channel_lease_up(struct channel *channel)
 {
-    const struct uplink *uplink = &channel->uplink;
+    const struct primary_conn *uplink = &channel->uplink;
     if (!uplink->lease_ms)
         return;
     if (lease_begin(&channel->lease, uplink->lease_ms, uplink->hello_sent_ms, clock_now_ms()))
         channel->options.on_lease(channel->options.user, true);
     tell_trust(channel);
-    if (uplink->served.cluster) /* a shard announces a new map only to a client that has spoken since its hello */
+    if (uplink->server.cluster) /* a shard announces a new map only to a client that has spoken since its hello */
         channel_lease_ping(channel);
     lease_alarm_set(channel);
 }

@@ -46,7 +46,7 @@
 #include <uv.h>
 
 struct client;
-struct uplink;
+struct primary_conn;
 
 /* What on_state is told begins so where a store that has served the client refuses it now. Requests fail then. */
 #define CLIENT_SHUT_OUT_TEXT "shut out of"
@@ -171,7 +171,7 @@ bool client_lacks_primary(const struct client *client);
 
 /* The uplink to this shard of the map; with 0, or without a map, to any. NULL: there is none. Borrowed until the loop
  * runs again. */
-const struct uplink *client_uplink(const struct client *client, uint32_t shard);
+const struct primary_conn *client_uplink(const struct client *client, uint32_t shard);
 
 /* Returns whether a large message is moving on one of the client's connections. */
 bool client_is_transferring(const struct client *client);

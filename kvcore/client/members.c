@@ -271,19 +271,19 @@ bool client_is_transferring(const struct client *client)
 {
     const struct member *member;
     TAILQ_FOREACH(member, &client->members, list)
-        if (uplink_is_transferring(channel_uplink(member->channel)))
+        if (primary_conn_is_transferring(channel_uplink(member->channel)))
             return true;
     return false;
 }
 
-const struct uplink *client_uplink(const struct client *client, uint32_t shard)
+const struct primary_conn *client_uplink(const struct client *client, uint32_t shard)
 {
     const struct member *member;
-    const struct uplink *found = NULL;
+    const struct primary_conn *found = NULL;
     TAILQ_FOREACH(member, &client->members, list) {
         if (member->closing || (shard && member->shard && router_shard_number(member->shard) != shard))
             continue;
-        if (!found || (!uplink_is_up(found) && member->connected))
+        if (!found || (!primary_conn_is_up(found) && member->connected))
             found = channel_uplink(member->channel);
     }
     return found;

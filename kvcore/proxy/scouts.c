@@ -9,7 +9,7 @@
 enum { SINGLE_SHARD = 1 };
 
 struct scout {
-    struct uplink uplink;
+    struct primary_conn uplink;
     LIST_ENTRY(scout) list;
     struct scouts *scouts;
     uint32_t shard;
@@ -18,35 +18,35 @@ struct scout {
 
 /* --- one scout --- */
 
-static void on_up(struct uplink *uplink)
+static void on_up(struct primary_conn *uplink)
 {
     struct scout *scout = uplink->owner;
-    uplink_proved(uplink);
-    uplink_expect(uplink);
+    primary_conn_reset_backoff(uplink);
+    primary_conn_expect_reply(uplink);
     scout->scouts->on_news(scout->scouts);
 }
 
-static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
+static void on_down(struct primary_conn *uplink, int code, bool was_up, bool refused)
 {
     (void)code, (void)refused;
     struct scout *scout = uplink->owner;
     if (was_up)
-        scout->scouts->on_lost(scout->scouts, scout->shard, uplink->why);
+        scout->scouts->on_lost(scout->scouts, scout->shard, uplink->last_error);
 }
 
-static void on_message(struct uplink *uplink, const struct message *message)
+static void on_message(struct primary_conn *uplink, const struct message *message)
 {
     (void)message;
-    uplink_break(uplink, -EPROTO, "it sent what nobody has asked for");
+    primary_conn_break(uplink, -EPROTO, "it sent what nobody has asked for");
 }
 
-static bool awaits(const struct uplink *uplink)
+static bool awaits(const struct primary_conn *uplink)
 {
     (void)uplink;
     return true;
 }
 
-static const char *refusal(const struct uplink *uplink, const struct identity *willing)
+static const char *refusal(const struct primary_conn *uplink, const struct identity *willing)
 {
     const struct scout *scout = uplink->owner;
     uint64_t cluster = scout->scouts->map->cluster;
@@ -54,14 +54,14 @@ static const char *refusal(const struct uplink *uplink, const struct identity *w
     return is_other ? "is another shard than the slot map says, or of another store" : NULL;
 }
 
-static void on_closed(struct uplink *uplink) { free(uplink->owner); }
+static void on_closed(struct primary_conn *uplink) { free(uplink->owner); }
 
-static const struct uplink_events scout_events = {.on_up = on_up,
-                                                  .on_down = on_down,
-                                                  .on_message = on_message,
-                                                  .awaits = awaits,
-                                                  .refusal = refusal,
-                                                  .on_closed = on_closed};
+static const struct primary_conn_events scout_events = {.on_up = on_up,
+                                                        .on_down = on_down,
+                                                        .on_message = on_message,
+                                                        .is_waiting = awaits,
+                                                        .check_node = refusal,
+                                                        .on_closed = on_closed};
 
 static bool is_single(const struct scouts *scouts) { return !scouts->map->cluster && !scouts->store->by_hash; }
 
@@ -79,7 +79,7 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
     struct scout *scout = calloc(1, sizeof *scout + strlen(shard->addresses) + 1);
     int rc = scout ? address_of(scouts, shard, &address) : -ENOMEM;
     if (rc == 0)
-        rc = uplink_start(&scout->uplink, scouts->timer.loop, &address, "kvproxy scout", &scout_events, scout);
+        rc = primary_conn_start(&scout->uplink, scouts->timer.loop, &address, "kvproxy scout", &scout_events, scout);
     if (rc < 0) {
         free(scout);
         return rc;
@@ -87,7 +87,7 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
     scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
     scout->uplink.checks_store = scouts->map->cluster != 0;
     if (!scouts->map->cluster)
-        uplink_inherit(&scout->uplink, client_uplink(scouts->client, is_single(scouts) ? 0 : shard->number));
+        primary_conn_inherit(&scout->uplink, client_uplink(scouts->client, is_single(scouts) ? 0 : shard->number));
     scout->scouts = scouts;
     scout->shard = shard->number;
     strcpy(scout->addresses, shard->addresses);
@@ -98,7 +98,7 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
 static void scout_end(struct scout *scout)
 {
     LIST_REMOVE(scout, list);
-    uplink_close(&scout->uplink);
+    primary_conn_close(&scout->uplink);
 }
 
 static struct scout *scout_of(const struct scouts *scouts, uint32_t shard)
@@ -143,7 +143,7 @@ static void dismiss(struct scouts *scouts, const struct slot_map *map)
         if (!shard || map->cluster != scouts->map->cluster) {
             scouts->on_lost(scouts, scout->shard, "the store has other shards now");
             scout_end(scout);
-        } else if (!uplink_is_up(&scout->uplink) && strcmp(shard->addresses, scout->addresses) != 0) {
+        } else if (!primary_conn_is_up(&scout->uplink) && strcmp(shard->addresses, scout->addresses) != 0) {
             scout_end(scout);
         }
     }
@@ -207,9 +207,9 @@ void scouts_close(struct scouts *scouts)
 
 static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
 {
-    const struct conn *conn = uplink_conn(&scout->uplink);
+    const struct conn *conn = primary_conn_socket(&scout->uplink);
     ret_end->path = conn->handle.type == UV_TCP ? NULL : scout->scouts->store->path;
-    return ret_end->path || (uplink_node(&scout->uplink, &ret_end->node) &&
+    return ret_end->path || (primary_conn_node(&scout->uplink, &ret_end->node) &&
                              socket_address_of_peer(&conn->handle, &ret_end->socket) == 0);
 }
 
@@ -218,7 +218,7 @@ bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_
     enum { SOON_MS = 50 };
     const struct map_shard *shard = scouts->map ? slot_map_shard(scouts->map, number) : NULL;
     struct scout *scout = scout_of(scouts, number);
-    if (scout && uplink_is_up(&scout->uplink) && end_of(scout, ret_end))
+    if (scout && primary_conn_is_up(&scout->uplink) && end_of(scout, ret_end))
         return true;
     int rc = shard && !scout ? scout_begin(scouts, shard) : 0;
     if (!scouts->map)
@@ -227,9 +227,9 @@ bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_
         errmsg_set(errmsg, KV_BUSY, "the proxy's store has no shard %u", number);
     else
         errmsg_set(errmsg, KV_BUSY, "the proxy reaches no primary of shard %u: %.240s", number,
-                   rc < 0                          ? error_text(rc)
-                   : scout && scout->uplink.why[0] ? scout->uplink.why
-                                                   : "no answer yet");
+                   rc < 0                                 ? error_text(rc)
+                   : scout && scout->uplink.last_error[0] ? scout->uplink.last_error
+                                                          : "no answer yet");
     if (uv_timer_get_due_in(&scouts->timer) > SOON_MS)
         uv_timer_start(&scouts->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
     return false;

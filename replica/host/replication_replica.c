@@ -53,7 +53,7 @@ static void fill_sync_request(struct upstream *upstream, struct joining *ret_joi
                          .priority = replication->options.priority,
                          .committed = replication->member.file.committed};
     replication->link_incarnation = ret_joining->incarnation;
-    replication_announced_address(replication, uplink_conn(&upstream->uplink), ret_joining->address);
+    replication_announced_address(replication, primary_conn_socket(&upstream->uplink), ret_joining->address);
 }
 
 static const char *on_sync_reply(struct upstream *upstream, const struct welcome *welcome)
@@ -120,7 +120,7 @@ static void on_append(struct upstream *upstream, const struct fed *fed, struct a
     engine_heed_time(replication->engine, fed->time_ns);
     if (upstream->state == UPSTREAM_FOLLOWS)
         append_records(replication, fed);
-    if (replication->upstream != upstream || !uplink_is_up(&upstream->uplink))
+    if (replication->upstream != upstream || !primary_conn_is_up(&upstream->uplink))
         return;
     ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? replication->member.shard.tail.index : 0;
     ret_ack->synced = replication->member.shard.synced;
@@ -163,7 +163,7 @@ static int connect_to_primary(struct replication *replication, const char *addre
         free(upstream);
         return rc;
     }
-    upstream->uplink.served =
+    upstream->uplink.server =
         (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.membership.shard};
     replication_close_link(replication);
     replication->upstream = upstream;

@@ -15,7 +15,7 @@ enum {
     SYNC_TIMEOUT_MS = 30000,  /* it may have to make a snapshot first */
 };
 
-static struct upstream *upstream_of(struct uplink *uplink) { return uplink->owner; }
+static struct upstream *upstream_of(struct primary_conn *uplink) { return uplink->owner; }
 
 /* Breaks the connection, unless the owner has closed it meanwhile. */
 __attribute__((format(printf, 3, 4))) static void part(struct upstream *upstream, int code, const char *format, ...)
@@ -25,8 +25,8 @@ __attribute__((format(printf, 3, 4))) static void part(struct upstream *upstream
     va_start(args, format);
     vsnprintf(why, sizeof why, format, args);
     va_end(args);
-    if (!upstream->closing && uplink_is_up(&upstream->uplink))
-        uplink_break(&upstream->uplink, code, "%s", why);
+    if (!upstream->closing && primary_conn_is_up(&upstream->uplink))
+        primary_conn_break(&upstream->uplink, code, "%s", why);
 }
 
 /* Keeps the reason for `kv replicas`, and logs it once. */
@@ -105,7 +105,7 @@ static void on_welcome(struct upstream *upstream, const struct message *message)
     struct kv_reply reply;
     struct welcome welcome;
     int rc = message->type == MESSAGE_RESPONSE && message->id == FOLLOW_ID
-                 ? decode_result(upstream->uplink.hub.decoder, KV_OP_FOLLOW, 0, &reply)
+                 ? decode_result(upstream->uplink.group.decoder, KV_OP_FOLLOW, 0, &reply)
                  : -EPROTO;
     if (rc == 0 && reply.error) {
         explain(upstream, "%s", reply.text);
@@ -185,7 +185,7 @@ static void take_copy(struct upstream *upstream, const struct fed *fed)
 static void acknowledge(struct upstream *upstream, const struct ack *ack)
 {
     struct buf bytes = {0};
-    struct conn *conn = uplink_conn(&upstream->uplink);
+    struct conn *conn = primary_conn_socket(&upstream->uplink);
     struct kv_request request = {.op = KV_OP_FEED};
     int rc = ack_encode(&bytes, ack);
     request.value = buf_bytes(&bytes);
@@ -200,8 +200,8 @@ static void acknowledge(struct upstream *upstream, const struct ack *ack)
 
 void upstream_synced(struct upstream *upstream, uint64_t synced)
 {
-    if (upstream->state != UPSTREAM_FOLLOWS || !uplink_is_up(&upstream->uplink) || synced <= upstream->ack.synced ||
-        upstream->to_sync <= upstream->ack.synced)
+    if (upstream->state != UPSTREAM_FOLLOWS || !primary_conn_is_up(&upstream->uplink) ||
+        synced <= upstream->ack.synced || upstream->to_sync <= upstream->ack.synced)
         return;
     upstream->ack.synced = synced;
     acknowledge(upstream, &upstream->ack);
@@ -210,9 +210,9 @@ void upstream_synced(struct upstream *upstream, uint64_t synced)
 void upstream_report_progress(struct upstream *upstream, int64_t beat_ms)
 {
     struct buf bytes = {0};
-    if (upstream->state != UPSTREAM_FOLLOWS || !uplink_is_up(&upstream->uplink) || !beat_ms)
+    if (upstream->state != UPSTREAM_FOLLOWS || !primary_conn_is_up(&upstream->uplink) || !beat_ms)
         return;
-    struct conn *conn = uplink_conn(&upstream->uplink);
+    struct conn *conn = primary_conn_socket(&upstream->uplink);
     upstream->ack.partial_bytes++;
     struct ack ack = upstream->ack;
     ack.beat_ms = beat_ms;
@@ -227,9 +227,9 @@ void upstream_tick(struct upstream *upstream, const struct shard_times *times)
 {
     int64_t timeout_ms =
         shard_scale_ms(times, upstream->state == UPSTREAM_FOLLOWS ? FOLLOW_TIMEOUT_MS : SYNC_TIMEOUT_MS);
-    if (upstream->state == UPSTREAM_LOADS || !uplink_is_up(&upstream->uplink))
+    if (upstream->state == UPSTREAM_LOADS || !primary_conn_is_up(&upstream->uplink))
         return;
-    uint64_t bytes_in = uplink_conn(&upstream->uplink)->bytes_in;
+    uint64_t bytes_in = primary_conn_socket(&upstream->uplink)->bytes_in;
     if (bytes_in != upstream->bytes_in)
         upstream->silent_ticks = 0;
     upstream->bytes_in = bytes_in;
@@ -237,7 +237,7 @@ void upstream_tick(struct upstream *upstream, const struct shard_times *times)
         part(upstream, -ETIMEDOUT, "it is silent");
 }
 
-static void on_message(struct uplink *uplink, const struct message *message)
+static void on_message(struct primary_conn *uplink, const struct message *message)
 {
     struct upstream *upstream = upstream_of(uplink);
     struct fed fed;
@@ -250,7 +250,7 @@ static void on_message(struct uplink *uplink, const struct message *message)
     }
     if (message->type != MESSAGE_NOTIFICATION || message->error || message->request.op != KV_OP_FEED ||
         fed_decode(message->request.value, &fed) < 0) {
-        uplink_break(uplink, -EPROTO, "it sent what is no record");
+        primary_conn_break(uplink, -EPROTO, "it sent what is no record");
         return;
     }
     if (upstream->skipped && fed.epoch >= upstream->ack.promised) {
@@ -266,20 +266,20 @@ static void on_message(struct uplink *uplink, const struct message *message)
     bool keeps_up = fed.records.len || fed.copy.len || ack.matched >= fed.end; /* a heartbeat alone shows nothing */
     upstream->ack = ack;
     upstream->to_sync = fed.to_sync;
-    if (uplink_is_up(uplink)) {
+    if (primary_conn_is_up(uplink)) {
         if (keeps_up) { /* a replica that cannot write records must back off */
-            uplink_proved(uplink);
+            primary_conn_reset_backoff(uplink);
             upstream->why[0] = '\0';
         }
         acknowledge(upstream, &ack);
     }
-    if (uplink_is_up(uplink) && fed.copy.len)
+    if (primary_conn_is_up(uplink) && fed.copy.len)
         take_copy(upstream, &fed);
 }
 
 /* --- the connection ----------------------------------------------------------------------------------------------- */
 
-static void on_up(struct uplink *uplink)
+static void on_up(struct primary_conn *uplink)
 {
     struct upstream *upstream = upstream_of(uplink);
     struct joining joining = {0};
@@ -295,35 +295,35 @@ static void on_up(struct uplink *uplink)
     int rc = joining_encode(&bytes, &joining);
     request.value = buf_bytes(&bytes);
     if (rc == 0)
-        rc = encode_request(&uplink_conn(uplink)->out, FOLLOW_ID, &request);
+        rc = encode_request(&primary_conn_socket(uplink)->out, FOLLOW_ID, &request);
     buf_close(&bytes);
     if (rc < 0)
-        uplink_break(uplink, rc, "out of memory");
+        primary_conn_break(uplink, rc, "out of memory");
     else
-        conn_flush_soon(uplink_conn(uplink));
+        conn_flush_soon(primary_conn_socket(uplink));
 }
 
-static void on_down(struct uplink *uplink, int code, bool was_up, bool refused)
+static void on_down(struct primary_conn *uplink, int code, bool was_up, bool refused)
 {
     struct upstream *upstream = upstream_of(uplink);
     (void)code;
     (void)refused;
     if (!was_up && upstream->state == UPSTREAM_SEEKS)
-        explain(upstream, "%s", uplink->why);
+        explain(upstream, "%s", uplink->last_error);
     if (upstream->state != UPSTREAM_LOADS)
         upstream->state = UPSTREAM_SEEKS;
     copy_drop(upstream->copy);
     upstream->copy = NULL;
 }
 
-static void on_uplink_closed(struct uplink *uplink)
+static void on_uplink_closed(struct primary_conn *uplink)
 {
     struct upstream *upstream = upstream_of(uplink);
     upstream->open = false;
     finish_close(upstream);
 }
 
-static const struct uplink_events uplink_events = {
+static const struct primary_conn_events uplink_events = {
     .on_up = on_up, .on_message = on_message, .on_down = on_down, .on_closed = on_uplink_closed};
 
 int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
@@ -336,12 +336,12 @@ int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *eng
     if (rc == 0 && login->tls)
         address_make_secure(&address);
     if (rc == 0)
-        rc = uplink_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
+        rc = primary_conn_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
     upstream->open = rc == 0;
     upstream->uplink.checks_store = address.other_count > 0; /* a member, whose shard the primary checks */
     upstream->uplink.while_waiting = true;                   /* it may wait for this very replica */
     if (rc == 0 && any)
-        upstream->uplink.serves = UPLINK_ANYBODY;
+        upstream->uplink.mode = CONNECT_ANY_NODE;
     return rc;
 }
 
@@ -350,7 +350,7 @@ void upstream_close(struct upstream *upstream, void (*on_closed)(struct upstream
     upstream->closing = true;
     upstream->on_closed = on_closed;
     if (upstream->open)
-        uplink_close(&upstream->uplink);
+        primary_conn_close(&upstream->uplink);
     else
         finish_close(upstream);
 }

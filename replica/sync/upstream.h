@@ -38,7 +38,7 @@ enum upstream_state {
 };
 
 struct upstream {
-    struct uplink uplink;
+    struct primary_conn uplink;
     struct engine *engine;
     const struct upstream_events *events;
     void *owner;

@@ -7,21 +7,25 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+/*
+ * Makes the connection attempts of a primary_conn: resolves a node's name, connects to each of its addresses, sends
+ * `hello`, and schedules the retry after a failure. primary_conn.h explains the timing.
+ */
 enum {
-    HURRY_MS = 10,       /* a node of a shard rests for so long while the uplink hurries */
-    EAGER_MS = 40,       /* with sentinels, who has answered MOVED then rests at most so long ... */
-    EAGER_FOR_MS = 2000, /* ... for this time, which covers the usual failover ... */
-    PATIENT_MS = 250,    /* ... and later so long */
-    STALE_MS = 100,      /* an attempt to connect that is older is begun anew, if the node has become the primary */
-    STAND_BY_MS = 150,   /* the longest rest if a new primary would wait for this client */
-    KEPT_MS = 500,       /* for so long a connection with TLS is asked again after it has answered MOVED */
-    RETRANSMITS_MAX = 4, /* of one packet, which takes 3 s on a local network */
+    FAST_RETRY_MS = 10,           /* retry interval for the nodes of a shard during fast retry */
+    MOVED_EARLY_MS = 40,          /* with sentinels: maximum backoff after MOVED, early in a failover */
+    MOVED_EARLY_PERIOD_MS = 2000, /* duration of that early phase, which covers a typical failover */
+    MOVED_LATE_MS = 250,          /* with sentinels: maximum backoff after MOVED, later on */
+    STALE_MS = 100,               /* an older connect is restarted if the node has become the primary */
+    LEASE_RETRY_MS = 150,         /* maximum backoff if a new primary would wait for this client's leases */
+    TLS_REUSE_MS = 500,           /* how long a TLS connection is reused after a MOVED reply */
+    RETRANSMITS_MAX = 4,          /* retransmissions of one packet; takes 3 s on a local network */
 };
 
-/* --- when, and how attempts end --------------------------------------------------------------------------- */
+/* --- scheduling and failures --- */
 
-/* A random time between half of the node's current wait and all of it. */
-static int64_t backoff_take(struct client_node *node)
+/* Returns a random delay between half and all of the node's backoff, and doubles the backoff. */
+static int64_t next_backoff_ms(struct client_node *node)
 {
     unsigned half = node->backoff_ms / 2;
     int64_t wait_ms = half + (int64_t)(random_nonzero() % (half + 1));
@@ -31,22 +35,23 @@ static int64_t backoff_take(struct client_node *node)
     return wait_ms;
 }
 
-bool attempts_hurry(const struct uplink *uplink)
+bool dial_in_fast_retry(const struct primary_conn *link)
 {
-    return uplink->in_shard && uplink_now_ms(uplink) < uplink->hurry_until_ms;
+    return link->in_shard && primary_conn_now_ms(link) < link->fast_retry_until_ms;
 }
 
-static int64_t rest_ms(const struct uplink *uplink, struct client_node *node)
+static int64_t retry_delay_ms(const struct primary_conn *link, struct client_node *node)
 {
-    if (attempts_hurry(uplink))
-        return HURRY_MS;
-    bool will_know = uplink->address.by_sentinels && node->code == KV_MOVED;
-    unsigned longest_ms = uplink_now_ms(uplink) < uplink->hurry_until_ms + EAGER_FOR_MS ? EAGER_MS : PATIENT_MS;
-    if (will_know && node->backoff_ms > longest_ms)
+    if (dial_in_fast_retry(link))
+        return FAST_RETRY_MS;
+    bool awaits_failover = link->address.by_sentinels && node->code == KV_MOVED;
+    unsigned longest_ms =
+        primary_conn_now_ms(link) < link->fast_retry_until_ms + MOVED_EARLY_PERIOD_MS ? MOVED_EARLY_MS : MOVED_LATE_MS;
+    if (awaits_failover && node->backoff_ms > longest_ms)
         node->backoff_ms = longest_ms;
-    if (uplink_stands_by(uplink) && node->backoff_ms > STAND_BY_MS)
-        node->backoff_ms = STAND_BY_MS;
-    return backoff_take(node);
+    if (primary_conn_holds_leases(link) && node->backoff_ms > LEASE_RETRY_MS)
+        node->backoff_ms = LEASE_RETRY_MS;
+    return next_backoff_ms(node);
 }
 
 static void cancel_lookup(struct client_node *node)
@@ -55,398 +60,398 @@ static void cancel_lookup(struct client_node *node)
     node->lookup = NULL;
 }
 
-/* An attempt at the node has failed. */
-static void node_rest(const struct uplink *uplink, struct client_node *node)
+/* Marks the attempt as failed and schedules the next one. */
+static void schedule_retry(const struct primary_conn *link, struct client_node *node)
 {
     cancel_lookup(node);
-    node->trying = false;
+    node->is_dialing = false;
     node->failed = true;
-    node->due_ms = uplink_now_ms(uplink) + rest_ms(uplink, node);
+    node->due_ms = primary_conn_now_ms(link) + retry_delay_ms(link, node);
 }
 
-/* Closes the kept connections to a node; NULL: to all. */
-static void kept_drop(struct uplink *uplink, const struct client_node *node)
+/* Closes the idle connections to `node`, or to all nodes if it is NULL. */
+static void close_idle(struct primary_conn *link, const struct client_node *node)
 {
-    for (struct line *line = TAILQ_FIRST(&uplink->kept), *next; line; line = next) {
-        next = TAILQ_NEXT(line, list);
-        if (!node || line->node == node)
-            line_drop(line, -ECANCELED);
+    for (struct node_socket *sock = TAILQ_FIRST(&link->idle), *next; sock; sock = next) {
+        next = TAILQ_NEXT(sock, list);
+        if (!node || sock->node == node)
+            dial_close_socket(sock, -ECANCELED);
     }
 }
 
-void attempts_stop(struct uplink *uplink, const struct line *but)
+void dial_stop_all(struct primary_conn *link, const struct node_socket *except)
 {
     struct client_node *node;
-    kept_drop(uplink, NULL);
-    for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
-        next = TAILQ_NEXT(line, list);
-        if (line != but && line != uplink->up)
-            line_drop(line, -ECANCELED);
+    close_idle(link, NULL);
+    for (struct node_socket *sock = TAILQ_FIRST(&link->sockets), *next; sock; sock = next) {
+        next = TAILQ_NEXT(sock, list);
+        if (sock != except && sock != link->up)
+            dial_close_socket(sock, -ECANCELED);
     }
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        if (!but || node != but->node) {
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        if (!except || node != except->node) {
             cancel_lookup(node);
-            node->trying = node->failed = false;
+            node->is_dialing = node->failed = false;
             node->due_ms = INT64_MAX;
         }
 }
 
-void attempts_restart(struct uplink *uplink)
+void dial_restart_all(struct primary_conn *link)
 {
     struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list) {
-        if (uplink->proved)
+    TAILQ_FOREACH(node, &link->nodes.list, list) {
+        if (link->has_reply)
             node->backoff_ms = CLIENT_BACKOFF_FIRST_MS;
         node->failed = false;
-        if (!node->trying)
-            node->due_ms = uplink_now_ms(uplink) + (attempts_hurry(uplink) ? 0 : backoff_take(node));
+        if (!node->is_dialing)
+            node->due_ms = primary_conn_now_ms(link) + (dial_in_fast_retry(link) ? 0 : next_backoff_ms(node));
     }
 }
 
-void attempts_resume(struct uplink *uplink)
+void dial_resume_all(struct primary_conn *link)
 {
     struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
+    TAILQ_FOREACH(node, &link->nodes.list, list)
         if (node->due_ms == INT64_MAX)
-            node->due_ms = uplink_now_ms(uplink) + rest_ms(uplink, node);
+            node->due_ms = primary_conn_now_ms(link) + retry_delay_ms(link, node);
 }
 
-/* Takes the connection out of its list. */
-static void line_unlist(struct line *line)
+/* Removes the socket from the idle or the active list. */
+static void socket_unlist(struct node_socket *sock)
 {
-    if (line->state == LINE_KEPT) {
-        TAILQ_REMOVE(&line->uplink->kept, line, list);
+    if (sock->state == SOCKET_IDLE) {
+        TAILQ_REMOVE(&sock->link->idle, sock, list);
     } else {
-        TAILQ_REMOVE(&line->uplink->lines, line, list);
-        line->node->lines--;
+        TAILQ_REMOVE(&sock->link->sockets, sock, list);
+        sock->node->sockets--;
     }
 }
 
-void line_drop(struct line *line, int code)
+void dial_close_socket(struct node_socket *sock, int code)
 {
-    struct uplink *uplink = line->uplink;
-    line_unlist(line);
-    line->node = NULL;
-    if (uplink->chosen == line) {
-        uplink->chosen = NULL;
-        attempts_resume(uplink);
+    struct primary_conn *link = sock->link;
+    socket_unlist(sock);
+    sock->node = NULL;
+    if (link->selected == sock) {
+        link->selected = NULL;
+        dial_resume_all(link);
     }
-    dialer_cancel(&line->dialer);
-    conn_close(&line->conn, code);
+    dialer_cancel(&sock->dialer);
+    conn_close(&sock->conn, code);
 }
 
-void attempt_cancel(struct uplink *uplink, struct client_node *node, int code)
+void dial_cancel(struct primary_conn *link, struct client_node *node, int code)
 {
     cancel_lookup(node);
-    kept_drop(uplink, node);
-    for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
-        next = TAILQ_NEXT(line, list);
-        if (line->node == node)
-            line_drop(line, code);
+    close_idle(link, node);
+    for (struct node_socket *sock = TAILQ_FIRST(&link->sockets), *next; sock; sock = next) {
+        next = TAILQ_NEXT(sock, list);
+        if (sock->node == node)
+            dial_close_socket(sock, code);
     }
 }
 
-/* Notes why an attempt fails. Of the addresses of one name those count that have answered. */
-static void blame(struct client_node *node, int code, bool refused, const char *why)
+/* Records why an attempt failed. If a name has several addresses, an error from an address that replied takes
+ * precedence. */
+static void record_error(struct client_node *node, int code, bool rejected, const char *reason)
 {
-    bool answered = code != -ECONNREFUSED && code != -ETIMEDOUT;
-    if (node->answered && !answered)
+    bool replied = code != -ECONNREFUSED && code != -ETIMEDOUT;
+    if (node->replied && !replied)
         return;
-    node->answered = answered;
+    node->replied = replied;
     node->code = code;
-    node->refused = refused;
-    snprintf(node->why, sizeof node->why, "%s", why);
+    node->rejected = rejected;
+    snprintf(node->reason, sizeof node->reason, "%s", reason);
 }
 
-/* An address of the node has failed. Whatever the reason (no such socket, no permission, no route), the code is
- * -ECONNREFUSED: a caller would take -ENOENT for a missing key. */
-static void address_failed(struct uplink *uplink, struct client_node *node, int status, const char *errmsg)
+/* Records a failure to connect to one address. The code is -ECONNREFUSED for every cause (no such socket, no
+ * permission, no route), because a caller would mistake -ENOENT for a missing key. */
+static void address_failed(struct primary_conn *link, struct client_node *node, int status, const char *errmsg)
 {
-    uplink->forbidden = uplink->address.kind == ADDRESS_UNIX && status == -EACCES;
-    blame(node, -ECONNREFUSED, false, errmsg ? errmsg : uv_strerror(status));
+    link->forbidden = link->address.kind == ADDRESS_UNIX && status == -EACCES;
+    record_error(node, -ECONNREFUSED, false, errmsg ? errmsg : uv_strerror(status));
 }
 
-/* One of the node's connections is gone: the attempt fails with the last. */
-static void line_ended(const struct uplink *uplink, struct client_node *node)
+/* Fails the attempt if the node's last socket has been closed. */
+static void retry_if_last(const struct primary_conn *link, struct client_node *node)
 {
-    if (!node->lines)
-        node_rest(uplink, node);
+    if (!node->sockets)
+        schedule_retry(link, node);
 }
 
-void attempt_fail(struct line *line, int code, bool refused, const char *why)
+void dial_fail(struct node_socket *sock, int code, bool rejected, const char *reason)
 {
-    struct client_node *node = line->node;
-    blame(node, code, refused, why);
-    line_drop(line, code);
-    line_ended(line->uplink, node);
+    struct client_node *node = sock->node;
+    record_error(node, code, rejected, reason);
+    dial_close_socket(sock, code);
+    retry_if_last(sock->link, node);
 }
 
-void attempt_refused(struct line *line, const struct welcome *welcome)
+void dial_rejected(struct node_socket *sock, const struct hello_reply *reply)
 {
-    struct uplink *uplink = line->uplink;
-    if (welcome->error != KV_MOVED || !uplink->address.is_secure || uplink->tunnel || uplink->chosen == line) {
-        attempt_fail(line, welcome->error, welcome->refused, welcome->why);
+    struct primary_conn *link = sock->link;
+    if (reply->error != KV_MOVED || !link->address.is_secure || link->tunnel || link->selected == sock) {
+        dial_fail(sock, reply->error, reply->rejected, reply->reason);
         return;
     }
-    blame(line->node, welcome->error, welcome->refused, welcome->why);
-    line_unlist(line);
-    line->state = LINE_KEPT;
-    if (!line->kept_until_ms)
-        line->kept_until_ms = uplink_now_ms(uplink) + KEPT_MS;
-    TAILQ_INSERT_TAIL(&uplink->kept, line, list);
-    line_ended(uplink, line->node);
+    record_error(sock->node, reply->error, reply->rejected, reply->reason);
+    socket_unlist(sock);
+    sock->state = SOCKET_IDLE;
+    if (!sock->reuse_until_ms)
+        sock->reuse_until_ms = primary_conn_now_ms(link) + TLS_REUSE_MS;
+    TAILQ_INSERT_TAIL(&link->idle, sock, list);
+    retry_if_last(link, sock->node);
 }
 
-void attempt_renew(struct uplink *uplink, struct client_node *node)
+void dial_cancel_stale(struct primary_conn *link, struct client_node *node)
 {
-    const struct line *line;
-    if (!node->trying || uplink_now_ms(uplink) < node->due_ms - CLIENT_CONNECT_MS + STALE_MS)
+    const struct node_socket *sock;
+    if (!node->is_dialing || primary_conn_now_ms(link) < node->due_ms - CLIENT_CONNECT_MS + STALE_MS)
         return;
-    TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->node == node && line->state != LINE_CONNECTING)
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->node == node && sock->state != SOCKET_CONNECTING)
             return;
-    attempt_cancel(uplink, node, -ECANCELED);
-    node->trying = false;
+    dial_cancel(link, node, -ECANCELED);
+    node->is_dialing = false;
 }
 
-static void node_recheck(struct uplink *uplink, struct client_node *node, const struct resolver_result *found);
+static void node_recheck(struct primary_conn *link, struct client_node *node, const struct resolver_result *found);
 
-static bool is_serving(const struct uplink *uplink, const struct client_node *node)
+static bool is_serving(const struct primary_conn *link, const struct client_node *node)
 {
-    return uplink->up && uplink->up->node == node;
+    return link->up && link->up->node == node;
 }
 
-void attempt_too_slow(struct uplink *uplink, struct client_node *node)
+void dial_time_out(struct primary_conn *link, struct client_node *node)
 {
-    static const char *const waited_for[] = {"no answer to the connection request",
-                                             "connected, but no answer to our hello",
-                                             "connected, but no answer in the TLS handshake"};
-    const char *what = "no answer from the name service";
-    char why[128];
-    const struct line *line;
-    if (is_serving(uplink, node)) { /* only the lookup has timed out, which is no reason to drop the connection */
-        node_recheck(uplink, node, &(struct resolver_result){0});
+    static const char *const waited_for[] = {"no reply to the connection request", "connected, but no reply to hello",
+                                             "connected, but no reply in the TLS handshake"};
+    const char *stage = "no answer from the name service";
+    char reason[128];
+    const struct node_socket *sock;
+    if (is_serving(link, node)) { /* only the lookup timed out, so keep the connection */
+        node_recheck(link, node, &(struct resolver_result){0});
         return;
     }
-    if (node->lines)
-        what = waited_for[0];
-    TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->node == node && line->state != LINE_CONNECTING)
-            what = waited_for[uplink->address.is_secure && !conn_is_secure(&line->conn) ? 2 : 1];
-    snprintf(why, sizeof why, "%s within %d s", what, CLIENT_CONNECT_MS / 1000);
-    blame(node, -ETIMEDOUT, false, why);
-    attempt_cancel(uplink, node, -ETIMEDOUT);
-    node_rest(uplink, node);
+    if (node->sockets)
+        stage = waited_for[0];
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->node == node && sock->state != SOCKET_CONNECTING)
+            stage = waited_for[link->address.is_secure && !conn_is_secure(&sock->conn) ? 2 : 1];
+    snprintf(reason, sizeof reason, "%s within %d s", stage, CLIENT_CONNECT_MS / 1000);
+    record_error(node, -ETIMEDOUT, false, reason);
+    dial_cancel(link, node, -ETIMEDOUT);
+    schedule_retry(link, node);
 }
 
-/* --- connect ----------------------------------------------------------------------------------------------- */
+/* --- connecting --- */
 
-int line_greet(struct line *line, bool with_session, bool from_replica)
+int dial_send_hello(struct node_socket *sock, bool with_session, bool from_replica)
 {
-    const struct uplink *uplink = line->uplink;
-    bool is_first = line->state == LINE_CONNECTING;
-    line->state = uplink->chosen == line ? LINE_CHOSEN : LINE_GREETING;
-    line->hello_sent_ms = clock_now_ms();
-    line->hello = (struct hello){
-        .name = uplink->name,
-        .login = &uplink->address.login,
+    const struct primary_conn *link = sock->link;
+    bool is_first = sock->state == SOCKET_CONNECTING;
+    sock->state = link->selected == sock ? SOCKET_SELECTED : SOCKET_HELLO_SENT;
+    sock->hello_sent_ms = clock_now_ms();
+    sock->hello = (struct hello){
+        .name = link->name,
+        .login = &link->address.login,
         .from_replica = from_replica,
         .wants_session = with_session,
-        .wants_lease = with_session && uplink->wants_lease,
-        .session = uplink->session,
-        .by_proxy = uplink->tunnel,
-        .shard = is_first ? uplink->tunnel : 0,
+        .wants_lease = with_session && link->wants_lease,
+        .session = link->session,
+        .by_proxy = link->tunnel,
+        .shard = is_first ? link->tunnel : 0,
     };
-    if (line->node->is_sentinel)
-        line->hello = (struct hello){.name = uplink->name,
-                                     .login = &uplink->address.login,
-                                     .monitor = uplink->address.monitor,
-                                     .from_replica = true};
-    int rc = hello_encode(&line->conn.out, &line->hello);
+    if (sock->node->is_sentinel)
+        sock->hello = (struct hello){
+            .name = link->name, .login = &link->address.login, .monitor = link->address.monitor, .from_replica = true};
+    int rc = hello_encode(&sock->conn.out, &sock->hello);
     if (rc == 0)
-        conn_flush_soon(&line->conn);
+        conn_flush_soon(&sock->conn);
     return rc;
 }
 
-/* Is this the only attempt? Then no other connection can lead to the same node. */
-static bool is_alone(const struct line *line)
+/* Returns whether this is the only attempt, in which case no other connection can lead to the same node. */
+static bool is_only_attempt(const struct node_socket *sock)
 {
-    const struct uplink *uplink = line->uplink;
+    const struct primary_conn *link = sock->link;
     const struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        if (node != line->node && (node->trying || node->due_ms <= uplink_now_ms(uplink)))
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        if (node != sock->node && (node->is_dialing || node->due_ms <= primary_conn_now_ms(link)))
             return false;
-    return TAILQ_FIRST(&uplink->lines) == line && !TAILQ_NEXT(line, list);
+    return TAILQ_FIRST(&link->sockets) == sock && !TAILQ_NEXT(sock, list);
 }
 
-/* A node writes a lasting session to its log. So the first hello asks for one only where the node will not be refused
- * for its answer (identity_check.h): an emptied member with a session in its log could not join its shard again. After
- * a timeout it does not either: a deposed primary holds that reply back, and the client needs its list of members. */
-static bool may_begin_session(const struct line *line)
+/* Returns whether the first hello may request a resumable session. A node persists such a session, and a member with an
+ * empty disk could not rejoin its shard with a session in its AOF. So the session is requested only if the identity
+ * check (identity_check.h) cannot reject the node. It is not requested after a timeout either: a deposed primary
+ * withholds that reply, and the client needs its member list. */
+static bool can_start_session(const struct node_socket *sock)
 {
-    const struct uplink *uplink = line->uplink;
-    return is_alone(line) && !uplink->is_choosy && !uplink->served.in_shard && !uplink->served.cluster &&
-           !nodes_shard_nearby(&uplink->nodes, line->node) && line->node->code != -ETIMEDOUT;
+    const struct primary_conn *link = sock->link;
+    return is_only_attempt(sock) && !link->verifies_first_node && !link->server.in_shard && !link->server.cluster &&
+           !nodes_have_shard(&link->nodes, sock->node) && sock->node->code != -ETIMEDOUT;
 }
 
-static int line_greet_first(struct line *line)
+static int send_first_hello(struct node_socket *sock)
 {
-    const struct uplink *uplink = line->uplink;
-    return line_greet(line, uplink->wants_session && may_begin_session(line), uplink->serves == UPLINK_READER);
+    const struct primary_conn *link = sock->link;
+    return dial_send_hello(sock, link->wants_session && can_start_session(sock), link->mode == CONNECT_REPLICA);
 }
 
 static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
-    struct line *line = conn->owner;
-    struct uplink *uplink = line->uplink;
-    struct client_node *node = line->node;
+    struct node_socket *sock = conn->owner;
+    struct primary_conn *link = sock->link;
+    struct client_node *node = sock->node;
     if (status == 0)
         conn_set_peer_timeout(conn);
     if (status == 0)
-        status = line_greet_first(line);
+        status = send_first_hello(sock);
     if (status == 0)
         return;
-    address_failed(uplink, node, status, errmsg);
-    line_drop(line, -ECONNREFUSED);
-    line_ended(uplink, node);
-    uplink_settle(uplink);
+    address_failed(link, node, status, errmsg);
+    dial_close_socket(sock, -ECONNREFUSED);
+    retry_if_last(link, node);
+    primary_conn_step(link);
 }
 
-static int line_new(struct uplink *uplink, struct client_node *node, struct line **ret_line)
+static int socket_new(struct primary_conn *link, struct client_node *node, struct node_socket **ret_line)
 {
-    struct line *line = calloc(1, sizeof *line);
-    if (!line)
+    struct node_socket *sock = calloc(1, sizeof *sock);
+    if (!sock)
         return -ENOMEM;
-    int rc = conn_init(&line->conn, &uplink->hub, !node->at.host[0], &uplink_line_handler, line);
+    int rc = conn_init(&sock->conn, &link->group, !node->at.host[0], &primary_conn_handler, sock);
     if (rc < 0) {
-        free(line);
+        free(sock);
         return rc;
     }
-    line->conn.reads_always = true;
-    line->uplink = uplink;
-    line->node = node;
-    node->lines++;
-    TAILQ_INSERT_TAIL(&uplink->lines, line, list);
-    uplink_opened(uplink);
-    *ret_line = line;
+    sock->conn.reads_always = true;
+    sock->link = link;
+    sock->node = node;
+    node->sockets++;
+    TAILQ_INSERT_TAIL(&link->sockets, sock, list);
+    primary_conn_ref(link);
+    *ret_line = sock;
     return 0;
 }
 
-/* Connects to one address of the node; NULL: to the Unix socket. */
-static void line_connect(struct uplink *uplink, struct client_node *node, const union socket_address *address)
+/* Connects to one address of the node, or to the Unix socket if `address` is NULL. */
+static void socket_connect(struct primary_conn *link, struct client_node *node, const union socket_address *address)
 {
-    const struct dial_target target = {.path = address ? NULL : uplink->address.path,
+    const struct dial_target target = {.path = address ? NULL : link->address.path,
                                        .host = node->at.host,
                                        .address = address,
-                                       .tls = uplink->address.login.tls};
-    struct line *line = NULL;
-    int rc = line_new(uplink, node, &line);
+                                       .tls = link->address.login.tls};
+    struct node_socket *sock = NULL;
+    int rc = socket_new(link, node, &sock);
     if (rc == 0)
-        rc = dialer_start(&line->dialer, &line->conn, &target, on_dialed);
+        rc = dialer_start(&sock->dialer, &sock->conn, &target, on_dialed);
     if (rc < 0)
-        address_failed(uplink, node, rc, NULL);
-    if (rc < 0 && line)
-        line_drop(line, -ECONNREFUSED);
+        address_failed(link, node, rc, NULL);
+    if (rc < 0 && sock)
+        dial_close_socket(sock, -ECONNREFUSED);
 }
 
-/* Is the connection's peer at none of these addresses? A failed lookup is no evidence that it has moved. */
-static bool has_moved(const struct line *line, const struct resolver_result *found)
+/* Returns whether the socket's peer is at none of the resolved addresses. A failed lookup does not count as a move. */
+static bool has_moved(const struct node_socket *sock, const struct resolver_result *found)
 {
     union socket_address peer;
-    return found->count && socket_address_of_peer(&line->conn.handle, &peer) == 0 &&
+    return found->count && socket_address_of_peer(&sock->conn.handle, &peer) == 0 &&
            !resolver_result_contains(found, &peer);
 }
 
-/* Has the peer's kernel acknowledged nothing for seconds? That of a slow or stopped process does acknowledge. */
-static bool is_cut_off(const struct line *line)
+/* Returns whether the peer's kernel has sent no TCP ACK for seconds. The kernel of a slow or stopped process still
+ * sends ACKs. */
+static bool is_unreachable(const struct node_socket *sock)
 {
     uv_os_fd_t fd;
     struct tcp_info info;
     socklen_t bytes = sizeof info;
-    return uv_fileno((const uv_handle_t *)&line->conn.tcp, &fd) == 0 &&
+    return uv_fileno((const uv_handle_t *)&sock->conn.tcp, &fd) == 0 &&
            getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &bytes) == 0 && info.tcpi_retransmits >= RETRANSMITS_MAX;
 }
 
-/* The node that serves us is silent, and may still be the primary. If it is only slow, a second connection gains
- * nothing. A new one is made if the node has moved, or if the way was cut: TCP would notice too late that it is open
- * again. */
-static void node_recheck(struct uplink *uplink, struct client_node *node, const struct resolver_result *found)
+/* Handles a current node that is unresponsive but may still be the primary. If the node is only slow, a second
+ * connection gains nothing. The client reconnects if the node's address has changed or the network path is down,
+ * because TCP's retransmission backoff would notice too late that the path is back. */
+static void node_recheck(struct primary_conn *link, struct client_node *node, const struct resolver_result *found)
 {
-    node_rest(uplink, node);
-    if (has_moved(uplink->up, found))
-        uplink_break(uplink, -ETIMEDOUT, "it is silent, and its name has another address now");
-    else if (is_cut_off(uplink->up))
-        uplink_break(uplink, -ETIMEDOUT, "its machine does not answer");
+    schedule_retry(link, node);
+    if (has_moved(link->up, found))
+        primary_conn_break(link, -ETIMEDOUT, "unresponsive, and its name has another address now");
+    else if (is_unreachable(link->up))
+        primary_conn_break(link, -ETIMEDOUT, "its host is unreachable");
 }
 
-/* Asks on a connection to this address that was kept. False: there is none. */
-static bool line_reuse(struct uplink *uplink, struct client_node *node, const union socket_address *address)
+/* Sends hello on an idle connection to this address. Returns false if there is no such connection. */
+static bool socket_reuse(struct primary_conn *link, struct client_node *node, const union socket_address *address)
 {
     const struct resolver_result only = {.count = 1, .addresses = {*address}};
-    struct line *line;
-    TAILQ_FOREACH(line, &uplink->kept, list)
-        if (line->node == node && uplink_now_ms(uplink) < line->kept_until_ms && !line->conn.closing &&
-            !has_moved(line, &only))
+    struct node_socket *sock;
+    TAILQ_FOREACH(sock, &link->idle, list)
+        if (sock->node == node && primary_conn_now_ms(link) < sock->reuse_until_ms && !sock->conn.closing &&
+            !has_moved(sock, &only))
             break;
-    if (!line)
+    if (!sock)
         return false;
-    line_unlist(line);
-    line->state = LINE_GREETING;
-    node->lines++;
-    TAILQ_INSERT_TAIL(&uplink->lines, line, list);
-    int rc = line_greet_first(line);
+    socket_unlist(sock);
+    sock->state = SOCKET_HELLO_SENT;
+    node->sockets++;
+    TAILQ_INSERT_TAIL(&link->sockets, sock, list);
+    int rc = send_first_hello(sock);
     if (rc < 0)
-        line_drop(line, rc);
+        dial_close_socket(sock, rc);
     return rc == 0;
 }
 
-/* A name may stand for several nodes, of which only one is the primary. So each address gets a connection. */
-static void node_connect(struct uplink *uplink, struct client_node *node, const struct resolver_result *found)
+/* Connects to every resolved address: a name may stand for several nodes, only one of which is the primary. */
+static void node_connect(struct primary_conn *link, struct client_node *node, const struct resolver_result *found)
 {
     char errmsg[ERROR_TEXT_BYTES];
-    if (is_serving(uplink, node)) {
-        node_recheck(uplink, node, found);
+    if (is_serving(link, node)) {
+        node_recheck(link, node, found);
         return;
     }
     if (found->error) {
         snprintf(errmsg, sizeof errmsg, DIALER_UNRESOLVED_FORMAT, found->error);
-        blame(node, -ECONNREFUSED, false, errmsg);
+        record_error(node, -ECONNREFUSED, false, errmsg);
     }
     for (unsigned i = 0; i < found->count; i++)
-        if (!line_reuse(uplink, node, &found->addresses[i]))
-            line_connect(uplink, node, &found->addresses[i]);
-    kept_drop(uplink, node);
-    line_ended(uplink, node);
+        if (!socket_reuse(link, node, &found->addresses[i]))
+            socket_connect(link, node, &found->addresses[i]);
+    close_idle(link, node);
+    retry_if_last(link, node);
 }
 
 static void on_resolved(void *user, const struct resolver_result *found)
 {
     struct client_node *node = user;
-    struct uplink *uplink = node->uplink;
+    struct primary_conn *link = node->link;
     node->lookup = NULL;
-    node_connect(uplink, node, found);
-    uplink_settle(uplink);
+    node_connect(link, node, found);
+    primary_conn_step(link);
 }
 
-void attempt_begin(struct uplink *uplink, struct client_node *node)
+void dial_start(struct primary_conn *link, struct client_node *node)
 {
-    node->trying = true;
-    node->answered = false;
-    node->due_ms = uplink_now_ms(uplink) + CLIENT_CONNECT_MS;
+    node->is_dialing = true;
+    node->replied = false;
+    node->due_ms = primary_conn_now_ms(link) + CLIENT_CONNECT_MS;
     if (!node->at.host[0]) {
-        line_connect(uplink, node, NULL);
-        line_ended(uplink, node);
+        socket_connect(link, node, NULL);
+        retry_if_last(link, node);
         return;
     }
     struct resolver_result numeric;
     if (resolver_parse_numeric(node->at.host, node->at.port, &numeric)) {
-        node_connect(uplink, node, &numeric);
+        node_connect(link, node, &numeric);
         return;
     }
-    node->uplink = uplink;
-    int rc = resolver_start(uplink->loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
+    node->link = link;
+    int rc = resolver_start(link->loop, node->at.host, node->at.port, on_resolved, node, &node->lookup);
     if (rc < 0) {
-        address_failed(uplink, node, rc, NULL);
-        node_rest(uplink, node);
+        address_failed(link, node, rc, NULL);
+        schedule_retry(link, node);
     }
 }

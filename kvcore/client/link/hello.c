@@ -35,91 +35,91 @@ int hello_encode(struct buf *out, const struct hello *hello)
     return encode_request(out, HELLO_ID, &request);
 }
 
-/* The number in the field `name`; 0 if the field is missing or exceeds `max`. */
-static uint64_t number_of(const struct kv_reply *reply, const char *name, uint64_t max)
+/* Returns the number in the field `name`, or 0 if the field is missing or exceeds `max`. */
+static uint64_t number_of(const struct kv_reply *raw, const char *name, uint64_t max)
 {
-    uint64_t number = kv_reply_number(reply, name);
+    uint64_t number = kv_reply_number(raw, name);
     return number <= max ? number : 0;
 }
 
-static void take_error(const struct kv_reply *reply, struct welcome *welcome)
+static void copy_error(const struct kv_reply *raw, struct hello_reply *reply)
 {
-    const char *text = reply->text[0] ? reply->text : error_text(reply->error);
-    welcome->error = reply->error;
-    welcome->refused = reply->error != KV_LOADING && reply->error != KV_BUSY && reply->error != KV_MOVED;
-    welcome->primary = reply->primary;
-    welcome->hindered = reply->error == KV_MOVED && !reply->primary.len && !strstr(text, ERROR_NO_PRIMARY_TEXT);
-    /* Without the operation's name: the user did not ask for a hello. */
-    snprintf(welcome->why, sizeof welcome->why, "%s", strncmp(text, "hello: ", 7) == 0 ? text + 7 : text);
-    if (reply->error == KV_MOVED && reply->primary.len)
-        snprintf(welcome->why, sizeof welcome->why, "not the primary, which is %.*s", (int)reply->primary.len,
-                 reply->primary.data);
+    const char *text = raw->text[0] ? raw->text : error_text(raw->error);
+    reply->error = raw->error;
+    reply->rejected = raw->error != KV_LOADING && raw->error != KV_BUSY && raw->error != KV_MOVED;
+    reply->primary = raw->primary;
+    reply->is_unavailable = raw->error == KV_MOVED && !raw->primary.len && !strstr(text, ERROR_NO_PRIMARY_TEXT);
+    /* Strip the operation's name, because the user never requested a hello. */
+    snprintf(reply->reason, sizeof reply->reason, "%s", strncmp(text, "hello: ", 7) == 0 ? text + 7 : text);
+    if (raw->error == KV_MOVED && raw->primary.len)
+        snprintf(reply->reason, sizeof reply->reason, "not the primary, which is %.*s", (int)raw->primary.len,
+                 raw->primary.data);
 }
 
 void hello_decode(struct decoder *decoder, const struct message *message, bool while_loading,
-                  struct welcome *ret_welcome)
+                  struct hello_reply *ret_reply)
 {
-    struct kv_reply reply;
-    struct welcome welcome = {0};
+    struct kv_reply raw;
+    struct hello_reply reply = {0};
     int rc = -EPROTO;
     if (message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
-        rc = decode_result(decoder, KV_OP_HELLO, 0, &reply);
+        rc = decode_result(decoder, KV_OP_HELLO, 0, &raw);
     if (rc < 0) {
-        welcome.error = -EPROTO;
-        welcome.refused = true;
-        snprintf(welcome.why, sizeof welcome.why, "what answers there is no kvfs store");
-    } else if (reply.error) {
-        take_error(&reply, &welcome);
-    } else if (!while_loading && kv_reply_field(&reply, "loading")) {
-        welcome.error = KV_LOADING;
-        welcome.loads = true;
-        snprintf(welcome.why, sizeof welcome.why, "the server is loading its data, %u %% are done",
-                 (unsigned)kv_reply_number(&reply, "loading"));
+        reply.error = -EPROTO;
+        reply.rejected = true;
+        snprintf(reply.reason, sizeof reply.reason, "the peer is not a kvfs store");
+    } else if (raw.error) {
+        copy_error(&raw, &reply);
+    } else if (!while_loading && kv_reply_field(&raw, "loading")) {
+        reply.error = KV_LOADING;
+        reply.is_loading = true;
+        snprintf(reply.reason, sizeof reply.reason, "the server is loading its data, %u %% done",
+                 (unsigned)kv_reply_number(&raw, "loading"));
     } else {
-        struct bytes waits = kv_reply_text(&reply, "waits");
-        welcome.waits = waits.len;
-        if (waits.len)
-            snprintf(welcome.why, sizeof welcome.why, "%.*s", (int)waits.len, waits.data);
-        welcome.primary = kv_reply_text(&reply, "primary");
-        welcome.members = kv_reply_text(&reply, "members");
-        welcome.identity = (struct identity){
-            .in_shard = welcome.members.len > 0,
-            .is_replica = bytes_equal(kv_reply_text(&reply, "role"), bytes_of("replica")),
-            .shard = kv_reply_number(&reply, "shard"),
-            .node = kv_reply_number(&reply, "node"),
-            .epoch = kv_reply_number(&reply, "epoch"),
-            .is_proxy = bytes_equal(kv_reply_text(&reply, "server"), bytes_of("kvproxy")),
-            .lacks_lease = number_of(&reply, "no_lease", 1) || waits.len,
-            .cluster = kv_reply_number(&reply, "cluster"),
-            .map_version = kv_reply_number(&reply, "map"),
-            .number = (uint32_t)number_of(&reply, "number", SHARD_NUMBER_MAX),
+        struct bytes wait_reason = kv_reply_text(&raw, "waits");
+        reply.is_waiting = wait_reason.len;
+        if (wait_reason.len)
+            snprintf(reply.reason, sizeof reply.reason, "%.*s", (int)wait_reason.len, wait_reason.data);
+        reply.primary = kv_reply_text(&raw, "primary");
+        reply.members = kv_reply_text(&raw, "members");
+        reply.identity = (struct identity){
+            .in_shard = reply.members.len > 0,
+            .is_replica = bytes_equal(kv_reply_text(&raw, "role"), bytes_of("replica")),
+            .shard = kv_reply_number(&raw, "shard"),
+            .node = kv_reply_number(&raw, "node"),
+            .epoch = kv_reply_number(&raw, "epoch"),
+            .is_proxy = bytes_equal(kv_reply_text(&raw, "server"), bytes_of("kvproxy")),
+            .lacks_lease = number_of(&raw, "no_lease", 1) || wait_reason.len,
+            .cluster = kv_reply_number(&raw, "cluster"),
+            .map_version = kv_reply_number(&raw, "map"),
+            .number = (uint32_t)number_of(&raw, "number", SHARD_NUMBER_MAX),
         };
-        welcome.lease_ms = (int64_t)number_of(&reply, "lease_ms", LEASE_TERM_MS_MAX);
-        welcome.session = kv_reply_number(&reply, "session");
-        welcome.resumed = number_of(&reply, "resumed", 1);
-        welcome.restarted = number_of(&reply, "restarted", 1);
-        welcome.takes_rounds = number_of(&reply, "rounds", 1);
-        welcome.takes_traverse = number_of(&reply, "traverse", 1);
-        welcome.has_fencing = number_of(&reply, "fencing", 1);
+        reply.lease_ms = (int64_t)number_of(&raw, "lease_ms", LEASE_TERM_MS_MAX);
+        reply.session = kv_reply_number(&raw, "session");
+        reply.resumed = number_of(&raw, "resumed", 1);
+        reply.restarted = number_of(&raw, "restarted", 1);
+        reply.supports_round = number_of(&raw, "rounds", 1);
+        reply.supports_traverse = number_of(&raw, "traverse", 1);
+        reply.has_fencing = number_of(&raw, "fencing", 1);
     }
-    *ret_welcome = welcome;
+    *ret_reply = reply;
 }
 
 void hello_decode_sentinel(struct decoder *decoder, const struct message *message, const char *monitor,
-                           struct welcome *ret_welcome)
+                           struct hello_reply *ret_reply)
 {
-    struct welcome welcome;
-    hello_decode(decoder, message, true, &welcome);
-    if (!welcome.error && welcome.primary.len)
-        welcome.error = KV_MOVED;
-    if (!welcome.error) {
-        welcome = (struct welcome){.error = -ENXIO, .why = "a node, not a sentinel; nodes are written kv://HOST:PORT"};
-    } else if (welcome.error == -ENOENT) { /* a caller would take that for a missing key */
-        welcome = (struct welcome){.error = -ENXIO};
-        snprintf(welcome.why, sizeof welcome.why, "no shard is watched under the name '%s'", monitor);
-    } else if (welcome.error == KV_MOVED && welcome.primary.len) {
-        snprintf(welcome.why, sizeof welcome.why, "the primary is %.*s", (int)welcome.primary.len,
-                 welcome.primary.data);
+    struct hello_reply reply;
+    hello_decode(decoder, message, true, &reply);
+    if (!reply.error && reply.primary.len)
+        reply.error = KV_MOVED;
+    if (!reply.error) {
+        reply =
+            (struct hello_reply){.error = -ENXIO, .reason = "a node, not a sentinel; nodes are written kv://HOST:PORT"};
+    } else if (reply.error == -ENOENT) { /* a caller would mistake -ENOENT for a missing key */
+        reply = (struct hello_reply){.error = -ENXIO};
+        snprintf(reply.reason, sizeof reply.reason, "no shard is monitored under the name '%s'", monitor);
+    } else if (reply.error == KV_MOVED && reply.primary.len) {
+        snprintf(reply.reason, sizeof reply.reason, "the primary is %.*s", (int)reply.primary.len, reply.primary.data);
     }
-    *ret_welcome = welcome;
+    *ret_reply = reply;
 }

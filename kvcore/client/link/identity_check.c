@@ -2,32 +2,32 @@
 
 #include <stddef.h>
 
-enum affinity affinity_judge(const struct identity *served, const struct identity *willing, bool shard_nearby)
+enum identity_result identity_check(const struct identity *previous, const struct identity *candidate, bool shard_seen)
 {
-    bool is_same_node = served->node && served->node == willing->node;
-    bool is_outside = !willing->in_shard && !willing->cluster;
-    if (served->cluster && willing->cluster != served->cluster && !served->in_shard && !is_same_node &&
-        !willing->is_proxy)
-        return AFFINITY_NO_CLUSTER;
-    if (!willing->in_shard && (shard_nearby || (served->in_shard && !is_same_node)))
-        return AFFINITY_NO_SHARD;
-    if (!willing->in_shard)
-        return is_outside || served->in_shard ? AFFINITY_FALLBACK : AFFINITY_MEMBER;
-    if (!served->shard || !willing->shard || served->shard == willing->shard)
-        return AFFINITY_MEMBER;
-    /* A primary that has left its shard founds a new one with its next replica. */
-    return is_same_node && !willing->is_replica ? AFFINITY_FALLBACK : AFFINITY_OTHER_SHARD;
+    bool is_same_node = previous->node && previous->node == candidate->node;
+    bool is_outside = !candidate->in_shard && !candidate->cluster;
+    if (previous->cluster && candidate->cluster != previous->cluster && !previous->in_shard && !is_same_node &&
+        !candidate->is_proxy)
+        return IDENTITY_NO_CLUSTER;
+    if (!candidate->in_shard && (shard_seen || (previous->in_shard && !is_same_node)))
+        return IDENTITY_NO_SHARD;
+    if (!candidate->in_shard)
+        return is_outside || previous->in_shard ? IDENTITY_FALLBACK : IDENTITY_MEMBER;
+    if (!previous->shard || !candidate->shard || previous->shard == candidate->shard)
+        return IDENTITY_MEMBER;
+    /* A primary that has left its shard bootstraps a new shard when it gets its next replica. */
+    return is_same_node && !candidate->is_replica ? IDENTITY_FALLBACK : IDENTITY_OTHER_SHARD;
 }
 
-const char *affinity_refusal(enum affinity affinity)
+const char *identity_check_error(enum identity_result result)
 {
-    switch (affinity) {
-    case AFFINITY_NO_SHARD:
+    switch (result) {
+    case IDENTITY_NO_SHARD:
         return "belongs to no shard (start it with replica-of if it lost its disk, else name it alone)";
-    case AFFINITY_NO_CLUSTER:
+    case IDENTITY_NO_CLUSTER:
         return "does not belong to the cluster";
-    case AFFINITY_OTHER_SHARD:
-        return "belongs to another shard (start this client again to use that one)";
+    case IDENTITY_OTHER_SHARD:
+        return "belongs to another shard (restart this client to use that shard)";
     default:
         return NULL;
     }

@@ -1,12 +1,13 @@
-/* Decides whether a willing node has the store that a client means. Pure.
+/* Decides whether a node that accepts a client belongs to the client's store. Pure: no I/O.
  *
- * A member that comes back with an empty disk answers at its old address as a store of its own. A client that took it
- * would see an empty tree, and write to it. So a client keeps to the shard that has served it, and takes no node
- * outside a shard while another of its nodes is in one. A single node that is a shard of a cluster counts as a
- * member, and so goes before a node outside. If it has been removed from the map, its map leads the client on.
+ * A shard member that restarts with an empty disk listens at its old address as a standalone store. A client that used
+ * it would see an empty tree and write to it. A client therefore stays with the shard that it has used, and rejects a
+ * standalone node while another of its nodes is in a shard. A single node that forms a shard of a cluster counts as a
+ * member, and so takes precedence over a standalone node. If that shard has been removed from the cluster, its slot map
+ * still directs the client to the others.
  *
- * The node that served the client last is an exception: it has the client's data, also after it has left its shard. Its
- * id tells it from a node with an empty disk, which has drawn a new id.
+ * The node that the client used last is an exception: it has the client's data even after it has left its shard. The
+ * node id distinguishes it from a node with an empty disk, which generates a new id.
  */
 #ifndef KV_CLIENT_LINK_IDENTITY_CHECK_H
 #define KV_CLIENT_LINK_IDENTITY_CHECK_H
@@ -14,33 +15,33 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Who a node says it is, in its answer to hello. */
+/* A node's identity, from its reply to `hello`. */
 struct identity {
     bool in_shard;
     bool is_replica;
-    uint64_t shard; /* the shard's id; 0: it is in none, or too old to tell */
-    uint64_t node;  /* the id of its data directory; 0: it does not tell */
-    uint64_t epoch; /* the shard's, as the node knows it; 0: it does not tell */
+    uint64_t shard; /* shard id; 0 if standalone, or if the node is too old to report it */
+    uint64_t node;  /* id of the data directory; 0 if not reported */
+    uint64_t epoch; /* the node's view of the shard's epoch; 0 if not reported */
     bool is_proxy;
-    bool lacks_lease;     /* it is a primary that cannot serve now, and may have been replaced */
-    uint64_t cluster;     /* the id of its cluster; 0: it is in none */
-    uint64_t map_version; /* in a cluster: of the node's slot map */
-    uint32_t number;      /* in a cluster: its shard's */
+    bool lacks_lease;     /* the node is a primary that cannot serve now, and may have been replaced */
+    uint64_t cluster;     /* cluster id; 0 outside a cluster */
+    uint64_t map_version; /* version of the node's slot map, in a cluster */
+    uint32_t number;      /* shard number, in a cluster */
 };
 
-enum affinity {
-    AFFINITY_MEMBER,      /* a member of the client's shard, or of any shard if the client has none yet */
-    AFFINITY_FALLBACK,    /* to be taken unless a member answers soon */
-    AFFINITY_NO_SHARD,    /* refused */
-    AFFINITY_NO_CLUSTER,  /* refused */
-    AFFINITY_OTHER_SHARD, /* refused */
+enum identity_result {
+    IDENTITY_MEMBER,      /* a member of the client's shard, or of any shard if the client has none yet */
+    IDENTITY_FALLBACK,    /* acceptable unless a member replies soon */
+    IDENTITY_NO_SHARD,    /* rejected: the node is in no shard */
+    IDENTITY_NO_CLUSTER,  /* rejected: the node is not in the client's cluster */
+    IDENTITY_OTHER_SHARD, /* rejected: the node is in another shard */
 };
 
-/* `served`: the node that has served the client last; zeroed: none has. `shard_nearby`: another of the client's nodes
- * belongs to a shard, or may do so. */
-enum affinity affinity_judge(const struct identity *served, const struct identity *willing, bool shard_nearby);
+/* Checks `candidate` against `previous`, the node that the client used last (zeroed if none). `shard_seen` means that
+ * another of the client's nodes belongs, or may belong, to a shard. */
+enum identity_result identity_check(const struct identity *previous, const struct identity *candidate, bool shard_seen);
 
-/* Why the node is refused and what to do, for people. NULL: it is not refused. Static. */
-const char *affinity_refusal(enum affinity affinity);
+/* Returns a static message that explains a rejection and its remedy, or NULL if the node is accepted. */
+const char *identity_check_error(enum identity_result result);
 
 #endif

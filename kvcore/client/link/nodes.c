@@ -9,7 +9,7 @@
 #include <string.h>
 #include <strings.h>
 
-static struct client_node *add(struct nodes *nodes, const char *host, int port, enum node_origin origin)
+static struct client_node *append_node(struct nodes *nodes, const char *host, int port, enum node_origin origin)
 {
     struct client_node *node = nodes->count < NODES_MAX ? calloc(1, sizeof *node) : NULL;
     if (!node)
@@ -33,9 +33,9 @@ int nodes_init(struct nodes *nodes, const struct address *address)
 {
     *nodes = (struct nodes){0};
     TAILQ_INIT(&nodes->list);
-    bool added = add(nodes, address->host, address->port, NODE_GIVEN);
+    bool added = append_node(nodes, address->host, address->port, NODE_GIVEN);
     for (int i = 0; i < address->other_count && added; i++)
-        added = add(nodes, address->others[i].host, address->others[i].port, NODE_GIVEN);
+        added = append_node(nodes, address->others[i].host, address->others[i].port, NODE_GIVEN);
     struct client_node *node;
     unsigned position = 0;
     TAILQ_FOREACH(node, &nodes->list, list) {
@@ -72,7 +72,7 @@ static bool is_at(const struct client_node *node, const struct address *address)
     return node->at.port == address->port && strcasecmp(node->at.host, address->host) == 0;
 }
 
-struct client_node *nodes_meet(struct nodes *nodes, struct bytes host_port, enum node_origin origin)
+struct client_node *nodes_add(struct nodes *nodes, struct bytes host_port, enum node_origin origin)
 {
     struct address address;
     struct client_node *node;
@@ -83,16 +83,16 @@ struct client_node *nodes_meet(struct nodes *nodes, struct bytes host_port, enum
             node->origin = origin < node->origin ? origin : node->origin;
             return node;
         }
-    return add(nodes, address.host, address.port, origin);
+    return append_node(nodes, address.host, address.port, origin);
 }
 
-struct client_node *nodes_add_twin(struct nodes *nodes)
+struct client_node *nodes_duplicate_first(struct nodes *nodes)
 {
     const struct client_node *first = TAILQ_FIRST(&nodes->list);
-    return add(nodes, first->at.host, first->at.port, NODE_GIVEN);
+    return append_node(nodes, first->at.host, first->at.port, NODE_GIVEN);
 }
 
-/* Takes the next address from the text. False: there is none. */
+/* Removes the first address from `members`. Returns false if none is left. */
 static bool next_member(struct bytes *members, struct bytes *ret_member)
 {
     const char *space = members->len ? memchr(members->data, ' ', members->len) : NULL;
@@ -102,10 +102,10 @@ static bool next_member(struct bytes *members, struct bytes *ret_member)
     return taken;
 }
 
-void nodes_meet_all(struct nodes *nodes, struct bytes members)
+void nodes_add_members(struct nodes *nodes, struct bytes members)
 {
     for (struct bytes member; next_member(&members, &member);)
-        nodes_meet(nodes, member, NODE_MEMBER);
+        nodes_add(nodes, member, NODE_MEMBER);
 }
 
 void nodes_copy_members(struct nodes *nodes, const struct nodes *from)
@@ -115,12 +115,12 @@ void nodes_copy_members(struct nodes *nodes, const struct nodes *from)
         TAILQ_FOREACH(node, &nodes->list, list)
             if (node->at.port == member->at.port && strcasecmp(node->at.host, member->at.host) == 0)
                 break;
-        if (!node && member->origin != NODE_NAMED && !member->is_sentinel)
-            add(nodes, member->at.host, member->at.port, NODE_MEMBER);
+        if (!node && member->origin != NODE_REDIRECT && !member->is_sentinel)
+            append_node(nodes, member->at.host, member->at.port, NODE_MEMBER);
     }
 }
 
-bool nodes_named_in(const struct client_node *node, struct bytes members)
+bool nodes_is_listed(const struct client_node *node, struct bytes members)
 {
     struct address address;
     for (struct bytes member; next_member(&members, &member);)
@@ -129,11 +129,11 @@ bool nodes_named_in(const struct client_node *node, struct bytes members)
     return false;
 }
 
-bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but)
+bool nodes_have_shard(const struct nodes *nodes, const struct client_node *except)
 {
     const struct client_node *node;
     TAILQ_FOREACH(node, &nodes->list, list)
-        if (node != but && node->standing != NODE_UNKNOWN)
+        if (node != except && node->state != NODE_UNKNOWN)
             return true;
     return false;
 }
@@ -141,13 +141,13 @@ bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but
 bool nodes_lack_primary(const struct nodes *nodes)
 {
     const struct client_node *node;
-    bool follows = false;
+    bool has_replica = false;
     TAILQ_FOREACH(node, &nodes->list, list) {
-        if (node->standing == NODE_LOADS || node->standing == NODE_WAITS)
+        if (node->state == NODE_LOADING || node->state == NODE_WAITING)
             return false;
-        follows |= node->standing == NODE_FOLLOWS;
+        has_replica |= node->state == NODE_NOT_PRIMARY;
     }
-    return follows;
+    return has_replica;
 }
 
 bool nodes_all_failed(const struct nodes *nodes)
@@ -159,19 +159,19 @@ bool nodes_all_failed(const struct nodes *nodes)
     return true;
 }
 
-/* How much an answer tells about what is to be expected of the store. */
-static int weight(const struct client_node *node, bool was_up)
+/* Ranks a node's error by how much it reveals about the state of the store. */
+static int error_rank(const struct client_node *node, bool was_up)
 {
     if (node->code == KV_MOVED || node->code == KV_LOADING || node->code == KV_BUSY)
-        return 4; /* it is there, and will serve us soon */
+        return 4; /* the store exists and will serve soon */
     if (node->code == -ENXIO)
-        return -1; /* another sentinel may know the shard */
-    if (node->refused)
+        return -1; /* another sentinel may monitor the shard */
+    if (node->rejected)
         return was_up ? 1 : 3;
     return node->code == -ETIMEDOUT ? 2 : 0;
 }
 
-static void name(const struct client_node *node, struct errmsg *errmsg)
+static void append_address(const struct client_node *node, struct errmsg *errmsg)
 {
     if (!node->at.host[0])
         errmsg_append(errmsg, "the socket");
@@ -179,16 +179,16 @@ static void name(const struct client_node *node, struct errmsg *errmsg)
         errmsg_append(errmsg, strchr(node->at.host, ':') ? "[%s]:%d" : "%s:%d", node->at.host, node->at.port);
 }
 
-/* Adds "a:7400, b:7400: connection refused" for this node and all behind it that failed for the same reason. */
-static void explain(const struct client_node *first, struct errmsg *errmsg)
+/* Appends "a:7400, b:7400: connection refused" for this node and all later nodes with the same error. */
+static void append_reason(const struct client_node *first, struct errmsg *errmsg)
 {
-    name(first, errmsg);
+    append_address(first, errmsg);
     for (const struct client_node *node = first; (node = TAILQ_NEXT(node, list));)
-        if (strcmp(node->why, first->why) == 0) {
+        if (strcmp(node->reason, first->reason) == 0) {
             errmsg_append(errmsg, ", ");
-            name(node, errmsg);
+            append_address(node, errmsg);
         }
-    errmsg_append(errmsg, ": %s", first->why);
+    errmsg_append(errmsg, ": %s", first->reason);
 }
 
 static bool is_explained(const struct nodes *nodes, const struct client_node *node)
@@ -197,27 +197,27 @@ static bool is_explained(const struct nodes *nodes, const struct client_node *no
     TAILQ_FOREACH(before, &nodes->list, list) {
         if (before == node)
             return false;
-        if (strcmp(before->why, node->why) == 0)
+        if (strcmp(before->reason, node->reason) == 0)
             return true;
     }
     return false;
 }
 
-void nodes_judge(const struct nodes *nodes, bool was_up, struct verdict *ret_verdict)
+void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct connect_failure *ret_failure)
 {
-    const struct client_node *node, *first = TAILQ_FIRST(&nodes->list), *heaviest = first;
+    const struct client_node *node, *first = TAILQ_FIRST(&nodes->list), *best = first;
     struct errmsg errmsg = {0};
     TAILQ_FOREACH(node, &nodes->list, list) {
-        if (weight(node, was_up) > weight(heaviest, was_up))
-            heaviest = node;
+        if (error_rank(node, was_up) > error_rank(best, was_up))
+            best = node;
         if (nodes->count > 1 && !is_explained(nodes, node)) {
             errmsg_append(&errmsg, "%s", node == first ? "" : "; ");
-            explain(node, &errmsg);
+            append_reason(node, &errmsg);
         }
     }
     if (nodes->count == 1)
-        errmsg_append(&errmsg, "%s", first->why);
-    errmsg_copy(&errmsg, ret_verdict->why, sizeof ret_verdict->why);
-    ret_verdict->code = heaviest->code;
-    ret_verdict->refused = heaviest->refused || heaviest->code == -ENXIO;
+        errmsg_append(&errmsg, "%s", first->reason);
+    errmsg_copy(&errmsg, ret_failure->reason, sizeof ret_failure->reason);
+    ret_failure->code = best->code;
+    ret_failure->rejected = best->rejected || best->code == -ENXIO;
 }

@@ -1,11 +1,11 @@
-/* The nodes at which a client looks for its store, and how its last attempt at each has ended. Pure lists and texts;
- * primary_conn.c makes the attempts.
+/* The list of nodes at which a client looks for its store, with the result of the last connection attempt to each.
+ * Pure: dial.c makes the attempts.
  *
- * Who knows of a node decides how long it stays in the list:
+ * A node's origin determines how long it stays in the list:
  *
- *   GIVEN    by the user: for ever; sentinels, if the address names those
- *   MEMBER   a node has named it as a member of the shard: until a primary no longer does
- *   NAMED    a node has called it the primary, which may be long past: for one round of attempts
+ *    NODE_GIVEN      in the user's address (which may list sentinels): permanently
+ *    NODE_MEMBER     reported as a shard member: until a primary no longer lists it
+ *    NODE_REDIRECT   the target of a redirect, which may be stale: for one round of attempts
  */
 #ifndef KV_CLIENT_LINK_NODES_H
 #define KV_CLIENT_LINK_NODES_H
@@ -19,55 +19,55 @@
 #include <sys/queue.h>
 #include <uv.h>
 
-/* Given nodes, members, and as many again that others name. */
+/* Room for given nodes, members and redirect targets. */
 #define NODES_MAX (3 * ADDRESS_NODES_MAX)
 
 struct resolver_request;
-struct uplink;
+struct primary_conn;
 
-enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_NAMED };
+enum node_origin { NODE_GIVEN, NODE_MEMBER, NODE_REDIRECT };
 
-enum node_standing {
-    NODE_UNKNOWN,  /* it has not answered, or is in no shard */
-    NODE_LOADS,    /* it cannot tell yet whether it belongs to a shard */
-    NODE_FOLLOWS,  /* it has answered MOVED */
-    NODE_HINDERED, /* it has answered MOVED with a reason, which says what to do */
-    NODE_WAITS,    /* it would serve us, and has said why it cannot now */
+enum node_state {
+    NODE_UNKNOWN,     /* has not replied, or is standalone */
+    NODE_LOADING,     /* is loading its data, so its shard is not known yet */
+    NODE_NOT_PRIMARY, /* replied MOVED */
+    NODE_UNAVAILABLE, /* replied MOVED with a reason that includes advice for the operator */
+    NODE_WAITING,     /* would accept the client, but has reported why it cannot serve now */
     NODE_IN_SHARD,
 };
 
-/* The store that a given node has last reported (store_vote.h). */
+/* The store that a given node last reported (store_vote.h). */
 struct store_vote {
     bool is_cast;
-    uint64_t shard, cluster; /* ids; 0: none */
-    uint32_t members;        /* given_bit of each other given node that it lists as a member */
+    uint64_t shard, cluster; /* ids; 0 if none */
+    uint32_t members;        /* given_bit of each other given node that the voter lists as a member */
 };
 
 struct client_node {
     TAILQ_ENTRY(client_node) list;
     enum node_origin origin;
-    struct address_node at; /* TCP; an empty host: the Unix socket */
-    bool is_sentinel;       /* it never serves, but tells who does */
-    bool is_whole_shard;    /* the slot map lists it as the only node of the shard */
-    uint64_t named_hash;    /* of a sentinel: the primary's address in its last answer, hashed */
-    uint32_t given_bit;     /* a bit that no other node has, if the user's address contains it; else 0 */
+    struct address_node at; /* TCP address; an empty host means the Unix socket */
+    bool is_sentinel;       /* the node only redirects to the primary */
+    bool is_whole_shard;    /* the slot map lists this node as the only member of the shard */
+    uint64_t primary_hash;  /* for a sentinel: hash of the primary's address in its last reply */
+    uint32_t given_bit;     /* a unique bit if the node is in the user's address; otherwise 0 */
     struct store_vote vote;
-    /* The attempts: */
-    bool trying;
-    unsigned lines; /* connections that are under way or stand */
-    int64_t due_ms; /* trying: when the attempt has taken too long; else when the next one begins */
+    /* Connection attempts: */
+    bool is_dialing;
+    unsigned sockets; /* number of connecting or connected sockets */
+    int64_t due_ms;   /* timeout of the current attempt, or start of the next one */
     unsigned backoff_ms;
-    bool failed; /* since the last round of attempts at all nodes */
-    /* How the last attempt ended: */
-    bool answered; /* the node did, or one of its addresses */
+    bool failed; /* an attempt has failed in the current round */
+    /* Result of the last attempt: */
+    bool replied; /* at least one of the node's addresses replied */
     int code;
-    bool refused;               /* further attempts will probably fail, too */
-    char why[ERROR_TEXT_BYTES]; /* "connection refused" */
-    /* What the node has said since the client was last served: */
-    enum node_standing standing;
-    /* The name lookup of the current attempt: */
-    struct uplink *uplink;
-    struct resolver_request *lookup; /* NULL: none is in flight */
+    bool rejected;                 /* the error is probably permanent */
+    char reason[ERROR_TEXT_BYTES]; /* for example "connection refused" */
+    /* State that the node has reported since the client was last connected: */
+    enum node_state state;
+    /* Name lookup of the current attempt: */
+    struct primary_conn *link;
+    struct resolver_request *lookup; /* NULL if no lookup is in flight */
 };
 
 TAILQ_HEAD(node_list, client_node);
@@ -77,49 +77,50 @@ struct nodes {
     unsigned count;
 };
 
-/* How a round of attempts at all nodes has ended. */
-struct verdict {
+/* The combined result of a round in which every node failed. */
+struct connect_failure {
     int code;
-    bool refused;
-    char why[ERROR_TEXT_BYTES]; /* of a single node the reason; of several "a:7400, b:7400: connection refused; ..." */
+    bool rejected;
+    char reason[ERROR_TEXT_BYTES]; /* the reason; for several nodes "a:7400, b:7400: connection refused; ..." */
 };
 
-/* The list of the nodes that an address names. After -ENOMEM the list is still to be closed. */
+/* Fills the list with the nodes of `address`. Returns -ENOMEM on failure; the list must still be closed. */
 int nodes_init(struct nodes *nodes, const struct address *address);
 
-/* Frees the list. Accepts a zeroed one. */
+/* Frees the list. Accepts a zeroed list. */
 void nodes_close(struct nodes *nodes);
 
-/* Takes a node out of the list; the caller frees it. */
+/* Removes a node from the list. The caller frees the node. */
 void nodes_remove(struct nodes *nodes, struct client_node *node);
 
-/* Finds the node HOST:PORT, or adds it. NULL: that is no address, there are too many nodes, or no memory is left. */
-struct client_node *nodes_meet(struct nodes *nodes, struct bytes host_port, enum node_origin origin);
+/* Returns the node HOST:PORT, adding it if necessary. Returns NULL if the address is invalid, the list is full, or
+ * memory runs out. */
+struct client_node *nodes_add(struct nodes *nodes, struct bytes host_port, enum node_origin origin);
 
-/* Adds a second entry for the address of the first node. NULL: no memory is left. */
-struct client_node *nodes_add_twin(struct nodes *nodes);
+/* Adds a second entry with the address of the first node. Returns NULL if memory runs out. */
+struct client_node *nodes_duplicate_first(struct nodes *nodes);
 
-/* Meets each of `members`: addresses with spaces between them. */
-void nodes_meet_all(struct nodes *nodes, struct bytes members);
+/* Adds each of the space-separated addresses in `members`. */
+void nodes_add_members(struct nodes *nodes, struct bytes members);
 
-/* Adds the members that another list knows of. */
+/* Adds the given nodes and members of `from`, except sentinels. */
 void nodes_copy_members(struct nodes *nodes, const struct nodes *from);
 
-/* Does such a text name the node? */
-bool nodes_named_in(const struct client_node *node, struct bytes members);
+/* Returns whether the node is among the space-separated addresses in `members`. */
+bool nodes_is_listed(const struct client_node *node, struct bytes members);
 
-/* Does another node than `but` belong to a shard, or may it do so? */
-bool nodes_shard_nearby(const struct nodes *nodes, const struct client_node *but);
+/* Returns whether any node other than `except` belongs, or may belong, to a shard. */
+bool nodes_have_shard(const struct nodes *nodes, const struct client_node *except);
 
-/* Do replicas answer, while no node loads or waits that may be their primary? A node that gives a reason of its own
- * does not count. */
+/* Returns whether replicas reply while no node that could be their primary is loading or waiting. Nodes in
+ * NODE_UNAVAILABLE do not count. */
 bool nodes_lack_primary(const struct nodes *nodes);
 
-/* Has an attempt at every node failed since the last round? */
+/* Returns whether every node has failed in the current round. */
 bool nodes_all_failed(const struct nodes *nodes);
 
-/* `was_up`: the client has been connected once. A node that is silent may then well be the one that serves it, whatever
- * others answer. */
-void nodes_judge(const struct nodes *nodes, bool was_up, struct verdict *ret_verdict);
+/* Combines the errors of all nodes, and picks the most informative code. If the client has been connected before
+ * (`was_up`), a timeout outranks a rejection, because the unresponsive node may well be the primary. */
+void nodes_summarize_failure(const struct nodes *nodes, bool was_up, struct connect_failure *ret_failure);
 
 #endif

@@ -1,7 +1,7 @@
-/* A struct peer is one connection with its calls. It is never made again: the next call finds none, and makes another.
+/* A peer_conn is one connection and its calls. It never reconnects: the next call creates a new peer_conn.
  *
- *   dialing ──> up ──> retired: takes no calls ──> ended
- *      └─────────┴───────────── failure ─────────────^
+ *    dialing ──> up ──> retired: takes no calls ──> ended
+ *       └─────────┴───────────── failure ─────────────^
  */
 #include "kvcore/client/link/peers.h"
 
@@ -14,45 +14,45 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-struct call {
-    TAILQ_ENTRY(call) list;
-    uint32_t id, patience_ms;
+struct peer_call {
+    TAILQ_ENTRY(peer_call) list;
+    uint32_t id, timeout_ms;
     enum kv_op op;
     uint64_t options, due_ms;
-    uint64_t heard; /* peer->heard when it was sent */
+    uint64_t received; /* peer->received when the call was sent */
     peers_on_reply *on_reply;
     void *user;
 };
 
-struct peer {
+struct peer_conn {
     struct peers *peers;
-    TAILQ_ENTRY(peer) list; /* until it has ended */
+    TAILQ_ENTRY(peer_conn) list; /* in peers->list until the connection has ended */
     char address[MEMBER_ADDRESS_BYTES];
     struct address_node at;
     struct dialer dialer;
     struct conn conn;
-    TAILQ_HEAD(, call) calls;
+    TAILQ_HEAD(, peer_call) calls;
     uint32_t call_count, last_id;
-    uint64_t heard; /* number of messages */
+    uint64_t received; /* number of messages received */
     uv_timer_t timer;
-    unsigned parts; /* the timer and the connection, while libuv uses them */
-    bool begun, retired, ended;
+    unsigned refs; /* one each for the timer and the connection, until libuv has closed them */
+    bool started, retired, ended;
 };
 
-/* --- the end ------------------------------------------------------------------------------------------------------ */
+/* --- closing --- */
 
 static void finish_if_closed(struct peers *peers)
 {
     if (peers->open || !peers->on_closed)
         return;
-    conn_hub_close(&peers->hub);
+    conn_hub_close(&peers->group);
     peers->on_closed(peers->user);
 }
 
-static void release(struct peer *peer)
+static void release(struct peer_conn *peer)
 {
     struct peers *peers = peer->peers;
-    if (--peer->parts > 0)
+    if (--peer->refs > 0)
         return;
     free(peer);
     peers->open--;
@@ -61,7 +61,7 @@ static void release(struct peer *peer)
 
 static void on_timer_closed(uv_handle_t *handle) { release(handle->data); }
 
-static void answer(struct peer *peer, struct call *call, const struct kv_reply *reply)
+static void complete_call(struct peer_conn *peer, struct peer_call *call, const struct kv_reply *reply)
 {
     TAILQ_REMOVE(&peer->calls, call, list);
     peer->call_count--;
@@ -69,87 +69,87 @@ static void answer(struct peer *peer, struct call *call, const struct kv_reply *
     free(call);
 }
 
-static void end(struct peer *peer, int code, const char *why)
+static void peer_close(struct peer_conn *peer, int code, const char *reason)
 {
     struct kv_reply reply = {0};
     if (peer->ended)
         return;
     peer->ended = true;
     TAILQ_REMOVE(&peer->peers->list, peer, list);
-    kv_reply_fail(&reply, code, "%s", why);
+    kv_reply_fail(&reply, code, "%s", reason);
     while (!TAILQ_EMPTY(&peer->calls))
-        answer(peer, TAILQ_FIRST(&peer->calls), &reply);
+        complete_call(peer, TAILQ_FIRST(&peer->calls), &reply);
     dialer_cancel(&peer->dialer);
     conn_close(&peer->conn, -ECANCELED);
     uv_close((uv_handle_t *)&peer->timer, on_timer_closed);
 }
 
-/* --- time --------------------------------------------------------------------------------------------------------- */
+/* --- timeouts --- */
 
 static void on_timer(uv_timer_t *timer);
 
-static struct call *first_due(const struct peer *peer)
+static struct peer_call *first_due(const struct peer_conn *peer)
 {
-    struct call *call, *first = NULL;
+    struct peer_call *call, *first = NULL;
     TAILQ_FOREACH(call, &peer->calls, list)
         first = !first || call->due_ms < first->due_ms ? call : first;
     return first;
 }
 
-static void timer_set(struct peer *peer)
+static void timer_set(struct peer_conn *peer)
 {
-    const struct call *first = first_due(peer);
+    const struct peer_call *first = first_due(peer);
     uint64_t now_ms = uv_now(peer->peers->loop), wait_ms = peer->retired ? 0 : PEERS_IDLE_MS;
     if (first)
-        wait_ms = peer->begun && first->due_ms > now_ms ? first->due_ms - now_ms : 0;
+        wait_ms = peer->started && first->due_ms > now_ms ? first->due_ms - now_ms : 0;
     if (!peer->ended)
         uv_timer_start(&peer->timer, on_timer, wait_ms, 0);
 }
 
-static void begin(struct peer *peer);
+static void peer_connect(struct peer_conn *peer);
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct peer *peer = timer->data;
+    struct peer_conn *peer = timer->data;
     struct kv_reply reply = {0};
     if (TAILQ_EMPTY(&peer->calls))
-        end(peer, -ECANCELED, "");
-    else if (!peer->begun)
-        begin(peer);
-    for (struct call *call; (call = first_due(peer)) && call->due_ms <= uv_now(timer->loop);) {
-        peer->retired |= call->heard == peer->heard;
-        kv_reply_fail(&reply, -ETIMEDOUT, "no answer%s within %u ms",
-                      dialer_is_resolving(&peer->dialer) ? " from the name service" : "", call->patience_ms);
-        answer(peer, call, &reply);
+        peer_close(peer, -ECANCELED, "");
+    else if (!peer->started)
+        peer_connect(peer);
+    for (struct peer_call *call; (call = first_due(peer)) && call->due_ms <= uv_now(timer->loop);) {
+        peer->retired |= call->received == peer->received;
+        kv_reply_fail(&reply, -ETIMEDOUT, "no reply%s within %u ms",
+                      dialer_is_resolving(&peer->dialer) ? " from the name service" : "", call->timeout_ms);
+        complete_call(peer, call, &reply);
     }
     timer_set(peer);
 }
 
 /* --- the connection ----------------------------------------------------------------------------------------------- */
 
-/* A node that is not the primary refuses `hello`, and takes the password all the same. */
-static void on_welcome(struct peer *peer, const struct message *message)
+/* A node that is not the primary rejects `hello` with MOVED, but still authenticates the connection. */
+static void on_hello_reply(struct peer_conn *peer, const struct message *message)
 {
-    struct welcome welcome;
-    hello_decode(peer->peers->hub.decoder, message, true, &welcome);
-    if (welcome.error == KV_NOAUTH || welcome.error == KV_BUSY || welcome.error == KV_TLS || welcome.error == -EPROTO)
-        end(peer, welcome.error, welcome.why);
+    struct hello_reply reply;
+    hello_decode(peer->peers->group.decoder, message, true, &reply);
+    if (reply.error == KV_NOAUTH || reply.error == KV_BUSY || reply.error == KV_TLS || reply.error == -EPROTO)
+        peer_close(peer, reply.error, reply.reason);
 }
 
-static void restart_timeouts(struct peer *peer, struct call *first)
+static void restart_timeouts(struct peer_conn *peer, struct peer_call *first)
 {
     uv_update_time(peer->peers->loop);
-    for (struct call *call = first; call; call = TAILQ_NEXT(call, list))
-        call->due_ms = uv_now(peer->peers->loop) + call->patience_ms;
+    for (struct peer_call *call = first; call; call = TAILQ_NEXT(call, list))
+        call->due_ms = uv_now(peer->peers->loop) + call->timeout_ms;
 }
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct peer *peer = conn->owner;
+    struct peer_conn *peer = conn->owner;
     struct kv_reply reply;
-    struct call *call;
-    if (peer->heard++ == 0) {
-        on_welcome(peer, message);
+    struct peer_call *call;
+    if (peer->received++ == 0) {
+        on_hello_reply(peer, message);
         return;
     }
     TAILQ_FOREACH(call, &peer->calls, list)
@@ -158,20 +158,20 @@ static void on_message(struct conn *conn, const struct message *message)
     if (peer->peers->waits_for_slow_links)
         restart_timeouts(peer, message->type == MESSAGE_NOTIFICATION ? TAILQ_FIRST(&peer->calls) : call);
     if (!call)
-        return; /* it has timed out */
+        return; /* the call has timed out */
     if (decode_result(conn->hub->decoder, call->op, call->options, &reply) < 0) {
-        end(peer, -EPROTO, "its answer is not valid");
+        peer_close(peer, -EPROTO, "the peer sent an invalid reply");
         return;
     }
-    answer(peer, call, &reply);
+    complete_call(peer, call, &reply);
     timer_set(peer);
 }
 
 static void on_close(struct conn *conn, int error)
 {
-    struct peer *peer = conn->owner;
-    const char *why = conn_why(conn, error);
-    end(peer, error == KV_TLS ? error : -ECONNRESET, why ? why : "it has closed the connection");
+    struct peer_conn *peer = conn->owner;
+    const char *reason = conn_why(conn, error);
+    peer_close(peer, error == KV_TLS ? error : -ECONNRESET, reason ? reason : "the peer closed the connection");
     release(peer);
 }
 
@@ -180,20 +180,21 @@ static const struct conn_handler handler = {.on_message = on_message, .on_close 
 static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
     if (status < 0)
-        end(conn->owner, status == KV_TLS ? status : -ECONNREFUSED, status == KV_TLS ? conn_why(conn, status) : errmsg);
+        peer_close(conn->owner, status == KV_TLS ? status : -ECONNREFUSED,
+                   status == KV_TLS ? conn_why(conn, status) : errmsg);
 }
 
 /* Runs from the timer, so that no failure is reported inside peers_call. */
-static void begin(struct peer *peer)
+static void peer_connect(struct peer_conn *peer)
 {
     const struct dial_target target = {.host = peer->at.host, .port = peer->at.port, .tls = peer->peers->login.tls};
-    peer->begun = true;
+    peer->started = true;
     int rc = dialer_start(&peer->dialer, &peer->conn, &target, on_dialed);
     if (rc < 0)
-        end(peer, -ECONNREFUSED, uv_strerror(rc));
+        peer_close(peer, -ECONNREFUSED, uv_strerror(rc));
 }
 
-static int peer_new(struct peers *peers, const char *address, struct peer **ret_peer)
+static int peer_new(struct peers *peers, const char *address, struct peer_conn **ret_peer)
 {
     const struct hello hello = {.name = peers->name, .login = &peers->login};
     struct address parsed;
@@ -201,10 +202,10 @@ static int peer_new(struct peers *peers, const char *address, struct peer **ret_
     if (strlen(address) >= MEMBER_ADDRESS_BYTES || !address[0] ||
         address_parse_host_port(address, &parsed, &errmsg) < 0)
         return -EINVAL;
-    struct peer *peer = calloc(1, sizeof *peer);
+    struct peer_conn *peer = calloc(1, sizeof *peer);
     if (!peer)
         return -ENOMEM;
-    if (hello_encode(&peer->conn.out, &hello) < 0 || conn_init(&peer->conn, &peers->hub, false, &handler, peer) < 0) {
+    if (hello_encode(&peer->conn.out, &hello) < 0 || conn_init(&peer->conn, &peers->group, false, &handler, peer) < 0) {
         buf_close(&peer->conn.out);
         free(peer);
         return -ENOMEM;
@@ -214,7 +215,7 @@ static int peer_new(struct peers *peers, const char *address, struct peer **ret_
     snprintf(peer->at.host, sizeof peer->at.host, "%s", parsed.host);
     peer->at.port = parsed.port;
     peer->peers = peers;
-    peer->parts = 2;
+    peer->refs = 2;
     peer->timer.data = peer;
     TAILQ_INIT(&peer->calls);
     uv_timer_init(peers->loop, &peer->timer);
@@ -233,7 +234,7 @@ int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const str
     if (login)
         peers->login = *login;
     TAILQ_INIT(&peers->list);
-    return conn_hub_init(&peers->hub, loop);
+    return conn_hub_init(&peers->group, loop);
 }
 
 void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user)
@@ -241,14 +242,14 @@ void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user)
     peers->on_closed = on_closed;
     peers->user = user;
     while (!TAILQ_EMPTY(&peers->list))
-        end(TAILQ_FIRST(&peers->list), -ECANCELED, "this program is ending");
+        peer_close(TAILQ_FIRST(&peers->list), -ECANCELED, "this program is shutting down");
     finish_if_closed(peers);
 }
 
-int peers_call(struct peers *peers, const char *address, const struct kv_request *request, uint32_t patience_ms,
+int peers_call(struct peers *peers, const char *address, const struct kv_request *request, uint32_t timeout_ms,
                peers_on_reply *on_reply, void *user)
 {
-    struct peer *peer;
+    struct peer_conn *peer;
     if (peers->on_closed)
         return -ECANCELED;
     TAILQ_FOREACH(peer, &peers->list, list)
@@ -259,21 +260,21 @@ int peers_call(struct peers *peers, const char *address, const struct kv_request
         return rc;
     if (peer->call_count == PEERS_CALLS_MAX)
         return KV_BUSY;
-    struct call *call = malloc(sizeof *call);
+    struct peer_call *call = malloc(sizeof *call);
     rc = call ? encode_request(&peer->conn.out, ++peer->last_id, request) : -ENOMEM;
     if (rc < 0) {
         free(call);
         return rc;
     }
-    uv_update_time(peers->loop); /* the caller may have waited for its disk */
-    *call = (struct call){.id = peer->last_id,
-                          .patience_ms = patience_ms,
-                          .op = request->op,
-                          .options = request->options,
-                          .due_ms = uv_now(peers->loop) + patience_ms,
-                          .heard = peer->heard,
-                          .on_reply = on_reply,
-                          .user = user};
+    uv_update_time(peers->loop); /* the caller may have blocked on disk I/O */
+    *call = (struct peer_call){.id = peer->last_id,
+                               .timeout_ms = timeout_ms,
+                               .op = request->op,
+                               .options = request->options,
+                               .due_ms = uv_now(peers->loop) + timeout_ms,
+                               .received = peer->received,
+                               .on_reply = on_reply,
+                               .user = user};
     TAILQ_INSERT_TAIL(&peer->calls, call, list);
     peer->call_count++;
     conn_flush_soon(&peer->conn);

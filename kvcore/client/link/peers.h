@@ -1,10 +1,10 @@
-/* Calls from one daemon to others, each named by HOST:PORT. Unlike a client (client.h), a call goes to that very
- * address, is never sent again, and ends soon: the protocols between daemons do their own repeating.
+/* RPC between daemons, addressed by HOST:PORT. Unlike the client library (client.h), a call goes to exactly that
+ * address, is never retried, and has a short timeout: the protocols between daemons do their own retries.
  *
- * The first call to an address makes a connection, and later ones share it. The name is looked up for each new
- * connection; all its addresses are tried side by side, and the first that accepts is used. A connection on which a
- * call has timed out in silence takes no further calls, so a peer that has moved, or a link that was cut, costs one
- * timeout and not those of TCP. A connection without calls closes after PEERS_IDLE_MS.
+ * The first call to an address opens a connection, which later calls share. Each new connection resolves the name
+ * again, tries all addresses in parallel, and uses the first that accepts. If a call times out and nothing has arrived
+ * since it was sent, the connection takes no further calls. A peer that has moved, or a network partition, therefore
+ * costs one call timeout rather than a TCP timeout. A connection without calls is closed after PEERS_IDLE_MS.
  */
 #ifndef KV_CLIENT_LINK_PEERS_H
 #define KV_CLIENT_LINK_PEERS_H
@@ -14,35 +14,36 @@
 
 #include <sys/queue.h>
 
-enum { PEERS_IDLE_MS = 30000, PEERS_CALLS_MAX = 1024 /* without an answer, on one connection */ };
+enum { PEERS_IDLE_MS = 30000, PEERS_CALLS_MAX = 1024 /* outstanding calls per connection */ };
 
 struct peers {
     uv_loop_t *loop;
-    const char *name; /* of this program, for the peers' lists of clients; static */
+    const char *name; /* this program's name in the peers' client lists; a static string */
     struct login login;
     /* May be set after peers_open. A call's timeout then restarts whenever the peer shows that the link makes progress:
      * by a reply to an earlier call, or by a notification that a long request is still arriving. */
     bool waits_for_slow_links;
     /* The fields below are private. */
-    struct conn_hub hub;
-    TAILQ_HEAD(, peer) list;
-    unsigned open; /* connections that the loop still works on */
+    struct conn_hub group;
+    TAILQ_HEAD(, peer_conn) list;
+    unsigned open; /* number of connections that libuv has not yet closed */
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* The reply is borrowed for the call. Beside the peer's own errors it may be -ETIMEDOUT, -ECONNREFUSED, -ECONNRESET,
- * -EPROTO, KV_TLS, or -ECANCELED after peers_close; each has a text. */
+/* Receives a reply, which is borrowed for the callback. Besides the peer's own errors, the result may be -ETIMEDOUT,
+ * -ECONNREFUSED, -ECONNRESET, -EPROTO, KV_TLS, or -ECANCELED after peers_close. Each error comes with a message. */
 typedef void peers_on_reply(void *user, const struct kv_reply *reply);
 
-/* The login is copied; NULL: none. -ENOMEM. */
+/* Initializes `peers`. Copies `login`, which may be NULL. Returns -ENOMEM on failure. */
 int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const struct login *login);
-/* Ends all calls. on_closed fires when the loop no longer uses `peers`, perhaps before this returns. */
+/* Cancels all calls. on_closed fires when the loop no longer uses `peers`, possibly before this function returns. */
 void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user);
 
-/* Sends the request. on_reply fires exactly once, after this returns and within `patience_ms`. After an error it never
- * does: -EINVAL for an address that is none, KV_BUSY, -ENOMEM, -ECANCELED after peers_close. */
-int peers_call(struct peers *peers, const char *address, const struct kv_request *request, uint32_t patience_ms,
+/* Sends a request. on_reply fires exactly once, after this function returns and within `timeout_ms`. On failure
+ * on_reply never fires, and the result is -EINVAL for an invalid address, KV_BUSY, -ENOMEM, or -ECANCELED after
+ * peers_close. */
+int peers_call(struct peers *peers, const char *address, const struct kv_request *request, uint32_t timeout_ms,
                peers_on_reply *on_reply, void *user);
 
 #endif

@@ -11,789 +11,792 @@
 #include <xxhash.h>
 
 enum {
-    SETTLE_MS = 100,   /* a client that prefers another kind of node waits so long for one */
-    FALLBACK_MS = 250, /* and so long for a member of a shard before it takes a node outside */
-    SILENT_MS = 250,   /* after this silence a node of a shard gets a ping, and after as much again others are asked */
-    SILENT_WATCHED_MS = 100, /* the same where sentinels may replace it soon */
-    LEASE_POLL_MS = 500,     /* interval of `hello` to a primary, whose reply says whether it holds its lease */
+    PREFERENCE_WAIT_MS = 100,     /* how long to wait for a node with the preferred role */
+    FALLBACK_MS = 250,            /* how long to wait for a shard member before accepting a standalone node */
+    PING_AFTER_MS = 250,          /* silence before a shard member is pinged, and again before the others are polled */
+    PING_AFTER_SENTINEL_MS = 100, /* the same with sentinels, which may replace the primary soon */
+    LEASE_POLL_MS = 500,          /* interval of `hello` to a primary, whose reply reports whether it holds its lease */
 };
 
-static int64_t silent_ms(const struct uplink *uplink)
+static int64_t ping_after_ms(const struct primary_conn *link)
 {
-    return uplink->address.by_sentinels ? SILENT_WATCHED_MS : SILENT_MS;
+    return link->address.by_sentinels ? PING_AFTER_SENTINEL_MS : PING_AFTER_MS;
 }
 
-static bool needs_lease(const struct uplink *uplink)
+static bool needs_lease(const struct primary_conn *link)
 {
-    return uplink->events->awaits && uplink->serves != UPLINK_ANYBODY;
+    return link->events->is_waiting && link->mode != CONNECT_ANY_NODE;
 }
 
-/* A client with leases needs no poll: it sends heartbeats all the time, and these wait for the primary's lease. */
-static int64_t members_interval_ms(const struct uplink *uplink)
+/* A client with leases need not poll for the primary's lease: the replies to its constant heartbeats already depend on
+ * it. */
+static int64_t members_interval_ms(const struct primary_conn *link)
 {
-    bool polls_lease = uplink->served.in_shard && !uplink->served.is_replica && !uplink->lease_ms;
-    return polls_lease || uplink->served.lacks_lease ? LEASE_POLL_MS : CLIENT_MEMBERS_MS;
+    bool polls_lease = link->server.in_shard && !link->server.is_replica && !link->lease_ms;
+    return polls_lease || link->server.lacks_lease ? LEASE_POLL_MS : CLIENT_MEMBERS_MS;
 }
 
 static void on_timer(uv_timer_t *timer);
-static void timer_set(struct uplink *uplink);
-static void check_lease(struct uplink *uplink);
+static void timer_set(struct primary_conn *link);
+static void check_lease(struct primary_conn *link);
 
-void uplink_closed(struct uplink *uplink)
+void primary_conn_unref(struct primary_conn *link)
 {
-    CHECK(uplink->open > 0);
-    if (--uplink->open > 0)
+    CHECK(link->refs > 0);
+    if (--link->refs > 0)
         return;
-    conn_hub_close(&uplink->hub);
-    free(uplink->name);
-    uplink->events->on_closed(uplink);
+    conn_hub_close(&link->group);
+    free(link->name);
+    link->events->on_closed(link);
 }
 
 /* --- the list of nodes --------------------------------------------------------------------------------------- */
 
-static void node_forget(struct uplink *uplink, struct client_node *node)
+static void remove_node(struct primary_conn *link, struct client_node *node)
 {
-    attempt_cancel(uplink, node, -ECANCELED);
-    nodes_remove(&uplink->nodes, node);
+    dial_cancel(link, node, -ECANCELED);
+    nodes_remove(&link->nodes, node);
     free(node);
 }
 
-/* Forgets the nodes that the user did not give and that `members` leaves out, except the one that serves us. */
-static void nodes_forget(struct uplink *uplink, const struct client_node *serving, struct bytes members)
+/* Removes the nodes that are neither given, nor in `members`, nor `serving`. */
+static void prune_nodes(struct primary_conn *link, const struct client_node *serving, struct bytes members)
 {
-    for (struct client_node *node = TAILQ_FIRST(&uplink->nodes.list), *next; node; node = next) {
+    for (struct client_node *node = TAILQ_FIRST(&link->nodes.list), *next; node; node = next) {
         next = TAILQ_NEXT(node, list);
-        if (node != serving && node->origin != NODE_GIVEN && !nodes_named_in(node, members))
-            node_forget(uplink, node);
+        if (node != serving && node->origin != NODE_GIVEN && !nodes_is_listed(node, members))
+            remove_node(link, node);
     }
 }
 
-/* A node has told who belongs to its shard. Only the primary knows who no longer does. */
-static void learn(struct uplink *uplink, const struct line *line, const struct welcome *welcome)
+/* Updates the node list from a reported member list. Only the primary's list is authoritative for removals. */
+static void update_members(struct primary_conn *link, const struct node_socket *sock, const struct hello_reply *reply)
 {
-    if (uplink->serves == UPLINK_ANYBODY || uplink->tunnel)
+    if (link->mode == CONNECT_ANY_NODE || link->tunnel)
         return;
-    nodes_meet_all(&uplink->nodes, welcome->members);
-    if (!welcome->identity.is_replica)
-        nodes_forget(uplink, line->node, welcome->members);
-    uplink->in_shard = welcome->members.len || uplink->nodes.count > 1;
+    nodes_add_members(&link->nodes, reply->members);
+    if (!reply->identity.is_replica)
+        prune_nodes(link, sock->node, reply->members);
+    link->in_shard = reply->members.len || link->nodes.count > 1;
 }
 
-/* A node has named the primary. If that has failed in this round its turn comes again: two nodes may name each
- * other. */
-static void follow(struct uplink *uplink, struct bytes primary)
+/* Tries the target of a redirect immediately. A target that has already failed in this round waits for its backoff,
+ * because two nodes may redirect to each other. */
+static void follow_redirect(struct primary_conn *link, struct bytes primary)
 {
-    struct client_node *node = uplink->tunnel ? NULL : nodes_meet(&uplink->nodes, primary, NODE_NAMED);
-    if (uplink->address.by_sentinels && uplink->up && node == uplink->up->node)
-        return; /* it may only be slow, and the sentinels will replace it if it is gone */
-    if (node && !node->trying && !node->failed)
-        node->due_ms = uplink_now_ms(uplink);
+    struct client_node *node = link->tunnel ? NULL : nodes_add(&link->nodes, primary, NODE_REDIRECT);
+    if (link->address.by_sentinels && link->up && node == link->up->node)
+        return; /* the node may only be slow, and the sentinels will replace it if it is down */
+    if (node && !node->is_dialing && !node->failed)
+        node->due_ms = primary_conn_now_ms(link);
 }
 
-/* A sentinel has answered. Its primary is tried at once, also if that has failed in this round: nobody names sentinels,
- * so this makes no circle. */
-static void follow_sentinel(struct uplink *uplink, struct client_node *sentinel, struct bytes primary)
+/* Tries a sentinel's primary immediately, even if it has failed in this round. No node redirects to a sentinel, so this
+ * cannot loop. */
+static void follow_sentinel(struct primary_conn *link, struct client_node *sentinel, struct bytes primary)
 {
-    struct client_node *node = nodes_meet(&uplink->nodes, primary, NODE_NAMED);
+    struct client_node *node = nodes_add(&link->nodes, primary, NODE_REDIRECT);
     uint64_t hash = XXH3_64bits(primary.data, primary.len);
-    bool is_news = hash != sentinel->named_hash;
-    sentinel->named_hash = hash;
-    if (!node || node->is_sentinel || (uplink->up && node == uplink->up->node))
+    bool has_changed = hash != sentinel->primary_hash;
+    sentinel->primary_hash = hash;
+    if (!node || node->is_sentinel || (link->up && node == link->up->node))
         return;
-    if (is_news)
-        attempt_renew(uplink, node);
-    if (!node->trying)
-        node->due_ms = uplink_now_ms(uplink);
+    if (has_changed)
+        dial_cancel_stale(link, node);
+    if (!node->is_dialing)
+        node->due_ms = primary_conn_now_ms(link);
 }
 
-/* --- up and down -------------------------------------------------------------------------------------------- */
+/* --- connecting and disconnecting --- */
 
-/* Gives up the connection that serves us, if it is not gone already. */
-static void let_down(struct uplink *uplink, int code)
+/* Reports the loss of the current connection, and closes it if it is still open. */
+static void drop_connection(struct primary_conn *link, int code)
 {
-    struct line *line = uplink->up;
+    struct node_socket *sock = link->up;
     struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        node->standing = NODE_UNKNOWN;
-    uplink->up = NULL;
-    uplink->watch_ms = 0;
-    uplink->expects = false;
-    uplink->events->on_down(uplink, code, true, false);
-    if (line->node)
-        line_drop(line, code);
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        node->state = NODE_UNKNOWN;
+    link->up = NULL;
+    link->check_due_ms = 0;
+    link->expects_reply = false;
+    link->events->on_down(link, code, true, false);
+    if (sock->node)
+        dial_close_socket(sock, code);
 }
 
-/* The connection that served us broke, or is to be broken: looks for a node anew. */
-static void lost(struct uplink *uplink, int code)
+/* Drops the current connection and starts a new round of attempts. */
+static void reconnect(struct primary_conn *link, int code)
 {
-    int64_t now_ms = uplink_now_ms(uplink);
-    if (uplink->proved || now_ms - uplink->up_ms >= HURRY_FOR_MS)
-        uplink->hurry_until_ms = now_ms + HURRY_FOR_MS;
-    attempts_restart(uplink);
-    uplink->proved = false;
-    let_down(uplink, code);
-    uplink_settle(uplink);
+    int64_t now_ms = primary_conn_now_ms(link);
+    if (link->has_reply || now_ms - link->up_ms >= FAST_RETRY_PERIOD_MS)
+        link->fast_retry_until_ms = now_ms + FAST_RETRY_PERIOD_MS;
+    dial_restart_all(link);
+    link->has_reply = false;
+    drop_connection(link, code);
+    primary_conn_step(link);
 }
 
-/* The node is willing and has all it is asked for: it serves us from now on. */
-static void serve(struct uplink *uplink, struct line *line)
+/* Makes the selected socket the current connection. Its hello is complete, including any session. */
+static void establish(struct primary_conn *link, struct node_socket *sock)
 {
-    const struct welcome *welcome = &line->welcome;
-    line->state = LINE_UP;
-    uplink->chosen = NULL;
-    uplink->up = line;
-    attempts_stop(uplink, NULL);
-    uplink->up_ms = uplink_now_ms(uplink);
-    uplink->was_up = true;
-    uplink->served = welcome->identity;
-    uplink->failures = uplink->pings = 0;
-    uplink->asks_members = false;
-    uplink->hello_sent_ms = line->hello_sent_ms;
-    uplink->lease_ms = line->hello.wants_lease ? welcome->lease_ms : 0;
-    uplink->session = line->hello.wants_session ? welcome->session : 0;
-    uplink->resumed = line->hello.wants_session && welcome->resumed;
-    uplink->restarted = welcome->restarted;
-    uplink->takes_rounds = line->hello.wants_session && welcome->takes_rounds;
-    uplink->takes_traverse = welcome->takes_traverse;
-    uplink->has_fencing = welcome->has_fencing;
-    uplink->members_ms = uplink->up_ms + members_interval_ms(uplink);
-    uplink->doubted = false;
-    if (uplink_stands_by(uplink))
-        uplink_expect(uplink);
-    check_lease(uplink);
-    uplink->events->on_up(uplink);
+    const struct hello_reply *reply = &sock->reply;
+    sock->state = SOCKET_UP;
+    link->selected = NULL;
+    link->up = sock;
+    dial_stop_all(link, NULL);
+    link->up_ms = primary_conn_now_ms(link);
+    link->was_up = true;
+    link->server = reply->identity;
+    link->failures = link->pings = 0;
+    link->is_polling = false;
+    link->hello_sent_ms = sock->hello_sent_ms;
+    link->lease_ms = sock->hello.wants_lease ? reply->lease_ms : 0;
+    link->session = sock->hello.wants_session ? reply->session : 0;
+    link->resumed = sock->hello.wants_session && reply->resumed;
+    link->restarted = reply->restarted;
+    link->supports_round = sock->hello.wants_session && reply->supports_round;
+    link->supports_traverse = reply->supports_traverse;
+    link->has_fencing = reply->has_fencing;
+    link->poll_due_ms = link->up_ms + members_interval_ms(link);
+    link->is_suspect = false;
+    if (primary_conn_holds_leases(link))
+        primary_conn_expect_reply(link);
+    check_lease(link);
+    link->events->on_up(link);
 }
 
-/* Ends all other attempts, and begins the session if this node does not have it yet. */
-static void choose(struct uplink *uplink, struct line *chosen)
+/* Cancels all other attempts, and requests the session if the first hello did not. */
+static void select_candidate(struct primary_conn *link, struct node_socket *selected)
 {
-    uplink->settle_ms = 0;
-    uplink->chosen = chosen;
-    attempts_stop(uplink, chosen);
-    if (uplink->up) {
-        uplink->stall.replacements++;
-        snprintf(uplink->why, sizeof uplink->why, "it is silent, and another node is the primary now");
-        let_down(uplink, -ETIMEDOUT);
+    link->select_due_ms = 0;
+    link->selected = selected;
+    dial_stop_all(link, selected);
+    if (link->up) {
+        link->stall.replacements++;
+        snprintf(link->last_error, sizeof link->last_error, "unresponsive, and another node is the primary now");
+        drop_connection(link, -ETIMEDOUT);
     }
-    if (uplink->closing)
+    if (link->closing)
         return;
-    if (!chosen->welcome.identity.in_shard)
-        learn(uplink, chosen, &chosen->welcome);
-    const struct identity *identity = &chosen->welcome.identity;
-    bool wants_session =
-        uplink->wants_session || (uplink->wants_shard_session && (uplink->in_shard || identity->cluster));
-    if (!wants_session || identity->is_proxy || chosen->hello.wants_session) {
-        serve(uplink, chosen);
+    if (!selected->reply.identity.in_shard)
+        update_members(link, selected, &selected->reply);
+    const struct identity *identity = &selected->reply.identity;
+    bool wants_session = link->wants_session || (link->wants_shard_session && (link->in_shard || identity->cluster));
+    if (!wants_session || identity->is_proxy || selected->hello.wants_session) {
+        establish(link, selected);
         return;
     }
-    chosen->node->due_ms = uplink_now_ms(uplink) + CLIENT_CONNECT_MS;
-    uplink->chosen_ms = uplink->in_shard ? uplink_now_ms(uplink) + silent_ms(uplink) : 0;
-    int rc = line_greet(chosen, true, false);
+    selected->node->due_ms = primary_conn_now_ms(link) + CLIENT_CONNECT_MS;
+    link->selected_due_ms = link->in_shard ? primary_conn_now_ms(link) + ping_after_ms(link) : 0;
+    int rc = dial_send_hello(selected, true, false);
     if (rc < 0)
-        attempt_fail(chosen, -ECONNREFUSED, false, uv_strerror(rc));
+        dial_fail(selected, -ECONNREFUSED, false, uv_strerror(rc));
 }
 
-/* May an attempt that is under way, or about to begin, still find a node? */
-static bool is_searching(const struct uplink *uplink)
+/* Returns whether an attempt that is in flight or due may still find a candidate. */
+static bool is_searching(const struct primary_conn *link)
 {
     const struct client_node *node;
-    const struct line *line;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        if (node->trying ? !node->lines : node->due_ms <= uplink_now_ms(uplink))
+    const struct node_socket *sock;
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        if (node->is_dialing ? !node->sockets : node->due_ms <= primary_conn_now_ms(link))
             return true;
-    TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->state == LINE_CONNECTING || line->state == LINE_GREETING)
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->state == SOCKET_CONNECTING || sock->state == SOCKET_HELLO_SENT)
             return true;
     return false;
 }
 
-static enum affinity affinity_of(const struct line *line)
+static enum identity_result check_identity(const struct node_socket *sock)
 {
-    const struct uplink *uplink = line->uplink;
-    if (uplink->serves == UPLINK_ANYBODY)
-        return AFFINITY_MEMBER;
-    /* Sentinels and the slot map also name a shard that is one node. Another shard may have its former address. */
-    bool is_named = (uplink->address.by_sentinels || line->node->is_whole_shard) && line->welcome.identity.cluster;
-    return affinity_judge(&uplink->served, &line->welcome.identity,
-                          !is_named && nodes_shard_nearby(&uplink->nodes, line->node));
+    const struct primary_conn *link = sock->link;
+    if (link->mode == CONNECT_ANY_NODE)
+        return IDENTITY_MEMBER;
+    /* Sentinels and the slot map may also point to a single-node shard, whose former address another shard may now
+     * have. */
+    bool is_named = (link->address.by_sentinels || sock->node->is_whole_shard) && sock->reply.identity.cluster;
+    return identity_check(&link->server, &sock->reply.identity,
+                          !is_named && nodes_have_shard(&link->nodes, sock->node));
 }
 
-static const char *owner_refusal(const struct uplink *uplink, const struct identity *willing)
+static const char *owner_rejection(const struct primary_conn *link, const struct identity *candidate)
 {
-    return uplink->events->refusal ? uplink->events->refusal(uplink, willing) : NULL;
+    return link->events->check_node ? link->events->check_node(link, candidate) : NULL;
 }
 
 /* Returns whether the given nodes decide which store the client uses (store_vote.h). */
-static bool takes_votes(const struct uplink *uplink)
+static bool uses_votes(const struct primary_conn *link)
 {
-    return !uplink->served.shard && !uplink->served.cluster && !uplink->checks_store && !uplink->tunnel &&
-           uplink->serves != UPLINK_ANYBODY;
+    return !link->server.shard && !link->server.cluster && !link->checks_store && !link->tunnel &&
+           link->mode != CONNECT_ANY_NODE;
 }
 
-static const char *refusal_of(const struct line *line)
+static const char *rejection_reason(const struct node_socket *sock)
 {
-    const char *why = affinity_refusal(affinity_of(line));
-    if (!why && takes_votes(line->uplink) && !store_vote_allows(&line->uplink->nodes, &line->welcome.identity))
-        why = "belongs to another store than the other nodes; its address may have been reused";
-    return why ? why : owner_refusal(line->uplink, &line->welcome.identity);
+    const char *reason = identity_check_error(check_identity(sock));
+    if (!reason && uses_votes(sock->link) && !store_vote_allows(&sock->link->nodes, &sock->reply.identity))
+        reason = "belongs to another store than the other nodes; its address may have been reused";
+    return reason ? reason : owner_rejection(sock->link, &sock->reply.identity);
 }
 
-/* A deposed primary may still call itself one. Without both epochs the node that answers is believed. */
-static bool succeeds(const struct identity *other, const struct identity *chosen)
+/* Returns whether `other` has replaced `selected` as the primary. A deposed primary may still report itself as primary,
+ * so epochs decide. If `other` reports no epoch, it wins because it is responsive. */
+static bool is_successor(const struct identity *other, const struct identity *selected)
 {
-    return !other->is_replica && other->node != chosen->node && (!other->epoch || other->epoch > chosen->epoch);
+    return !other->is_replica && other->node != selected->node && (!other->epoch || other->epoch > selected->epoch);
 }
 
-/* May this willing node replace the connection that is up? */
-static bool may_replace(const struct line *line)
+/* Returns whether this candidate may replace the current connection. */
+static bool can_replace(const struct node_socket *sock)
 {
-    const struct uplink *uplink = line->uplink;
-    const struct identity *willing = &line->welcome.identity, *served = &uplink->served;
-    if (succeeds(willing, served))
+    const struct primary_conn *link = sock->link;
+    const struct identity *candidate = &sock->reply.identity, *current = &link->server;
+    if (is_successor(candidate, current))
         return true;
-    if (willing->lacks_lease || (!willing->is_replica && willing->epoch && willing->epoch < served->epoch))
+    if (candidate->lacks_lease || (!candidate->is_replica && candidate->epoch && candidate->epoch < current->epoch))
         return false;
-    struct in_flight in_flight = uplink->events->in_flight ? uplink->events->in_flight(uplink) : (struct in_flight){0};
-    return uplink->pinged && !uplink->heard && !conn_is_transferring(&uplink->up->conn) &&
-           stall_allows_reconnect(&uplink->stall, &in_flight, uplink_now_ms(uplink));
+    struct in_flight in_flight = link->events->in_flight ? link->events->in_flight(link) : (struct in_flight){0};
+    return link->pinged && !link->has_received && !conn_is_transferring(&link->up->conn) &&
+           stall_allows_reconnect(&link->stall, &in_flight, primary_conn_now_ms(link));
 }
 
-/* Ends the attempts at willing nodes that have another store. That may turn out only by another node's answer. */
-static void refuse_strangers(struct uplink *uplink)
+/* Fails the candidates that belong to another store or may not replace the current connection. A reply from another
+ * node can change the result. */
+static void reject_candidates(struct primary_conn *link)
 {
-    for (struct line *line = TAILQ_FIRST(&uplink->lines), *next; line; line = next) {
-        const char *why = line->state == LINE_WILLING ? refusal_of(line) : NULL;
-        next = TAILQ_NEXT(line, list);
-        if (why)
-            attempt_fail(line, -EXDEV, false, why);
-        else if (line->state == LINE_WILLING && uplink->up && !may_replace(line))
-            attempt_fail(line, KV_MOVED, false, "it is not a newer primary");
+    for (struct node_socket *sock = TAILQ_FIRST(&link->sockets), *next; sock; sock = next) {
+        const char *reason = sock->state == SOCKET_CANDIDATE ? rejection_reason(sock) : NULL;
+        next = TAILQ_NEXT(sock, list);
+        if (reason)
+            dial_fail(sock, -EXDEV, false, reason);
+        else if (sock->state == SOCKET_CANDIDATE && link->up && !can_replace(sock))
+            dial_fail(sock, KV_MOVED, false, "not a newer primary");
     }
 }
 
-/* How long other nodes may take to answer before this willing one is taken. */
-static int64_t patience_ms(const struct line *line)
+/* Returns how long to wait for better candidates before selecting this one. */
+static int64_t select_delay_ms(const struct node_socket *sock)
 {
-    if (affinity_of(line) == AFFINITY_FALLBACK && !line->welcome.identity.is_proxy && !line->uplink->tunnel)
+    if (check_identity(sock) == IDENTITY_FALLBACK && !sock->reply.identity.is_proxy && !sock->link->tunnel)
         return FALLBACK_MS;
-    bool has_preferred_role = line->welcome.identity.is_replica == (line->uplink->serves == UPLINK_READER);
-    if (takes_votes(line->uplink) && store_vote_is_open(&line->uplink->nodes, &line->welcome.identity))
-        return SETTLE_MS - has_preferred_role; /* pick takes the node with the shortest wait */
-    if (line->welcome.identity.lacks_lease && needs_lease(line->uplink) &&
-        !(line->uplink->served.epoch && line->welcome.identity.epoch > line->uplink->served.epoch))
-        return SETTLE_MS;
-    return has_preferred_role ? 0 : SETTLE_MS;
+    bool has_preferred_role = sock->reply.identity.is_replica == (sock->link->mode == CONNECT_REPLICA);
+    if (uses_votes(sock->link) && store_vote_is_open(&sock->link->nodes, &sock->reply.identity))
+        return PREFERENCE_WAIT_MS - has_preferred_role; /* select_best prefers the shortest delay */
+    if (sock->reply.identity.lacks_lease && needs_lease(sock->link) &&
+        !(sock->link->server.epoch && sock->reply.identity.epoch > sock->link->server.epoch))
+        return PREFERENCE_WAIT_MS;
+    return has_preferred_role ? 0 : PREFERENCE_WAIT_MS;
 }
 
-/* Takes the best willing node. If it is not of the kind that is preferred, others get a moment to answer. */
-static void pick(struct uplink *uplink)
+/* Selects the best candidate. If it is not of the preferred kind, the other nodes get a moment to reply. */
+static void select_best(struct primary_conn *link)
 {
-    struct line *line, *best = NULL;
-    refuse_strangers(uplink);
-    TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->state == LINE_WILLING && (!best || patience_ms(line) < patience_ms(best)))
-            best = line;
-    bool settled = uplink->settle_ms && uplink_now_ms(uplink) >= uplink->settle_ms;
+    struct node_socket *sock, *best = NULL;
+    reject_candidates(link);
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->state == SOCKET_CANDIDATE && (!best || select_delay_ms(sock) < select_delay_ms(best)))
+            best = sock;
+    bool is_due = link->select_due_ms && primary_conn_now_ms(link) >= link->select_due_ms;
     if (!best)
-        uplink->settle_ms = 0;
-    else if (!patience_ms(best) || settled || !is_searching(uplink))
-        choose(uplink, best);
-    else if (!uplink->settle_ms)
-        uplink->settle_ms = uplink_now_ms(uplink) + patience_ms(best);
+        link->select_due_ms = 0;
+    else if (!select_delay_ms(best) || is_due || !is_searching(link))
+        select_candidate(link, best);
+    else if (!link->select_due_ms)
+        link->select_due_ms = primary_conn_now_ms(link) + select_delay_ms(best);
 }
 
-/* Gives the chosen node up if another one has become the primary while it is silent. */
-static void reconsider(struct uplink *uplink)
+/* Abandons the selected node if another node has become the primary before it replied. */
+static void recheck_selected(struct primary_conn *link)
 {
-    const struct line *line;
-    TAILQ_FOREACH(line, &uplink->lines, list)
-        if (line->state == LINE_WILLING && affinity_of(line) == AFFINITY_MEMBER && !refusal_of(line) &&
-            succeeds(&line->welcome.identity, &uplink->chosen->welcome.identity)) {
-            attempt_fail(uplink->chosen, -ETIMEDOUT, false, "it is silent, and another node is the primary now");
+    const struct node_socket *sock;
+    TAILQ_FOREACH(sock, &link->sockets, list)
+        if (sock->state == SOCKET_CANDIDATE && check_identity(sock) == IDENTITY_MEMBER && !rejection_reason(sock) &&
+            is_successor(&sock->reply.identity, &link->selected->reply.identity)) {
+            dial_fail(link->selected, -ETIMEDOUT, false, "unresponsive, and another node is the primary now");
             return;
         }
 }
 
-/* Every node has failed since the last report. */
-static void report(struct uplink *uplink)
+/* Reports that every node has failed, and starts a new round. */
+static void report_failure(struct primary_conn *link)
 {
-    struct verdict verdict;
+    struct connect_failure failure;
     struct client_node *node;
-    nodes_judge(&uplink->nodes, uplink->was_up, &verdict);
-    memcpy(uplink->why, verdict.why, sizeof uplink->why);
-    uplink->failures++;
-    for (struct client_node *next = TAILQ_FIRST(&uplink->nodes.list); (node = next);) {
+    nodes_summarize_failure(&link->nodes, link->was_up, &failure);
+    memcpy(link->last_error, failure.reason, sizeof link->last_error);
+    link->failures++;
+    for (struct client_node *next = TAILQ_FIRST(&link->nodes.list); (node = next);) {
         next = TAILQ_NEXT(node, list);
         node->failed = false;
-        if (node->origin == NODE_NAMED && !node->trying)
-            node_forget(uplink, node);
+        if (node->origin == NODE_REDIRECT && !node->is_dialing)
+            remove_node(link, node);
     }
-    uplink->events->on_down(uplink, verdict.code, false, verdict.refused);
+    link->events->on_down(link, failure.code, false, failure.rejected);
 }
 
-/* --- silence ------------------------------------------------------------------------------------------------ */
+/* --- detecting an unresponsive node --- */
 
-/* Asks the node who belongs to its shard by now. */
-static void ask_members(struct uplink *uplink)
+/* Sends `hello` again to get the current member list. */
+static void poll_members(struct primary_conn *link)
 {
-    const struct hello hello = {.from_replica = uplink->up->hello.from_replica};
-    uplink->members_ms = uplink_now_ms(uplink) + members_interval_ms(uplink);
-    if (uplink->asks_members || hello_encode(&uplink->up->conn.out, &hello) < 0)
+    const struct hello hello = {.from_replica = link->up->hello.from_replica};
+    link->poll_due_ms = primary_conn_now_ms(link) + members_interval_ms(link);
+    if (link->is_polling || hello_encode(&link->up->conn.out, &hello) < 0)
         return;
-    uplink->asks_members = true;
-    conn_flush_soon(&uplink->up->conn);
+    link->is_polling = true;
+    conn_flush_soon(&link->up->conn);
 }
 
-void uplink_refresh(struct uplink *uplink)
+void primary_conn_refresh(struct primary_conn *link)
 {
-    if (uplink->serves != UPLINK_ANYBODY && uplink_now_ms(uplink) >= uplink->members_ms)
-        ask_members(uplink);
+    if (link->mode != CONNECT_ANY_NODE && primary_conn_now_ms(link) >= link->poll_due_ms)
+        poll_members(link);
 }
 
-void uplink_ask_identity(struct uplink *uplink)
+void primary_conn_query_identity(struct primary_conn *link)
 {
-    if (uplink->up && uplink->asks_members)
-        uplink->asks_again = true; /* that answer may be older than the reason to ask */
-    else if (uplink->up)
-        ask_members(uplink);
+    if (link->up && link->is_polling)
+        link->repeats_poll = true; /* the outstanding reply may predate the reason for this query */
+    else if (link->up)
+        poll_members(link);
 }
 
-void uplink_expect(struct uplink *uplink)
+void primary_conn_expect_reply(struct primary_conn *link)
 {
-    bool begins_watch = uplink->in_shard && !uplink->watch_ms;
-    uplink_refresh(uplink);
-    if (uplink->serves == UPLINK_ANYBODY || (uplink->expects && !begins_watch))
+    bool starts_checks = link->in_shard && !link->check_due_ms;
+    primary_conn_refresh(link);
+    if (link->mode == CONNECT_ANY_NODE || (link->expects_reply && !starts_checks))
         return;
-    uplink->expects = true;
-    if (begins_watch) {
-        uplink->heard = uplink->pinged = uplink->doubted = false;
-        uplink->stall.progress_ms = uplink_now_ms(uplink);
-        uplink->watch_ms = uplink_now_ms(uplink) + silent_ms(uplink);
+    link->expects_reply = true;
+    if (starts_checks) {
+        link->has_received = link->pinged = link->is_suspect = false;
+        link->stall.progress_ms = primary_conn_now_ms(link);
+        link->check_due_ms = primary_conn_now_ms(link) + ping_after_ms(link);
     }
-    timer_set(uplink);
+    timer_set(link);
 }
 
-static void ping(struct uplink *uplink)
+static void ping(struct primary_conn *link)
 {
     const struct kv_request request = {.op = KV_OP_PING};
-    if (encode_request(&uplink->up->conn.out, PING_ID, &request) == 0)
-        uplink->pings++;
-    conn_flush_soon(&uplink->up->conn);
-    uplink->pinged = true;
+    if (encode_request(&link->up->conn.out, PING_ID, &request) == 0)
+        link->pings++;
+    conn_flush_soon(&link->up->conn);
+    link->pinged = true;
 }
 
-/* The peer answers again: the other nodes are left alone. */
-static void trust(struct uplink *uplink)
+/* Stops polling the other nodes, because the peer is responsive again. */
+static void clear_suspect(struct primary_conn *link)
 {
-    uplink->pinged = false;
-    if (uplink->served.lacks_lease)
+    link->pinged = false;
+    if (link->server.lacks_lease)
         return;
-    attempts_stop(uplink, NULL);
-    uplink->doubted = false;
+    dial_stop_all(link, NULL);
+    link->is_suspect = false;
 }
 
-static void doubt(struct uplink *uplink)
+static void mark_suspect(struct primary_conn *link)
 {
     struct client_node *node;
-    uplink->doubted = true;
-    if (uplink->tunnel && uplink->nodes.count == 1)
-        nodes_add_twin(&uplink->nodes);
-    uplink->hurry_until_ms = uplink_now_ms(uplink) + HURRY_FOR_MS;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        if (node != uplink->up->node || uplink->address.by_sentinels) /* its own name may have moved: node_recheck */
-            node->due_ms = uplink_now_ms(uplink);
+    link->is_suspect = true;
+    if (link->tunnel && link->nodes.count == 1)
+        nodes_duplicate_first(&link->nodes);
+    link->fast_retry_until_ms = primary_conn_now_ms(link) + FAST_RETRY_PERIOD_MS;
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        if (node != link->up->node || link->address.by_sentinels) /* node_recheck detects a changed address */
+            node->due_ms = primary_conn_now_ms(link);
 }
 
 /* While the primary lacks its lease, the other members are polled too: one of them may have replaced it. */
-static void check_lease(struct uplink *uplink)
+static void check_lease(struct primary_conn *link)
 {
-    if (!uplink->served.lacks_lease || !needs_lease(uplink) || !uplink->in_shard)
+    if (!link->server.lacks_lease || !needs_lease(link) || !link->in_shard)
         return;
-    uplink_expect(uplink);
-    if (uplink->doubted)
+    primary_conn_expect_reply(link);
+    if (link->is_suspect)
         return;
-    uplink->members_ms = uplink_now_ms(uplink) + LEASE_POLL_MS;
-    doubt(uplink);
-    timer_set(uplink);
+    link->poll_due_ms = primary_conn_now_ms(link) + LEASE_POLL_MS;
+    mark_suspect(link);
+    timer_set(link);
 }
 
-static bool awaits(const struct uplink *uplink)
+static bool is_waiting(const struct primary_conn *link)
 {
-    return (uplink->up && uplink->served.lacks_lease) || uplink->events->awaits(uplink);
+    return (link->up && link->server.lacks_lease) || link->events->is_waiting(link);
 }
 
-static void watch(struct uplink *uplink)
+static void check_responsive(struct primary_conn *link)
 {
-    bool heard = uplink->heard;
-    uplink->heard = false;
-    if (heard || conn_is_transferring(&uplink->up->conn))
-        uplink->stall.progress_ms = uplink_now_ms(uplink);
-    int64_t wait_ms = heard && uplink->pinged ? SILENT_MS : silent_ms(uplink); /* a long wait costs few pings */
-    uplink->watch_ms = uplink_stands_by(uplink) || awaits(uplink) ? uplink_now_ms(uplink) + wait_ms : 0;
-    if (!heard && uplink->watch_ms && !uplink->pinged)
-        ping(uplink);
-    else if (!heard && uplink->watch_ms && !uplink->doubted)
-        doubt(uplink);
-    else if ((heard || !uplink->watch_ms) && uplink->doubted)
-        trust(uplink);
-    else if (heard)
-        uplink->pinged = false;
-    if (uplink_stands_by(uplink) && !uplink->pinged)
-        ping(uplink);
+    bool has_received = link->has_received;
+    link->has_received = false;
+    if (has_received || conn_is_transferring(&link->up->conn))
+        link->stall.progress_ms = primary_conn_now_ms(link);
+    /* few pings for a long-running request */
+    int64_t wait_ms = has_received && link->pinged ? PING_AFTER_MS : ping_after_ms(link);
+    link->check_due_ms = primary_conn_holds_leases(link) || is_waiting(link) ? primary_conn_now_ms(link) + wait_ms : 0;
+    if (!has_received && link->check_due_ms && !link->pinged)
+        ping(link);
+    else if (!has_received && link->check_due_ms && !link->is_suspect)
+        mark_suspect(link);
+    else if ((has_received || !link->check_due_ms) && link->is_suspect)
+        clear_suspect(link);
+    else if (has_received)
+        link->pinged = false;
+    if (primary_conn_holds_leases(link) && !link->pinged)
+        ping(link);
 }
 
-/* --- what is next --------------------------------------------------------------------------------------------- */
+/* --- the state machine --- */
 
-static void timer_set(struct uplink *uplink)
+static void timer_set(struct primary_conn *link)
 {
     int64_t due_ms = INT64_MAX;
     const struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
+    TAILQ_FOREACH(node, &link->nodes.list, list)
         due_ms = node->due_ms < due_ms ? node->due_ms : due_ms;
-    if (uplink->settle_ms && uplink->settle_ms < due_ms)
-        due_ms = uplink->settle_ms;
-    if (uplink->watch_ms && uplink->watch_ms < due_ms)
-        due_ms = uplink->watch_ms;
-    if (uplink->chosen && uplink->chosen_ms && uplink->chosen_ms < due_ms)
-        due_ms = uplink->chosen_ms;
-    if (uplink->expects && uplink->members_ms < due_ms)
-        due_ms = uplink->members_ms;
-    int64_t left_ms = due_ms - uplink_now_ms(uplink);
+    if (link->select_due_ms && link->select_due_ms < due_ms)
+        due_ms = link->select_due_ms;
+    if (link->check_due_ms && link->check_due_ms < due_ms)
+        due_ms = link->check_due_ms;
+    if (link->selected && link->selected_due_ms && link->selected_due_ms < due_ms)
+        due_ms = link->selected_due_ms;
+    if (link->expects_reply && link->poll_due_ms < due_ms)
+        due_ms = link->poll_due_ms;
+    int64_t left_ms = due_ms - primary_conn_now_ms(link);
     if (due_ms == INT64_MAX)
-        uv_timer_stop(&uplink->timer);
+        uv_timer_stop(&link->timer);
     else
-        uv_timer_start(&uplink->timer, on_timer, left_ms > 0 ? (uint64_t)left_ms : 0, 0);
+        uv_timer_start(&link->timer, on_timer, left_ms > 0 ? (uint64_t)left_ms : 0, 0);
 }
 
-/* Something has changed: draws the conclusions. */
-void uplink_settle(struct uplink *uplink)
+void primary_conn_step(struct primary_conn *link)
 {
-    if (!uplink->closing && uplink->chosen)
-        reconsider(uplink);
-    if (!uplink->closing && !uplink->chosen)
-        pick(uplink);
-    if (!uplink->closing && !uplink->chosen && !uplink->up && nodes_all_failed(&uplink->nodes))
-        report(uplink);
-    if (!uplink->closing)
-        timer_set(uplink);
+    if (!link->closing && link->selected)
+        recheck_selected(link);
+    if (!link->closing && !link->selected)
+        select_best(link);
+    if (!link->closing && !link->selected && !link->up && nodes_all_failed(&link->nodes))
+        report_failure(link);
+    if (!link->closing)
+        timer_set(link);
 }
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct uplink *uplink = timer->data;
+    struct primary_conn *link = timer->data;
     struct client_node *node;
-    TAILQ_FOREACH(node, &uplink->nodes.list, list) {
-        if (node->due_ms > uplink_now_ms(uplink))
+    TAILQ_FOREACH(node, &link->nodes.list, list) {
+        if (node->due_ms > primary_conn_now_ms(link))
             continue;
-        if (node->trying)
-            attempt_too_slow(uplink, node);
+        if (node->is_dialing)
+            dial_time_out(link, node);
         else
-            attempt_begin(uplink, node);
+            dial_start(link, node);
     }
-    if (uplink->chosen && uplink->chosen_ms && uplink->chosen_ms <= uplink_now_ms(uplink)) {
-        uplink->chosen_ms = 0;
-        attempts_resume(uplink);
+    if (link->selected && link->selected_due_ms && link->selected_due_ms <= primary_conn_now_ms(link)) {
+        link->selected_due_ms = 0;
+        dial_resume_all(link);
     }
-    if (uplink->watch_ms && uplink->watch_ms <= uplink_now_ms(uplink))
-        watch(uplink);
-    uplink->expects = uplink->expects && awaits(uplink);
-    if (uplink->expects)
-        uplink_refresh(uplink);
-    uplink_settle(uplink);
+    if (link->check_due_ms && link->check_due_ms <= primary_conn_now_ms(link))
+        check_responsive(link);
+    link->expects_reply = link->expects_reply && is_waiting(link);
+    if (link->expects_reply)
+        primary_conn_refresh(link);
+    primary_conn_step(link);
 }
 
-/* --- talk -------------------------------------------------------------------------------------------------- */
+/* --- messages --- */
 
-/* The node does not serve us. */
-static void line_refused(struct line *line, const struct welcome *welcome)
+/* Handles a `hello` that the node rejected. */
+static void handle_rejection(struct node_socket *sock, const struct hello_reply *reply)
 {
-    struct uplink *uplink = line->uplink;
-    if (welcome->error == KV_MOVED && uplink->serves != UPLINK_ANYBODY)
-        follow(uplink, welcome->primary);
-    if (welcome->loads) /* it is healthy, only not ready yet: ask again soon */
-        line->node->backoff_ms = CLIENT_BACKOFF_FIRST_MS * 2;
-    attempt_refused(line, welcome);
+    struct primary_conn *link = sock->link;
+    if (reply->error == KV_MOVED && link->mode != CONNECT_ANY_NODE)
+        follow_redirect(link, reply->primary);
+    if (reply->is_loading) /* the node is healthy and will be ready soon, so keep the backoff short */
+        sock->node->backoff_ms = CLIENT_BACKOFF_FIRST_MS * 2;
+    dial_rejected(sock, reply);
 }
 
-static enum node_standing standing_of(const struct welcome *welcome)
+static enum node_state state_of(const struct hello_reply *reply)
 {
-    if (welcome->error == KV_MOVED)
-        return welcome->hindered ? NODE_HINDERED : NODE_FOLLOWS;
-    if (welcome->waits)
-        return NODE_WAITS;
-    if (welcome->error == KV_LOADING)
-        return NODE_LOADS;
-    return welcome->identity.in_shard ? NODE_IN_SHARD : NODE_UNKNOWN;
+    if (reply->error == KV_MOVED)
+        return reply->is_unavailable ? NODE_UNAVAILABLE : NODE_NOT_PRIMARY;
+    if (reply->is_waiting)
+        return NODE_WAITING;
+    if (reply->error == KV_LOADING)
+        return NODE_LOADING;
+    return reply->identity.in_shard ? NODE_IN_SHARD : NODE_UNKNOWN;
 }
 
-static void on_sentinel(struct line *line, const struct message *message)
+static void on_sentinel(struct node_socket *sock, const struct message *message)
 {
-    struct uplink *uplink = line->uplink;
-    struct welcome welcome;
-    hello_decode_sentinel(uplink->hub.decoder, message, uplink->address.monitor, &welcome);
-    line->node->standing = standing_of(&welcome);
-    if (welcome.error == KV_MOVED && welcome.primary.len)
-        store_vote_record(&uplink->nodes, line->node, &welcome.identity, (struct bytes){0});
-    if (welcome.error == KV_MOVED)
-        follow_sentinel(uplink, line->node, welcome.primary);
-    if (!uplink->was_up && !uplink->failures) /* for a request that ends before the first round does */
-        memcpy(uplink->why, welcome.why, sizeof uplink->why);
-    attempt_refused(line, &welcome);
-    uplink_settle(uplink);
+    struct primary_conn *link = sock->link;
+    struct hello_reply reply;
+    hello_decode_sentinel(link->group.decoder, message, link->address.monitor, &reply);
+    sock->node->state = state_of(&reply);
+    if (reply.error == KV_MOVED && reply.primary.len)
+        store_vote_record(&link->nodes, sock->node, &reply.identity, (struct bytes){0});
+    if (reply.error == KV_MOVED)
+        follow_sentinel(link, sock->node, reply.primary);
+    if (!link->was_up && !link->failures) /* for a request that times out before the first round ends */
+        memcpy(link->last_error, reply.reason, sizeof link->last_error);
+    dial_rejected(sock, &reply);
+    primary_conn_step(link);
 }
 
-/* A redirect has only an address. Before a new client follows it, it asks the node for its store, by a hello that a
- * replica accepts. Returns whether that reply is now awaited. */
-static bool identify(struct line *line, const struct welcome *redirect)
+/* A redirect contains only an address. Before a new client follows it, the client queries the node's store id with a
+ * hello that a replica accepts. Returns whether that query was sent. */
+static bool query_store(struct node_socket *sock, const struct hello_reply *redirect)
 {
-    if (!takes_votes(line->uplink) || !line->node->given_bit || line->hello.from_replica ||
-        line == line->uplink->chosen)
+    if (!uses_votes(sock->link) || !sock->node->given_bit || sock->hello.from_replica || sock == sock->link->selected)
         return false;
-    line->welcome = *redirect;
-    snprintf(line->redirect, sizeof line->redirect, "%.*s", (int)redirect->primary.len,
+    sock->reply = *redirect;
+    snprintf(sock->redirect, sizeof sock->redirect, "%.*s", (int)redirect->primary.len,
              redirect->primary.len ? redirect->primary.data : "");
-    line->is_identifying = line_greet(line, false, true) == 0;
-    return line->is_identifying;
+    sock->is_identifying = dial_send_hello(sock, false, true) == 0;
+    return sock->is_identifying;
 }
 
-static void on_identified(struct line *line, const struct message *message)
+static void on_identified(struct node_socket *sock, const struct message *message)
 {
-    struct uplink *uplink = line->uplink;
-    struct welcome welcome;
-    hello_decode(uplink->hub.decoder, message, true, &welcome);
-    store_vote_record(&uplink->nodes, line->node, &welcome.identity, welcome.members);
-    line->is_identifying = false;
-    line->welcome.primary = bytes_of(line->redirect);
-    line_refused(line, &line->welcome);
-    uplink_settle(uplink);
+    struct primary_conn *link = sock->link;
+    struct hello_reply reply;
+    hello_decode(link->group.decoder, message, true, &reply);
+    store_vote_record(&link->nodes, sock->node, &reply.identity, reply.members);
+    sock->is_identifying = false;
+    sock->reply.primary = bytes_of(sock->redirect);
+    handle_rejection(sock, &sock->reply);
+    primary_conn_step(link);
 }
 
-static void on_welcome(struct line *line, const struct message *message)
+static void on_hello_reply(struct node_socket *sock, const struct message *message)
 {
-    struct uplink *uplink = line->uplink;
-    struct welcome welcome;
-    hello_decode(uplink->hub.decoder, message, uplink->while_loading, &welcome);
-    if (!welcome.error)
-        store_vote_record(&uplink->nodes, line->node, &welcome.identity, welcome.members);
-    else if (welcome.error == KV_MOVED)
-        line->node->standing = standing_of(&welcome);
-    if (welcome.error == KV_MOVED && identify(line, &welcome)) {
-        uplink->in_shard = true;
+    struct primary_conn *link = sock->link;
+    struct hello_reply reply;
+    hello_decode(link->group.decoder, message, link->while_loading, &reply);
+    if (!reply.error)
+        store_vote_record(&link->nodes, sock->node, &reply.identity, reply.members);
+    else if (reply.error == KV_MOVED)
+        sock->node->state = state_of(&reply);
+    if (reply.error == KV_MOVED && query_store(sock, &reply)) {
+        link->in_shard = true;
         return;
     }
-    if (welcome.waits && uplink->serves == UPLINK_PRIMARY && !uplink->while_waiting && !line->hello.wants_session)
-        welcome.error = KV_MOVED; /* so a request that times out tells the reason */
-    uplink->in_shard |= welcome.error == KV_MOVED || welcome.waits;
-    line->node->standing = standing_of(&welcome);
-    bool asks_again = welcome.error == KV_MOVED && uplink->serves == UPLINK_ANYBODY && !line->hello.from_replica;
-    if (asks_again && line_greet(line, false, true) == 0)
+    if (reply.is_waiting && link->mode == CONNECT_PRIMARY && !link->while_waiting && !sock->hello.wants_session)
+        reply.error = KV_MOVED; /* so that a request that times out reports the reason */
+    link->in_shard |= reply.error == KV_MOVED || reply.is_waiting;
+    sock->node->state = state_of(&reply);
+    bool repeats_hello = reply.error == KV_MOVED && link->mode == CONNECT_ANY_NODE && !sock->hello.from_replica;
+    if (repeats_hello && dial_send_hello(sock, false, true) == 0)
         return;
-    if (welcome.error) {
-        line_refused(line, &welcome);
+    if (reply.error) {
+        handle_rejection(sock, &reply);
     } else {
-        line->welcome = welcome;
-        if (welcome.identity.in_shard && !refusal_of(line))
-            learn(uplink, line, &welcome);
-        line->welcome.members = line->welcome.primary = (struct bytes){0};
-        line->state = LINE_WILLING;
-        if (uplink->chosen == line)
-            serve(uplink, line);
+        sock->reply = reply;
+        if (reply.identity.in_shard && !rejection_reason(sock))
+            update_members(link, sock, &reply);
+        sock->reply.members = sock->reply.primary = (struct bytes){0};
+        sock->state = SOCKET_CANDIDATE;
+        if (link->selected == sock)
+            establish(link, sock);
     }
-    uplink_settle(uplink);
+    primary_conn_step(link);
 }
 
-/* The node that serves us has told who belongs to its shard, or that it is no longer the primary. */
-static void on_members(struct uplink *uplink, const struct message *message)
+/* Handles the reply to poll_members: the member list, or MOVED if the node is no longer the primary. */
+static void on_members(struct primary_conn *link, const struct message *message)
 {
-    struct welcome welcome;
-    uplink->asks_members = false;
-    hello_decode(uplink->hub.decoder, message, true, &welcome);
-    if (welcome.error == KV_MOVED)
-        uplink_moved(uplink, welcome.primary);
-    if (welcome.error)
+    struct hello_reply reply;
+    link->is_polling = false;
+    hello_decode(link->group.decoder, message, true, &reply);
+    if (reply.error == KV_MOVED)
+        primary_conn_redirect(link, reply.primary);
+    if (reply.error)
         return;
-    const char *why = owner_refusal(uplink, &welcome.identity);
-    if (why) {
-        uplink_break(uplink, -EXDEV, "%s", why);
+    const char *reason = owner_rejection(link, &reply.identity);
+    if (reason) {
+        primary_conn_break(link, -EXDEV, "%s", reason);
         return;
     }
-    uplink->served = welcome.identity;
-    learn(uplink, uplink->up, &welcome);
-    if (uplink->asks_again)
-        ask_members(uplink);
-    uplink->asks_again = false;
-    if (!uplink->doubted)
-        attempts_stop(uplink, NULL);
-    if (uplink->expects && uplink->events->awaits(uplink))
-        uplink_expect(uplink); /* in a shard the node must not be silent for long */
-    check_lease(uplink);
-    if (uplink->events->on_identity)
-        uplink->events->on_identity(uplink);
+    link->server = reply.identity;
+    update_members(link, link->up, &reply);
+    if (link->repeats_poll)
+        poll_members(link);
+    link->repeats_poll = false;
+    if (!link->is_suspect)
+        dial_stop_all(link, NULL);
+    if (link->expects_reply && link->events->is_waiting(link))
+        primary_conn_expect_reply(link); /* the node may have joined a shard, where responsiveness is checked */
+    check_lease(link);
+    if (link->events->on_identity)
+        link->events->on_identity(link);
 }
 
-static void on_line_message(struct conn *conn, const struct message *message)
+static void on_socket_message(struct conn *conn, const struct message *message)
 {
-    struct line *line = conn->owner;
-    struct uplink *uplink = line->uplink;
-    CHECK(line->node); /* a closed connection delivers no more messages */
-    if (line->state == LINE_KEPT) {
-        line_drop(line, -EPROTO);
+    struct node_socket *sock = conn->owner;
+    struct primary_conn *link = sock->link;
+    CHECK(sock->node); /* a closed connection delivers no more messages */
+    if (sock->state == SOCKET_IDLE) {
+        dial_close_socket(sock, -EPROTO);
         return;
     }
-    if (line->node->is_sentinel) {
-        on_sentinel(line, message);
+    if (sock->node->is_sentinel) {
+        on_sentinel(sock, message);
         return;
     }
-    if (line->is_identifying) {
-        on_identified(line, message);
+    if (sock->is_identifying) {
+        on_identified(sock, message);
         return;
     }
-    if (line != uplink->up) {
-        on_welcome(line, message);
+    if (sock != link->up) {
+        on_hello_reply(sock, message);
         return;
     }
-    uplink->heard = true;
-    if (uplink->tunnel && uplink->doubted)
-        trust(uplink); /* the second connection may lead to the same node, which was only slow */
-    if (uplink->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID)
-        uplink->pings--;
-    else if (uplink->asks_members && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
-        on_members(uplink, message);
+    link->has_received = true;
+    if (link->tunnel && link->is_suspect)
+        clear_suspect(link); /* the second connection may lead to the same node, which was only slow */
+    if (link->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID)
+        link->pings--;
+    else if (link->is_polling && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
+        on_members(link, message);
     else
-        uplink->events->on_message(uplink, message);
+        link->events->on_message(link, message);
 }
 
-static void on_line_close(struct conn *conn, int error)
+static void on_socket_close(struct conn *conn, int error)
 {
-    struct line *line = conn->owner;
-    struct uplink *uplink = line->uplink;
-    bool nonsense = error == -EPROTO || error == -E2BIG;
-    int code = nonsense ? -EPROTO : -ECONNRESET;
-    const char *why = "the server closed the connection";
+    struct node_socket *sock = conn->owner;
+    struct primary_conn *link = sock->link;
+    bool is_garbage = error == -EPROTO || error == -E2BIG;
+    int code = is_garbage ? -EPROTO : -ECONNRESET;
+    const char *reason = "the server closed the connection";
     if (error == KV_TLS || (!error && conn_why(conn, 0)))
-        why = conn_why(conn, error);
-    else if (line->node && error && !nonsense)
-        why = uv_strerror(error);
-    if (line == uplink->up) {
-        snprintf(uplink->why, sizeof uplink->why, "%s", nonsense ? "it sent what is no MessagePack-RPC" : why);
-        lost(uplink, code);
-    } else if (line->node && line->state == LINE_KEPT) {
-        line_drop(line, code);
-    } else if (line->node) {
-        attempt_fail(line, error == KV_TLS ? error : code, nonsense || error == KV_TLS,
-                     nonsense ? "what answers there is no kvfs store" : why);
-        uplink_settle(uplink);
+        reason = conn_why(conn, error);
+    else if (sock->node && error && !is_garbage)
+        reason = uv_strerror(error);
+    if (sock == link->up) {
+        snprintf(link->last_error, sizeof link->last_error, "%s",
+                 is_garbage ? "the server sent invalid MessagePack-RPC" : reason);
+        reconnect(link, code);
+    } else if (sock->node && sock->state == SOCKET_IDLE) {
+        dial_close_socket(sock, code);
+    } else if (sock->node) {
+        dial_fail(sock, error == KV_TLS ? error : code, is_garbage || error == KV_TLS,
+                  is_garbage ? "the peer is not a kvfs store" : reason);
+        primary_conn_step(link);
     }
-    free(line);
-    uplink_closed(uplink);
+    free(sock);
+    primary_conn_unref(link);
 }
 
-const struct conn_handler uplink_line_handler = {.on_message = on_line_message, .on_close = on_line_close};
+const struct conn_handler primary_conn_handler = {.on_message = on_socket_message, .on_close = on_socket_close};
 
 /* --- public ------------------------------------------------------------------------------------------------ */
 
-int uplink_start(struct uplink *uplink, uv_loop_t *loop, const struct address *address, const char *name,
-                 const struct uplink_events *events, void *owner)
+int primary_conn_start(struct primary_conn *link, uv_loop_t *loop, const struct address *address, const char *name,
+                       const struct primary_conn_events *events, void *owner)
 {
     CHECK(address->kind == ADDRESS_TCP || address->kind == ADDRESS_UNIX);
     CHECK(address->is_secure == (address->login.tls != NULL));
-    *uplink = (struct uplink){.loop = loop, .events = events, .owner = owner, .address = *address};
-    TAILQ_INIT(&uplink->lines);
-    TAILQ_INIT(&uplink->kept);
-    uplink->name = name ? strdup(name) : NULL;
-    int rc = name && !uplink->name ? -ENOMEM : nodes_init(&uplink->nodes, address);
+    *link = (struct primary_conn){.loop = loop, .events = events, .owner = owner, .address = *address};
+    TAILQ_INIT(&link->sockets);
+    TAILQ_INIT(&link->idle);
+    link->name = name ? strdup(name) : NULL;
+    int rc = name && !link->name ? -ENOMEM : nodes_init(&link->nodes, address);
     if (rc == 0)
-        rc = conn_hub_init(&uplink->hub, loop);
+        rc = conn_hub_init(&link->group, loop);
     if (rc < 0) {
-        nodes_close(&uplink->nodes);
-        free(uplink->name);
+        nodes_close(&link->nodes);
+        free(link->name);
         return rc;
     }
-    uplink->in_shard = uplink->nodes.count > 1 || address->by_sentinels;
-    uplink->hurry_until_ms = uplink_now_ms(uplink) + HURRY_FOR_MS;
-    uv_timer_init(loop, &uplink->timer);
-    uplink->timer.data = uplink;
-    uplink_opened(uplink);
-    timer_set(uplink);
+    link->in_shard = link->nodes.count > 1 || address->by_sentinels;
+    link->fast_retry_until_ms = primary_conn_now_ms(link) + FAST_RETRY_PERIOD_MS;
+    uv_timer_init(loop, &link->timer);
+    link->timer.data = link;
+    primary_conn_ref(link);
+    timer_set(link);
     return 0;
 }
 
-void uplink_inherit(struct uplink *uplink, const struct uplink *from)
+void primary_conn_inherit(struct primary_conn *link, const struct primary_conn *from)
 {
-    const struct identity *served = from ? &from->served : NULL;
-    if (!served || from->tunnel || uplink->tunnel || (!served->shard && !served->cluster))
+    const struct identity *server = from ? &from->server : NULL;
+    if (!server || from->tunnel || link->tunnel || (!server->shard && !server->cluster))
         return;
-    uplink->served = (struct identity){.node = served->node, .cluster = served->cluster};
-    if (!served->cluster) { /* in a cluster any shard leads to the others */
-        uplink->served.in_shard = true;
-        uplink->served.shard = served->shard;
+    link->server = (struct identity){.node = server->node, .cluster = server->cluster};
+    if (!server->cluster) { /* in a cluster any shard leads to the others */
+        link->server.in_shard = true;
+        link->server.shard = server->shard;
     }
-    nodes_copy_members(&uplink->nodes, &from->nodes);
-    uplink->in_shard |= uplink->nodes.count > 1;
+    nodes_copy_members(&link->nodes, &from->nodes);
+    link->in_shard |= link->nodes.count > 1;
 }
 
-struct conn *uplink_conn(struct uplink *uplink)
+struct conn *primary_conn_socket(struct primary_conn *link)
 {
-    CHECK(uplink->up);
-    return &uplink->up->conn;
+    CHECK(link->up);
+    return &link->up->conn;
 }
 
-bool uplink_node(const struct uplink *uplink, struct address_node *ret_node)
+bool primary_conn_node(const struct primary_conn *link, struct address_node *ret_node)
 {
-    if (!uplink->up || !uplink->up->node->at.host[0])
+    if (!link->up || !link->up->node->at.host[0])
         return false;
-    *ret_node = uplink->up->node->at;
+    *ret_node = link->up->node->at;
     return true;
 }
 
-bool uplink_is_transferring(const struct uplink *uplink)
+bool primary_conn_is_transferring(const struct primary_conn *link)
 {
-    return uplink->up && conn_is_transferring(&uplink->up->conn);
+    return link->up && conn_is_transferring(&link->up->conn);
 }
 
-void uplink_break(struct uplink *uplink, int code, const char *format, ...)
+void primary_conn_break(struct primary_conn *link, int code, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    vsnprintf(uplink->why, sizeof uplink->why, format, args);
+    vsnprintf(link->last_error, sizeof link->last_error, format, args);
     va_end(args);
-    lost(uplink, code);
+    reconnect(link, code);
 }
 
-void uplink_moved(struct uplink *uplink, struct bytes primary)
+void primary_conn_redirect(struct primary_conn *link, struct bytes primary)
 {
-    uplink->in_shard = true;
-    if (!uplink->tunnel)
-        nodes_meet(&uplink->nodes, primary, NODE_NAMED);
-    uplink_break(uplink, KV_MOVED, "it is not the primary any more");
+    link->in_shard = true;
+    if (!link->tunnel)
+        nodes_add(&link->nodes, primary, NODE_REDIRECT);
+    primary_conn_break(link, KV_MOVED, "no longer the primary");
 }
 
-void uplink_meet(struct uplink *uplink, struct bytes members)
+void primary_conn_add_members(struct primary_conn *link, struct bytes members)
 {
-    unsigned count = uplink->nodes.count;
+    unsigned count = link->nodes.count;
     struct client_node *node;
-    if (uplink->closing)
+    if (link->closing)
         return;
-    if (!uplink->up || uplink->doubted) /* else the node that serves us knows better */
-        nodes_meet_all(&uplink->nodes, members);
-    TAILQ_FOREACH(node, &uplink->nodes.list, list)
-        node->is_whole_shard = nodes_named_in(node, members) && !memchr(members.data, ' ', members.len);
-    if (uplink->nodes.count > count)
-        timer_set(uplink);
+    if (!link->up || link->is_suspect) /* otherwise the current node's list is authoritative */
+        nodes_add_members(&link->nodes, members);
+    TAILQ_FOREACH(node, &link->nodes.list, list)
+        node->is_whole_shard = nodes_is_listed(node, members) && !memchr(members.data, ' ', members.len);
+    if (link->nodes.count > count)
+        timer_set(link);
 }
 
-static void on_timer_closed(uv_handle_t *handle) { uplink_closed(handle->data); }
+static void on_timer_closed(uv_handle_t *handle) { primary_conn_unref(handle->data); }
 
-void uplink_close(struct uplink *uplink)
+void primary_conn_close(struct primary_conn *link)
 {
-    struct line *line;
+    struct node_socket *sock;
     struct client_node *node;
-    CHECK(!uplink->closing);
-    uplink->closing = true;
-    uplink->up = NULL;
-    while ((line = TAILQ_FIRST(&uplink->lines)))
-        line_drop(line, 0);
-    while ((node = TAILQ_FIRST(&uplink->nodes.list)))
-        node_forget(uplink, node);
-    uv_close((uv_handle_t *)&uplink->timer, on_timer_closed);
+    CHECK(!link->closing);
+    link->closing = true;
+    link->up = NULL;
+    while ((sock = TAILQ_FIRST(&link->sockets)))
+        dial_close_socket(sock, 0);
+    while ((node = TAILQ_FIRST(&link->nodes.list)))
+        remove_node(link, node);
+    uv_close((uv_handle_t *)&link->timer, on_timer_closed);
 }

@@ -1,5 +1,6 @@
-/* What primary_conn.c and dial.c share. primary_conn.c decides which node serves the client; dial.c makes the attempts
- * to reach the nodes, and knows when the next is due. */
+/* Internal interface of primary_conn. primary_conn.c decides which node the client uses; dial.c makes the connection
+ * attempts and schedules the retries.
+ */
 #ifndef KV_CLIENT_LINK_PRIMARY_CONN_INTERNAL_H
 #define KV_CLIENT_LINK_PRIMARY_CONN_INTERNAL_H
 
@@ -7,85 +8,92 @@
 #include "kvcore/client/link/primary_conn.h"
 #include "kvcore/net/dialer.h"
 
-enum { HURRY_FOR_MS = 1000 }; /* how long the nodes of a shard are tried in short intervals after a break */
+enum { FAST_RETRY_PERIOD_MS = 1000 }; /* duration of fast retry after a connection to a shard breaks */
 
-enum line_state {
-    LINE_CONNECTING,
-    LINE_GREETING, /* has been sent hello */
-    LINE_WILLING,  /* would serve us */
-    LINE_CHOSEN,   /* has been sent another hello, which asks for a session */
-    LINE_UP,
-    LINE_KEPT, /* was refused, and waits in uplink->kept for the node's next attempt */
+enum node_socket_state {
+    SOCKET_CONNECTING,
+    SOCKET_HELLO_SENT, /* waiting for the reply to hello */
+    SOCKET_CANDIDATE,  /* the node has accepted hello */
+    SOCKET_SELECTED,   /* waiting for the reply to a second hello, which requests a session */
+    SOCKET_UP,
+    SOCKET_IDLE, /* rejected; kept in link->idle for the node's next attempt */
 };
 
-/* One connection, or an attempt at one. It lives on after line->node is cleared, until libuv has closed it. */
-struct line {
+/* One socket to one address of a node. After `node` is cleared, the struct lives on until libuv has closed the
+ * socket. */
+struct node_socket {
     struct conn conn;
-    struct uplink *uplink;
+    struct primary_conn *link;
     struct client_node *node;
-    enum line_state state;
-    struct hello hello;     /* the last one that was sent */
-    struct welcome welcome; /* its answer; what it borrowed is gone */
-    /* The node has replied MOVED, which is kept in `welcome`, and is being asked for its store. */
+    enum node_socket_state state;
+    struct hello hello;       /* the last hello sent */
+    struct hello_reply reply; /* its reply, without the borrowed fields */
+    /* The node has replied MOVED, which is saved in `reply`, and a query for its store id is outstanding. */
     bool is_identifying;
-    char redirect[sizeof(struct address_node) + 32]; /* then: the primary that it has named */
+    char redirect[sizeof(struct address_node) + 32]; /* with is_identifying: the primary from the MOVED reply */
     int64_t hello_sent_ms;
-    int64_t kept_until_ms; /* no attempt begins on it after this time; 0: it was never kept */
+    int64_t reuse_until_ms; /* no attempt reuses the socket after this time; 0 if it was never idle */
     struct dialer dialer;
-    TAILQ_ENTRY(line) list;
+    TAILQ_ENTRY(node_socket) list;
 };
 
-static inline int64_t uplink_now_ms(const struct uplink *uplink) { return (int64_t)uv_now(uplink->loop); }
+static inline int64_t primary_conn_now_ms(const struct primary_conn *link) { return (int64_t)uv_now(link->loop); }
 
-/* Would writers at a new primary wait for this client? Then it has to get there soon, also while it is idle. */
-static inline bool uplink_stands_by(const struct uplink *uplink) { return uplink->lease_ms && uplink->served.in_shard; }
+/* Returns whether the client holds leases in a shard. Writes at a new primary wait for such a client, so it must follow
+ * a failover promptly even when idle. */
+static inline bool primary_conn_holds_leases(const struct primary_conn *link)
+{
+    return link->lease_ms && link->server.in_shard;
+}
 
 /* --- primary_conn.c --- */
 
-extern const struct conn_handler uplink_line_handler;
+extern const struct conn_handler primary_conn_handler;
 
-/* Something has changed: draws the conclusions. */
-void uplink_settle(struct uplink *uplink);
+/* Advances the state machine after any change: selects a candidate, reports a failed round, and sets the timer. */
+void primary_conn_step(struct primary_conn *link);
 
-/* The loop uses one more thing of the uplink, or one less; after the last the uplink is closed. */
-static inline void uplink_opened(struct uplink *uplink) { uplink->open++; }
-void uplink_closed(struct uplink *uplink);
+/* Count the libuv handles in use. The last unref calls on_closed. */
+static inline void primary_conn_ref(struct primary_conn *link) { link->refs++; }
+void primary_conn_unref(struct primary_conn *link);
 
 /* --- dial.c --- */
 
-void attempt_begin(struct uplink *uplink, struct client_node *node);
+void dial_start(struct primary_conn *link, struct client_node *node);
 
-/* The attempt has taken CLIENT_CONNECT_MS. */
-void attempt_too_slow(struct uplink *uplink, struct client_node *node);
+/* Fails an attempt that has taken CLIENT_CONNECT_MS. */
+void dial_time_out(struct primary_conn *link, struct client_node *node);
 
-/* Gives up an attempt that has waited a while for its connection: the node may be back since, or at another address. */
-void attempt_renew(struct uplink *uplink, struct client_node *node);
+/* Cancels an attempt that has been connecting for a while, because the node may since have restarted or changed its
+ * address. */
+void dial_cancel_stale(struct primary_conn *link, struct client_node *node);
 
-/* Cancels the lookup and closes the connections to a node, without a word about why. */
-void attempt_cancel(struct uplink *uplink, struct client_node *node, int code);
+/* Cancels the node's name lookup and closes its sockets, without recording an error. */
+void dial_cancel(struct primary_conn *link, struct client_node *node, int code);
 
-/* A connection fails, and with a node's last one the attempt. */
-void attempt_fail(struct line *line, int code, bool refused, const char *why);
+/* Records the error and closes the socket. The attempt fails with the node's last socket. */
+void dial_fail(struct node_socket *sock, int code, bool rejected, const char *reason);
 
-/* The same for a `hello` that was refused. The connection may be kept for the next attempt. */
-void attempt_refused(struct line *line, const struct welcome *welcome);
+/* Like dial_fail, for a rejected `hello`. A TLS socket may be kept for the next attempt. */
+void dial_rejected(struct node_socket *sock, const struct hello_reply *reply);
 
-/* Closes the connection. The uplink hears nothing more of it. */
-void line_drop(struct line *line, int code);
+/* Closes the socket. It delivers no further events to the state machine. */
+void dial_close_socket(struct node_socket *sock, int code);
 
-/* Sends hello. -ENOMEM. */
-int line_greet(struct line *line, bool with_session, bool from_replica);
+/* Sends `hello`. Returns -ENOMEM on failure. */
+int dial_send_hello(struct node_socket *sock, bool with_session, bool from_replica);
 
-/* Are nodes tried in short intervals now? */
-bool attempts_hurry(const struct uplink *uplink);
+/* Returns whether the fast retry period is in effect. */
+bool dial_in_fast_retry(const struct primary_conn *link);
 
-/* No node is tried any more, except by `but`, which may be NULL. */
-void attempts_stop(struct uplink *uplink, const struct line *but);
+/* Stops all attempts other than the socket `except`, which may be NULL. */
+void dial_stop_all(struct primary_conn *link, const struct node_socket *except);
 
-/* The chosen node has failed after all, or is silent: the others are tried again. */
-void attempts_resume(struct uplink *uplink);
+/* Resumes the stopped attempts, because the selected node has failed or is unresponsive. */
+void dial_resume_all(struct primary_conn *link);
 
-/* The connection that served us is lost: every node is tried, in a hurry at once. */
-void attempts_restart(struct uplink *uplink);
+/* Schedules an attempt to every node after the connection was lost: immediately during fast retry, otherwise after the
+ * backoff. */
+void dial_restart_all(struct primary_conn *link);
 
 #endif

@@ -1,11 +1,11 @@
-/* Decides whether a client replaces an unresponsive connection by another one to the same primary, or to another proxy.
- * Pure. A newer primary is always followed, and is not decided here (primary_conn.h).
+/* Decides whether a client replaces an unresponsive connection with a new one to the same primary, or to another proxy.
+ * Pure. A newer primary is always followed, which is decided in primary_conn.c.
  *
  * A heartbeat is queued after the requests on its connection, so a large value on a slow link delays it just as a dead
- * peer does. A new connection would start the transfer again, and never finish it. The old connection is therefore kept
+ * peer does. A new connection would restart the transfer and never finish it. The old connection is therefore kept:
  *
  *   - while bytes of a transfer are moving;
- *   - after that for as long as the unanswered requests take at STALL_BYTES_PER_MS, because they may be in the buffers
+ *   - after that for as long as the outstanding requests take at STALL_BYTES_PER_MS, because they may be in the buffers
  *     of a proxy, where the client cannot see them move;
  *   - for CLIENT_DEAD_PEER_MS if a write is in flight that cannot be sent again. A proxy is unresponsive during a
  *     failover, and completes the write afterwards; closing the connection would fail it with KV_UNCERTAIN.
@@ -18,19 +18,20 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum { STALL_LEAST_MS = 100, STALL_BYTES_PER_MS = 256, STALL_DOUBLINGS_MAX = 6 };
+enum { STALL_MIN_MS = 100, STALL_BYTES_PER_MS = 256, STALL_DOUBLINGS_MAX = 6 };
 
 /* The requests on a connection that have no reply yet. */
 struct in_flight {
     uint64_t bytes;
-    bool has_unrepeatable; /* at least one of them would end with KV_UNCERTAIN if the connection were closed */
+    bool has_unrepeatable; /* at least one request would fail with KV_UNCERTAIN if the connection were closed */
 };
 
 struct stall {
-    int64_t progress_ms;   /* when a message last arrived, or a transfer was last seen to move */
-    unsigned replacements; /* connections that were replaced since the last reply to a request */
+    int64_t progress_ms;   /* time of the last message received, or of the last progress of a transfer */
+    unsigned replacements; /* connections replaced since the last reply to a request */
 };
 
+/* Returns whether the connection has made no progress for long enough to be replaced. */
 bool stall_allows_reconnect(const struct stall *stall, const struct in_flight *in_flight, int64_t now_ms);
 
 #endif

@@ -19,7 +19,7 @@ void store_vote_record(struct nodes *nodes, struct client_node *node, const stru
         return;
     node->vote = (struct store_vote){.is_cast = true, .shard = identity->shard, .cluster = identity->cluster};
     TAILQ_FOREACH(other, &nodes->list, list)
-        if (other != node && other->given_bit && nodes_named_in(other, members))
+        if (other != node && other->given_bit && nodes_is_listed(other, members))
             node->vote.members |= other->given_bit;
 }
 
@@ -42,30 +42,30 @@ static int count_votes(const struct nodes *nodes, uint64_t shard, uint64_t clust
     return count;
 }
 
-bool store_vote_allows(const struct nodes *nodes, const struct identity *willing)
+bool store_vote_allows(const struct nodes *nodes, const struct identity *candidate)
 {
     const struct client_node *node;
-    if (willing->is_proxy || (willing->in_shard && !willing->shard)) /* neither reports an id */
+    if (candidate->is_proxy || (candidate->in_shard && !candidate->shard)) /* neither reports an id */
         return true;
     TAILQ_FOREACH(node, &nodes->list, list) {
-        if (!has_vote(node) || is_for(&node->vote, willing->shard, willing->cluster))
+        if (!has_vote(node) || is_for(&node->vote, candidate->shard, candidate->cluster))
             continue;
-        int lead = count_votes(nodes, willing->shard, willing->cluster) -
+        int lead = count_votes(nodes, candidate->shard, candidate->cluster) -
                    count_votes(nodes, node->vote.shard, node->vote.cluster);
-        if (lead < 0 || (lead == 0 && (!willing->cluster || node->vote.cluster)))
+        if (lead < 0 || (lead == 0 && (!candidate->cluster || node->vote.cluster)))
             return false;
     }
     return true;
 }
 
-bool store_vote_is_open(const struct nodes *nodes, const struct identity *willing)
+bool store_vote_is_open(const struct nodes *nodes, const struct identity *candidate)
 {
     const struct client_node *node;
     uint32_t supporters = 0;
     bool is_outstanding = false;
     TAILQ_FOREACH(node, &nodes->list, list) {
         is_outstanding |= node->given_bit && !node->vote.is_cast && !node->code;
-        if (is_for(&node->vote, willing->shard, willing->cluster))
+        if (is_for(&node->vote, candidate->shard, candidate->cluster))
             supporters |= node->given_bit | node->vote.members;
     }
     return is_outstanding && __builtin_popcount(supporters) == 1;

@@ -29,7 +29,7 @@ static int teardown(void **state)
 
 static void vote(const char *name, const struct identity *identity, const char *members)
 {
-    store_vote_record(&nodes, nodes_meet(&nodes, bytes_of(name), NODE_NAMED), identity, bytes_of(members));
+    store_vote_record(&nodes, nodes_add(&nodes, bytes_of(name), NODE_REDIRECT), identity, bytes_of(members));
 }
 
 static void a_redirect_leads_only_to_the_same_shard(void **state)
