@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/nodeconf.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/copy.h"
 #include "kvcore/persist/recovery/cut.h"
 #include "kvcore/persist/recovery/recovery_files.h"

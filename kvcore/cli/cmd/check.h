@@ -4,7 +4,7 @@
 #define KV_CLI_CMD_CHECK_H
 
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 
 enum check_kind {
     CHECK_OTHER,

@@ -4,7 +4,7 @@
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 
 #include <xxhash.h>
 

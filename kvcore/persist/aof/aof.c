@@ -33,7 +33,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/persist/aof/aof_parts.h"
+#include "kvcore/persist/aof/aof_internal.h"
 #include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>

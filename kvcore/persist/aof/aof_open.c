@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/os/random.h"
-#include "kvcore/persist/aof/aof_parts.h"
+#include "kvcore/persist/aof/aof_internal.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/persist/aof/segment_list.h"

@@ -1,7 +1,7 @@
 /* The log's other thread: syncs what was written, closes old segments, prepares the next one, and removes those that
  * are no longer needed. See aof.c. */
 #include "kvcore/base/error.h"
-#include "kvcore/persist/aof/aof_parts.h"
+#include "kvcore/persist/aof/aof_internal.h"
 #include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>

@@ -15,7 +15,7 @@
 #define KV_PERSIST_AOF_SEGMENT_H
 
 #include "kvcore/base/bytes.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/frame.h"
 #include "kvcore/persist/aof/record.h"
 

@@ -17,7 +17,7 @@
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/log_end.h"
 
 /* --- at the primary ---------------------------------------------------------------------------------------------- */

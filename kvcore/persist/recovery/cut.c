@@ -14,7 +14,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/nodeconf.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/recovery_files.h"
 #include "kvcore/persist/recovery/recovery_plan.h"
 #include "kvcore/persist/snapshot/snapshot.h"

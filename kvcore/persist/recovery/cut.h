@@ -16,7 +16,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/log_end.h"
 
 /* Ends the log behind its last record that a log which ends at `end` may have (log_end_reaches), and removes the

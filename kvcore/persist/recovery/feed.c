@@ -3,7 +3,7 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/epoch.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/feed_seek.h"
 #include "kvcore/persist/recovery/recovery_files.h"
 #include "kvcore/persist/snapshot/snapshot.h"

@@ -24,7 +24,7 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/log_end.h"
-#include "kvcore/persist/aof/log_hints.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 struct feed;
 

@@ -5,13 +5,13 @@
  *                          └──────── from head to head ──────^
  *
  * A value may look like records and marks, checksums included. So the walk begins only where a frame is known to begin:
- * at a hint (log_hints.h), or else behind the header.
+ * at a hint (offset_index.h), or else behind the header.
  */
 #ifndef KV_PERSIST_RECOVERY_FEED_SEEK_H
 #define KV_PERSIST_RECOVERY_FEED_SEEK_H
 
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/log_hints.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 /* *ret_offset is the start of the segment's last record that a log which ends at `end` may have, or of an earlier frame
  * where the segment is damaged or has no such record. The checksums of records are left to the caller. `size`: of the

@@ -1,6 +1,6 @@
 #include "kvcore/persist/recovery/leftovers.h"
 
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/nodeconf.h"
 
 #include <string.h>

@@ -12,9 +12,9 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/damage.h"
-#include "kvcore/persist/aof/log_hints.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/nodeconf.h"
+#include "kvcore/persist/aof/offset_index.h"
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/aof/segment.h"
 #include "kvcore/tree/tree.h"

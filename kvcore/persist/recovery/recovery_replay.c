@@ -4,7 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/salt.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/tree/mutate/apply.h"
 
 #include <inttypes.h>

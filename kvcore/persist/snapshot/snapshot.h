@@ -17,7 +17,7 @@
 
 #include "kvcore/base/buf.h"
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/tree/tree.h"
 
 struct snapshot_info {

@@ -9,7 +9,7 @@
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_FORMAT_H
 
 #include "kvcore/base/bytes.h"
-#include "kvcore/persist/aof/damage.h"
+#include "kvcore/persist/aof/corruption.h"
 #include "kvcore/tree/tree.h"
 
 enum {

@@ -3,7 +3,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof.h"
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/recovery_plan.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/support/disk_sim.h"

@@ -1,5 +1,5 @@
 /* The table of places where records begin. */
-#include "kvcore/persist/aof/log_hints.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

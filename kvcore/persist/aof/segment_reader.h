@@ -1,6 +1,6 @@
 /* Reads a segment from its beginning, frame by frame, in large pieces. */
-#ifndef KV_PERSIST_AOF_SEGMENT_READ_H
-#define KV_PERSIST_AOF_SEGMENT_READ_H
+#ifndef KV_PERSIST_AOF_SEGMENT_READER_H
+#define KV_PERSIST_AOF_SEGMENT_READER_H
 
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/segment.h"

@@ -1,6 +1,6 @@
 /* What reading a data directory reports: progress and damage. */
-#ifndef KV_PERSIST_AOF_DAMAGE_H
-#define KV_PERSIST_AOF_DAMAGE_H
+#ifndef KV_PERSIST_AOF_CORRUPTION_H
+#define KV_PERSIST_AOF_CORRUPTION_H
 
 #include <stdint.h>
 

@@ -1,6 +1,6 @@
 /* What aof.c, aof_open.c and aof_sync.c share. */
-#ifndef KV_PERSIST_AOF_AOF_PARTS_H
-#define KV_PERSIST_AOF_AOF_PARTS_H
+#ifndef KV_PERSIST_AOF_AOF_INTERNAL_H
+#define KV_PERSIST_AOF_AOF_INTERNAL_H
 
 #include "kvcore/persist/aof/aof.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/persist/aof/log_hints.h"
+#include "kvcore/persist/aof/offset_index.h"
 
 /* `age` 0 is the newest hint. */
 static const struct log_hint *hint_of_age(const struct log_hints *hints, uint64_t age)

@@ -4,8 +4,8 @@
  *
  * Rejected: searching the segment for a mark or a record. A value may hold any bytes, with checksums that fit.
  */
-#ifndef KV_PERSIST_AOF_LOG_HINTS_H
-#define KV_PERSIST_AOF_LOG_HINTS_H
+#ifndef KV_PERSIST_AOF_OFFSET_INDEX_H
+#define KV_PERSIST_AOF_OFFSET_INDEX_H
 
 #include "kvcore/persist/aof/log_end.h"
 #include "kvcore/persist/aof/segment.h"

@@ -1,4 +1,4 @@
-#include "kvcore/persist/aof/segment_read.h"
+#include "kvcore/persist/aof/segment_reader.h"
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
