@@ -21,7 +21,7 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     history_skip(&state->history, state_version(state, before), state_version(state, record->head.index));
     if (epoch_flags(record) & EPOCH_TAKEN_OVER)
         sessions_forget_hosts(&state->sessions);
-    if (!(epoch_flags(record) & EPOCH_COVERS))
+    if (!(epoch_flags(record) & EPOCH_SCOPES_VALID))
         sessions_forget_covers(&state->sessions);
     return 0;
 }
@@ -44,7 +44,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         tell(sinks, &effect);
     }
     uint64_t before;
-    if (rc == 0 && epoch_begins(record, &before))
+    if (rc == 0 && epoch_is_first_record(record, &before))
         rc = begin_epoch(state, record, before);
     if (rc < 0)
         return rc;

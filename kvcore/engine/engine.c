@@ -117,7 +117,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
         store.stays_alone = "a node of a cluster needs a log: give it a data directory, and a persistence with log";
     store.hash_seed = random_nonzero();
     uint64_t chance = random_nonzero();
-    engine->loading.origin = (struct origin){
+    engine->loading.origin = (struct initial_state){
         store.hash_seed, 0, clock_real_ns(store.clock), store.root_uid, store.root_gid, store.root_mode};
     /* Another seed, so that a name's hash does not reveal its position in a directory. */
     uint64_t seed = store.hash_seed ^ 0x6c65617365ull;
@@ -125,7 +125,7 @@ static int make_store(struct engine *engine, const struct engine_options *option
     if (rc < 0)
         return rc;
     /* an earlier store in memory had other ids */
-    tree_set_base_sequence(engine->store.state.tree, epoch_place(0, chance));
+    tree_set_base_sequence(engine->store.state.tree, epoch_random_sequence(0, chance));
     rc = make_history(engine, options->history_bytes);
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);

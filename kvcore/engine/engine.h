@@ -44,10 +44,10 @@ struct engine_loading {
     struct store_state state; /* the state after the last run; its tree is set when the first record is applied */
     _Atomic uint64_t done, total;
     struct nodeconf conf;
-    bool is_new;          /* the directory had no node.conf */
-    struct origin origin; /* of a store that begins now */
-    struct buf epoch;     /* the first record of the epoch that begins with this start; empty: none does */
-    bool whole;           /* there is everything that was ever written */
+    bool is_new;                 /* the directory had no node.conf */
+    struct initial_state origin; /* of a store that begins now */
+    struct buf epoch;            /* the first record of the epoch that begins with this start; empty: none does */
+    bool whole;                  /* there is everything that was ever written */
     struct recovery recovery;
     uint64_t former_origins[HISTORY_FORMER_IDS_MAX]; /* of the tree, replaced by records of the log; the latest first */
     size_t former_origin_count;

@@ -86,7 +86,7 @@ static int check(struct bytes records, struct log_end *end)
     for (size_t at = 0; at < records.len;) {
         struct record record;
         int rc = record_read(bytes_make(records.data + at, records.len - at), &record);
-        if (rc < 0 || record.head.epoch < end->epoch || !epoch_follows(&record, end->index))
+        if (rc < 0 || record.head.epoch < end->epoch || !epoch_can_follow(&record, end->index))
             return -EBADMSG;
         *end = (struct log_end){record.head.epoch, record.head.index};
         at += record.length;
@@ -322,7 +322,8 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
     struct buf bytes = {0};
     struct record record;
     const struct log_end end = {epoch, start->index};
-    int rc = epoch_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
+    int rc =
+        epoch_encode_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
     if (rc == 0)
         rc = journal_take(&engine->journal, &end, buf_bytes(&bytes));
     if (rc == 0) {
@@ -346,7 +347,7 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     drop_partial(&engine->follower);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
     bool has_covers = !lost && (store->follows || store->shared);
-    unsigned flags = (store->follows ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_COVERS : 0);
+    unsigned flags = (store->follows ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_SCOPES_VALID : 0);
     rc = marks_lead(&engine->marks, epoch, lost, &start);
     if (rc == 0)
         rc = begin_epoch(engine, epoch, &start, flags);

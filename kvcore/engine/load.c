@@ -67,7 +67,7 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
 {
     struct store_state *state = &loading_of(target)->state;
     uint64_t before = record->head.index - 1;
-    (void)epoch_begins(record, &before);
+    (void)epoch_is_first_record(record, &before);
     if (!state->tree) /* the first record tells where the history begins */
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
@@ -113,8 +113,8 @@ static void recover(struct engine *engine)
         loading->rc = start_identify(loading, engine->disk);
     if (loading->rc < 0)
         return;
-    options.log_index = loading->conf.log_index;
-    options.origin = nodeconf_has_marks(&loading->conf) ? loading->conf.origin : loading->origin;
+    options.log_index = loading->conf.last_segment;
+    options.origin = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->origin;
     loading->rc = recovery_run(engine->disk, &options, &loading->progress, &loading->target, &loading->recovery,
                                &loading->errmsg);
 }
@@ -165,9 +165,9 @@ static uint64_t log_index(const struct engine *engine)
 static int go_on(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;
-    uint64_t before = conf->log_index, now = log_index(engine);
+    uint64_t before = conf->last_segment, now = log_index(engine);
     leftovers_remove(engine->disk, "");
-    conf->log_index = now;
+    conf->last_segment = now;
     int rc = now < before ? nodeconf_save(engine->disk, conf) : 0;
     if (rc == 0 && now) {
         rc = open_log(engine, errmsg);

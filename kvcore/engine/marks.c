@@ -12,8 +12,8 @@ enum { INDEX_SLACK = 1 << 20 }; /* changes that the store makes without calling 
 static void settle(struct marks *marks)
 {
     pthread_mutex_lock(&marks->lock);
-    marks->sequence_mark = marks->conf.sequence_mark;
-    marks->index_mark = marks->conf.index_mark;
+    marks->sequence_mark = marks->conf.sequence_limit;
+    marks->index_mark = marks->conf.index_limit;
     pthread_mutex_unlock(&marks->lock);
     marks->sequence_due = marks->sequence_mark - (marks->sequence_mark - marks->sequence) / 2;
     marks->index_due = marks->index_mark - (marks->index_mark - marks->store->state.index) / 2;
@@ -24,9 +24,9 @@ static int save(struct marks *marks, const struct marks_aim *aim)
 {
     pthread_mutex_lock(&marks->lock);
     struct nodeconf conf = marks->conf;
-    conf.sequence_mark = aim->sequence > conf.sequence_mark ? aim->sequence : conf.sequence_mark;
-    conf.index_mark = aim->index > conf.index_mark ? aim->index : conf.index_mark;
-    conf.run = atomic_load(&marks->doubted) ? 0 : conf.run;
+    conf.sequence_limit = aim->sequence > conf.sequence_limit ? aim->sequence : conf.sequence_limit;
+    conf.index_limit = aim->index > conf.index_limit ? aim->index : conf.index_limit;
+    conf.boot_id = atomic_load(&marks->doubted) ? 0 : conf.boot_id;
     int rc = nodeconf_save(marks->disk, &conf);
     if (rc == 0)
         marks->conf = conf;
@@ -64,7 +64,7 @@ static void move(struct marks *marks, const struct marks_aim *aim)
 }
 
 /* Does node.conf still say that the log is complete, although it is not? Not to be asked while `moving`. */
-static bool has_to_tell(const struct marks *marks) { return atomic_load(&marks->doubted) && marks->conf.run; }
+static bool has_to_tell(const struct marks *marks) { return atomic_load(&marks->doubted) && marks->conf.boot_id; }
 
 static void on_timer(uv_timer_t *timer)
 {
@@ -127,12 +127,12 @@ void marks_follow(struct marks *marks)
 int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_start *start)
 {
     const struct tree *tree = marks->store->state.tree;
-    const struct epoch_found found = {epoch, marks->store->state.index, tree_next_sequence(tree), 0, false};
+    const struct recovered_state found = {epoch, marks->store->state.index, tree_next_sequence(tree), 0, false};
     uint64_t chance = random_nonzero();
     pthread_mutex_lock(&marks->lock);
     struct nodeconf conf = marks->conf;
-    bool skips = lost || conf.lacks;
-    start->index = epoch_lead(&conf, &found, epoch, lost, chance);
+    bool skips = lost || conf.lost_writes;
+    start->index = epoch_plan_promotion(&conf, &found, epoch, lost, chance);
     int rc = skips ? nodeconf_save(marks->disk, &conf) : 0;
     if (rc == 0)
         marks->conf = conf;
@@ -156,7 +156,7 @@ int marks_open(struct marks *marks, uv_loop_t *loop, struct disk *disk, const st
                const struct nodeconf *conf)
 {
     *marks = (struct marks){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work.data = marks};
-    marks->sequence = marks->first_sequence = conf->sequence_mark - EPOCH_SEQUENCES;
+    marks->sequence = marks->first_sequence = conf->sequence_limit - EPOCH_SEQUENCES;
     pthread_mutex_init(&marks->lock, NULL);
     uv_timer_init(loop, &marks->timer);
     uv_unref((uv_handle_t *)&marks->timer);
@@ -177,8 +177,8 @@ static void on_timer_closed(uv_handle_t *timer)
  * runs on, so node.conf no longer names this run. */
 static void finish(struct marks *marks)
 {
-    marks->conf.ended = marks->ended;
-    marks->conf.run = 0;
+    marks->conf.clean_shutdown = marks->ended;
+    marks->conf.boot_id = 0;
     marks->conf.last_index = marks->last_index;
     if (marks->sequence_mark)
         (void)save(marks, &marks->aim);

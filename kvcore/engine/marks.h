@@ -69,8 +69,8 @@ int marks_admit(struct marks *marks, uint64_t nodes, struct kv_reply *reply);
 
 /* For a store that follows: moves the marks ahead of what it has applied. Never waits for the disk. */
 void marks_follow(struct marks *marks);
-/* For a store that is to lead: where the epoch `epoch` begins (epoch_lead). Before, `start` has the next index and the
- * least sequence of new ids. node.conf is on disk on return. -errno. */
+/* For a store that is to lead: where the epoch `epoch` begins (epoch_plan_promotion). Before, `start` has the next
+ * index and the least sequence of new ids. node.conf is on disk on return. -errno. */
 struct epoch_start {
     uint64_t index, sequence;
 };

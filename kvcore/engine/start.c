@@ -18,11 +18,11 @@ int start_identify(struct engine_loading *loading, struct disk *disk)
     return 0;
 }
 
-static struct origin origin_of(const struct tree *tree)
+static struct initial_state origin_of(const struct tree *tree)
 {
     const struct node *root = tree->root;
-    return (struct origin){tree->hash_seed, tree->base_sequence, root->btime_ns,
-                           root->uid,       root->gid,           root->mode & 07777u};
+    return (struct initial_state){tree->hash_seed, tree->base_sequence, root->btime_ns,
+                                  root->uid,       root->gid,           root->mode & 07777u};
 }
 
 /* For a directory whose node.conf does not know the store's origin: takes it from the tree as it is now. The ids of an
@@ -31,11 +31,11 @@ static void originate(struct engine_loading *loading, uint64_t chance)
 {
     struct tree *tree = loading->recovery.tree;
     if (loading->recovery.index == 0 && tree->inode_count == 1)
-        tree_set_base_sequence(tree, epoch_place(0, chance));
+        tree_set_base_sequence(tree, epoch_random_sequence(0, chance));
     else
         loading->conf.is_copy = loading->is_new;
     loading->conf.first_sequence = tree->first_sequence;
-    loading->conf.origin = origin_of(tree);
+    loading->conf.initial = origin_of(tree);
 }
 
 /* For a member of a shard, which may have got its data from another node: the data tell from where on new ids are
@@ -44,8 +44,8 @@ static void inherit(struct engine_loading *loading)
 {
     const struct tree *tree = loading->recovery.tree;
     loading->conf.first_sequence = tree->first_sequence;
-    if (tree->hash_seed != loading->conf.origin.hash_seed)
-        loading->conf.origin = origin_of(tree);
+    if (tree->hash_seed != loading->conf.initial.hash_seed)
+        loading->conf.initial = origin_of(tree);
 }
 
 /* After engine_reload: is everything there that was safely on disk before? A cut takes only what nobody needs, but a
@@ -62,19 +62,19 @@ int start_plan(struct engine_loading *loading, struct disk *disk, bool tells_wha
     struct tree *tree = loading->recovery.tree;
     uint64_t index = 0;
     uint64_t chance = random_nonzero();
-    if (!nodeconf_has_marks(&loading->conf))
+    if (!nodeconf_has_reservations(&loading->conf))
         originate(loading, chance);
     else if (member)
         inherit(loading);
-    const struct epoch_found found = {loading->recovery.epoch, loading->recovery.index, tree_next_sequence(tree),
-                                      disk_run(disk), has_kept_all(loading)};
+    const struct recovered_state found = {loading->recovery.epoch, loading->recovery.index, tree_next_sequence(tree),
+                                          disk_run(disk), has_kept_all(loading)};
     if (member)
-        loading->whole = epoch_wait(&loading->conf, &found, chance);
+        loading->whole = epoch_plan_member(&loading->conf, &found, chance);
     else
         loading->whole = (index = epoch_plan(&loading->conf, &found, chance)) == 0;
     tree_skip_ids(tree, loading->conf.first_sequence);
-    loading->conf.run = tells_what_is_written ? found.run : 0;
-    return index ? epoch_record(&loading->epoch, loading->conf.promised_epoch, index, loading->recovery.time_ns,
-                                loading->recovery.index, loading->conf.first_sequence, 0)
+    loading->conf.boot_id = tells_what_is_written ? found.boot_id : 0;
+    return index ? epoch_encode_record(&loading->epoch, loading->conf.promised_epoch, index, loading->recovery.time_ns,
+                                       loading->recovery.index, loading->conf.first_sequence, 0)
                  : 0;
 }

@@ -271,8 +271,8 @@ static void on_log(void *user)
 static void retain_log(struct replication *replication)
 {
     if (replication_journal(replication))
-        aof_keep_from(replication_journal(replication)->aof,
-                      feeders_needed_from(&replication->feeders, clock_now_ms()));
+        aof_retain_from(replication_journal(replication)->aof,
+                        feeders_needed_from(&replication->feeders, clock_now_ms()));
 }
 
 /* Returns whether the log has rejected a write since the last call, or is in an error state. */
@@ -393,7 +393,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     if (rc == 0) {
         struct member_log log = replication_log(replication);
         /* an earlier run may have exited before recording the loss */
-        log.is_whole &= !replication->engine->loading.conf.lacks;
+        log.is_whole &= !replication->engine->loading.conf.lost_writes;
         member_start(&replication->member, &log, is_copy, clock_now_ms());
         replication_finish_step(replication);
         return 0;

@@ -100,8 +100,8 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_push(replication, false);
     const struct journal *journal = replication_journal(replication);
     if (rc == 0)
-        rc = feeders_add(&replication->feeders, conn, message->id, &who, journal ? aof_hints(journal->aof) : NULL,
-                         clock_now_ms());
+        rc = feeders_add(&replication->feeders, conn, message->id, &who,
+                         journal ? aof_offset_index(journal->aof) : NULL, clock_now_ms());
     if (rc < 0)
         replication_reject(conn, message->id, rc, "cannot accept the replica: %s", error_text(rc));
 }

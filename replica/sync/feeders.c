@@ -275,7 +275,7 @@ static void on_looked(uv_work_t *work, int status)
 }
 
 int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const struct joining *who,
-                const struct log_hints *hints, int64_t now_ms)
+                const struct offset_index *hints, int64_t now_ms)
 {
     struct feeder *feeder = calloc(1, sizeof *feeder);
     if (!feeder)
@@ -295,8 +295,8 @@ int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const s
     if (feeder->next)
         feeder->next->link = &feeder->next;
     feeders->first = feeder;
-    feeder->hint = log_hints_pick(hints, (struct log_end){who->tail.epoch, who->tail.index},
-                                  (struct log_end){feeders->log_epoch, feeders->head.end});
+    feeder->hint = offset_index_find(hints, (struct log_end){who->tail.epoch, who->tail.index},
+                                     (struct log_end){feeders->log_epoch, feeders->head.end});
     begin(feeder, work_look, on_looked);
     return 0;
 }

@@ -64,7 +64,7 @@ struct feeder {
     int64_t looked_ms; /* when there was no snapshot yet */
     enum feed_start start;
     struct log_end common, ours;
-    struct log_hint hint;
+    struct offset_entry hint;
     uint64_t until;
     int rc;
     size_t piece_bytes; /* how much to read next */
@@ -103,7 +103,7 @@ void feeders_close(struct feeders *feeders, void (*on_closed)(void *user));
 
 /* A replica asks to follow by the request `id`. `hints`: the log's, or NULL. -ENOMEM. */
 int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const struct joining *who,
-                const struct log_hints *hints, int64_t now_ms);
+                const struct offset_index *hints, int64_t now_ms);
 /* NULL: this connection is no replica's. */
 struct feeder *feeders_find(const struct feeders *feeders, const struct conn *conn);
 struct feeder *feeders_of_node(const struct feeders *feeders, uint64_t node);

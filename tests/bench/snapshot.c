@@ -176,7 +176,7 @@ static void load_one(struct disk *disk, uint64_t index)
     char name[LOG_NAME_BYTES];
     struct tree *tree;
     struct snapshot_info info;
-    struct log_damage damage;
+    struct log_corruption damage;
     double began = now_ms(), cpu = cpu_ms();
     snapshot_name(index, name);
     CHECK(snapshot_load(disk, name, NULL, &tree, &info, &damage) == 0);

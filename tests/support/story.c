@@ -28,7 +28,7 @@ static void make_records(void)
     struct tree *tree = fresh_tree();
     model_init(&model, tree);
     for (uint64_t index = 1; index <= STORY_RECORDS; index++) {
-        struct record_head head = {.epoch = 1, .index = index, .time_ns = (int64_t)(2000 + index)};
+        struct record_header head = {.epoch = 1, .index = index, .time_ns = (int64_t)(2000 + index)};
         struct buf out = {0};
         size_t start;
         assert_int_equal(record_begin(&out, &head, &start), 0);

@@ -34,7 +34,7 @@ static int check_record(const struct record *record, struct check_file *file)
     int rc;
     /* Records truncated from a repaired log may have gaps between them. */
     bool follows =
-        file->kind == CHECK_CUT ? record->head.index > file->last_index : epoch_follows(record, file->last_index);
+        file->kind == CHECK_CUT ? record->head.index > file->last_index : epoch_can_follow(record, file->last_index);
     if (!follows)
         return mark_corrupt(file, "a record is out of order");
     while ((rc = record_next(record, &at, &effect)) > 0)
@@ -73,7 +73,7 @@ static int classify_bad_segment(struct disk *disk, uint64_t index, struct check_
     int rc = replay_look_beyond(&replay, &index, 1, &beyond);
     if (rc < 0)
         return rc;
-    file->damage.records_beyond = beyond.records;
+    file->damage.valid_after = beyond.records;
     file->is_torn = beyond.synced_index <= file->last_index;
     return file->is_torn ? 0 : -EBADMSG;
 }
@@ -196,7 +196,7 @@ static int find_snapshot(struct disk *disk, const struct recovery_files *files, 
     for (size_t i = files->snapshot_count; i-- > 0;) {
         char name[LOG_NAME_BYTES];
         struct snapshot_info info;
-        struct log_damage damage;
+        struct log_corruption damage;
         snapshot_name(files->snapshots[i], name);
         int rc = snapshot_check(disk, name, NULL, &info, &damage);
         if (rc == 0) {
@@ -235,9 +235,9 @@ static int copy_nodeconf(struct disk *from, struct disk *to)
     int rc = nodeconf_load(from, &conf, &errmsg);
     if (rc == -ENOENT || rc == -EBADMSG)
         return 0;
-    conf.log_index = 0; /* the next start sets this again */
-    conf.ended = false;
-    conf.run = 0;
+    conf.last_segment = 0; /* the next start sets this again */
+    conf.clean_shutdown = false;
+    conf.boot_id = 0;
     return rc < 0 ? rc : nodeconf_save(to, &conf);
 }
 

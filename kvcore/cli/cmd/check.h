@@ -24,8 +24,8 @@ struct check_file {
     uint64_t count;                   /* number of records or inodes */
     uint64_t node_id;                 /* node.conf: the node's id */
     uint64_t valid_bytes;             /* segment: offset after its last valid frame */
-    bool is_torn;             /* segment: the tail is incomplete, and nothing shows that the missing part was synced */
-    struct log_damage damage; /* its text is not empty if the file is torn or corrupt */
+    bool is_torn; /* segment: the tail is incomplete, and nothing shows that the missing part was synced */
+    struct log_corruption damage; /* its text is not empty if the file is torn or corrupt */
 };
 
 /* Checks one file. Returns 0 if it is valid or merely torn, -EBADMSG if it is corrupt, KV_VERSION if it has a newer

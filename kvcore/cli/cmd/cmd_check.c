@@ -88,7 +88,7 @@ static void print_file(const char *name, const struct check_file *file, int rc)
         printf(": sound\n");
     else
         printf("%s%s at byte %" PRIu64 ": %s; %" PRIu64 " valid records follow\n", has_summary ? ": " : "",
-               file->is_torn ? "torn" : "damaged", file->damage.offset, file->damage.text, file->damage.records_beyond);
+               file->is_torn ? "torn" : "damaged", file->damage.offset, file->damage.text, file->damage.valid_after);
 }
 
 static json_t *file_json(const char *name, const struct check_file *file, int rc)
@@ -101,7 +101,7 @@ static json_t *file_json(const char *name, const struct check_file *file, int rc
     if (rc == -EBADMSG || file->is_torn)
         json_object_set_new(json, "damage",
                             json_pack("{s:I,s:s,s:I}", "offset", (json_int_t)file->damage.offset, "text",
-                                      file->damage.text, "records_beyond", (json_int_t)file->damage.records_beyond));
+                                      file->damage.text, "records_beyond", (json_int_t)file->damage.valid_after));
     return json;
 }
 
@@ -176,7 +176,7 @@ static bool load_full_sync(struct check_run *check, struct disk *disk, const cha
                            struct errmsg *errmsg)
 {
     struct snapshot_info info;
-    struct log_damage damage;
+    struct log_corruption damage;
     *recovery = (struct recovery){0};
     int rc = snapshot_load(disk, name, &check->progress, &recovery->tree, &info, &damage);
     progress_clear(&check->line);
@@ -198,9 +198,9 @@ static bool would_start(struct check_run *check, struct disk *disk, struct recov
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT) /* a new node's directory has no node.conf */
         return false;
-    options.log_index = conf.log_index;
-    if (nodeconf_has_marks(&conf))
-        options.origin = conf.origin;
+    options.log_index = conf.last_segment;
+    if (nodeconf_has_reservations(&conf))
+        options.origin = conf.initial;
     rc = recovery_run(disk, &options, &check->progress, NULL, recovery, errmsg);
     progress_clear(&check->line);
     return rc == 0;

@@ -85,7 +85,7 @@ static void tell_news(struct journal *journal)
 int journal_room(struct journal *journal, uint64_t bytes, bool shrinks, struct kv_reply *reply)
 {
     char text[ERROR_TEXT_BYTES];
-    int rc = aof_room(journal->aof, shrinks ? bytes : bytes + JOURNAL_RESERVE_BYTES);
+    int rc = aof_reserve(journal->aof, shrinks ? bytes : bytes + JOURNAL_RESERVE_BYTES);
     if (rc == 0)
         return 0;
     journal->last_error = rc;
@@ -111,7 +111,7 @@ int journal_mend(struct journal *journal, uint64_t snapshot_index)
 {
     if (!journal_is_mendable(journal, snapshot_index))
         return 0;
-    int rc = aof_mend(journal->aof);
+    int rc = aof_repair(journal->aof);
     if (rc < 0)
         return rc;
     journal->told = false;
@@ -220,7 +220,7 @@ static void sync_later(struct journal *journal)
 
 int journal_take(struct journal *journal, const struct log_end *last, struct bytes records)
 {
-    int rc = aof_take(journal->aof, last, records);
+    int rc = aof_write_records(journal->aof, last, records);
     if (rc == -ENOSPC) {
         journal->last_error = rc;
         journal->full = true; /* a snapshot may make room */
@@ -345,7 +345,7 @@ void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store,
 {
     *journal = (struct journal){.loop = loop, .aof = aof, .news_written = aof_written(aof), .shared = store->shared};
     /* Reserves room for deletes on a full disk; if there is too little, as much as there is. */
-    for (uint64_t bytes = JOURNAL_RESERVE_BYTES; bytes && aof_room(aof, bytes) < 0; bytes /= 2)
+    for (uint64_t bytes = JOURNAL_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
         continue;
     uv_idle_init(loop, &journal->turn);
     uv_timer_init(loop, &journal->timer);

@@ -75,8 +75,8 @@ int journal_room(struct journal *journal, uint64_t bytes, bool shrinks, struct k
  * errors. Costs nothing if no record is pending. */
 int journal_write(struct journal *journal);
 
-/* Writes whole records that are not the recorder's, by one write(2) (aof_take): those of another node, or the first one
- * of an epoch. */
+/* Writes whole records that are not the recorder's, by one write(2) (aof_write_records): those of another node, or the
+ * first one of an epoch. */
 int journal_take(struct journal *journal, const struct log_end *last, struct bytes records);
 /* Syncs what is written by now, as soon as a running sync has ended. */
 void journal_sync(struct journal *journal);

@@ -12,11 +12,11 @@ static struct recorder *recorder_of(struct store_sink *sink) { return container_
 static void begin(struct recorder *recorder, uint64_t index, int64_t time_ns)
 {
     const struct store_note *note = &recorder->store->note;
-    struct record_head head = {.epoch = recorder->epoch,
-                               .index = index,
-                               .time_ns = time_ns,
-                               .session = note->session,
-                               .message = note->message};
+    struct record_header head = {.epoch = recorder->epoch,
+                                 .index = index,
+                                 .time_ns = time_ns,
+                                 .session = note->session,
+                                 .message = note->message};
     size_t start;
     recorder->record.len = 0;
     recorder->gap = (struct record_gap){0};

@@ -170,7 +170,7 @@ static int happens(struct sessions *sessions, uint64_t id, struct bytes event)
 int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
                     const struct footprint *changed)
 {
-    const struct record_head *head = &record->head;
+    const struct record_header *head = &record->head;
     if (head->session == 0 || record->result.len == 0)
         return 0;
     if (head->message == 0)

@@ -256,7 +256,7 @@ static bool gives_up_older(struct snapshots *snapshots)
     if (journal ? !disk_budget_wants_older(&snapshots->budget) : !missing(snapshots))
         return false;
     if (journal)
-        aof_let_go(journal->aof);
+        aof_override_retention(journal->aof);
     remove_begin(snapshots, 1);
     return true;
 }

@@ -48,8 +48,8 @@ void snapshots_look(struct snapshots *snapshots)
         snapshots->allowed_bytes = UINT64_MAX;
         return;
     }
-    budget->log = aof_taken_bytes(journal->aof);
-    budget->ahead = aof_ahead_bytes(journal->aof);
+    budget->log = aof_allocated_bytes(journal->aof);
+    budget->ahead = aof_preallocated_bytes(journal->aof);
     budget->new_log = journal->bytes - snapshots->log_bytes_then;
     budget->old = snapshots->working || snapshots->current
                       ? 0
@@ -60,7 +60,7 @@ void snapshots_look(struct snapshots *snapshots)
     spare = spare < log ? spare : log;
     snapshots->allowed_bytes = (spare < data ? spare : data) / LOOK_PART;
     if (budget->free < UINT64_MAX)
-        aof_keep_free(journal->aof, budget->kept + snapshots->allowed_bytes);
+        aof_set_min_free(journal->aof, budget->kept + snapshots->allowed_bytes);
 }
 
 /* --- changes that outrun the disk -------------------------------------------------------------------------------- */
@@ -194,7 +194,7 @@ int snapshots_admit(struct snapshots *snapshots, uint64_t record_bytes, uint64_t
     bool fits = disk_budget_fits(budget, data_bytes);
     bool admits = disk_budget_admits(budget, record_bytes, data_bytes, JOURNAL_RESERVE_BYTES);
     if (fits && !admits) { /* the log may have reserved more than it needs now */
-        aof_give_back(snapshots->journal->aof, record_bytes + JOURNAL_RESERVE_BYTES);
+        aof_release_space(snapshots->journal->aof, record_bytes + JOURNAL_RESERVE_BYTES);
         snapshots_look(snapshots);
         admits = disk_budget_admits(budget, record_bytes, data_bytes, JOURNAL_RESERVE_BYTES);
     }

@@ -1,32 +1,31 @@
-/* THE DATA
+/* The part of the AOF that runs in the store's thread. aof_sync.c has the background thread's part, and aof_open.c
+ * opens and closes the log.
  *
- *   pending            appended, not written: [room for a mark | records]
- *   current            the segment that is written to, at `end`
- *   retired segments   full or abandoned ones whose files are still open: to be synced and closed by aof_sync
- *   next               a file without a name of its own yet (log-next.tmp), made and allocated ahead by aof_prepare
+ *    pending   appended but not written: [space for a sync marker | records]
+ *    current   the segment being written, at offset `end`
+ *    retired   full or abandoned segments that are still open; aof_sync syncs and closes them
+ *    next      a file (log-next.tmp) that aof_prepare has created and preallocated for the next segment
  *
- * This file has the functions of the store's thread, aof_sync.c those of the other thread; aof_open.c opens and closes
- * the log.
+ * Rotation blocks only for a rename. The new segment gets its header first and then its name. The old segment is passed
+ * to the background thread, which syncs it before any later record counts as synced. A power loss in between may keep
+ * the new segment and lose the tail of the old one. Those records were never reported as synced and no marker covers
+ * them, so recovery truncates the log there.
  *
- * ROTATION waits only for a rename. The new segment gets its header, then its name. The old segment is passed to the
- * other thread, which syncs it before any later record counts as synced. A power loss in between may leave the new
- * segment and take records from the end of the old one; none of them had been called synced, and no mark covers them,
- * so recovery cuts the log there.
+ * Crash safety: records count as synced only after the retired segments, the current segment and the directory have
+ * been synced, in that order. aof_open removes everything after the recovered end, and syncs the removal before the
+ * first append. Otherwise old records could reappear after a power loss.
  *
- * THE ORDER that makes a crash safe: sync retired segments, sync the current one, sync the names; only then the records
- * count as synced. aof_open removes everything behind the end that recovery has found, and syncs that removal, before
- * it appends the first record there. Otherwise old records could come back after a power loss.
+ * Preallocation: the current segment has blocks allocated up to `alloc_end`, which advances in steps of
+ * AOF_ALLOC_STEP_BYTES, usually in the background thread. The file size remains the written length, so that readers see
+ * no zeros after the end.
  *
- * ROOM. The current segment has blocks allocated up to `room_end`, extended by AOF_ROOM_STEP_BYTES, mostly by the other
- * thread before it is needed. The file's size is the written length, so that no zeros are read behind the end.
+ * Locking: `lock` protects the shared fields and is held for only a few assignments. Only the background thread closes
+ * files, so it can safely use a segment that the store's thread has just retired.
  *
- * The lock guards the data that both threads use, and is held for a few assignments at a time. Only the other thread
- * closes files, so it may still use a segment that the store's thread has just retired.
- *
- * Rejected: O_DIRECT with padded blocks, since single records would take a whole block each; a thread for the writes
- * too, since passing them to a thread costs more than a write(2) into the page cache; and a log mapped into memory.
- * That would save each change its system call (130 bytes would take 0.5 instead of 2.2 microseconds), but a full or
- * failing disk would be a SIGBUS, where a write returns an error.
+ * Rejected: O_DIRECT with padded blocks, because each single record would take a whole block. A thread for the writes,
+ * because the handoff costs more than a write(2) to the page cache. A memory-mapped log: it would save a system call
+ * for each request (0.5 instead of 2.2 microseconds for 130 bytes), but a full or failing disk would raise SIGBUS
+ * instead of returning an error.
  */
 #include "kvcore/persist/aof/aof.h"
 
@@ -39,11 +38,11 @@
 #include <stdlib.h>
 
 enum {
-    DIRECT_BYTES = 256 << 10, /* a record of at least this size is not copied */
-    KEEP_BYTES = 1 << 20,     /* a larger buffer for pending records is freed once it is empty */
+    DIRECT_BYTES = 256 << 10, /* records of at least this size are written without copying */
+    KEEP_BYTES = 1 << 20,     /* a larger pending buffer is shrunk to this size when it is empty */
 };
 
-static bool is_no_room(int rc) { return rc == -ENOSPC || rc == -EDQUOT; }
+static bool is_disk_full(int rc) { return rc == -ENOSPC || rc == -EDQUOT; }
 
 uint64_t aof_appended(const struct aof *aof) { return atomic_load(&aof->appended); }
 uint64_t aof_written(const struct aof *aof) { return atomic_load(&aof->written); }
@@ -51,139 +50,139 @@ uint64_t aof_synced(const struct aof *aof) { return atomic_load(&aof->synced); }
 int aof_error(const struct aof *aof) { return atomic_load(&aof->error); }
 uint64_t aof_bytes(const struct aof *aof) { return atomic_load(&aof->closed_bytes) + atomic_load(&aof->end); }
 
-const struct log_hints *aof_hints(const struct aof *aof) { return &aof->hints; }
+const struct offset_index *aof_offset_index(const struct aof *aof) { return &aof->offsets; }
 
-uint64_t aof_taken_bytes(struct aof *aof)
+uint64_t aof_allocated_bytes(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
-    uint64_t end = atomic_load(&aof->end), room_end = atomic_load(&aof->room_end);
+    uint64_t end = atomic_load(&aof->end), alloc_end = atomic_load(&aof->alloc_end);
     uint64_t bytes =
-        atomic_load(&aof->closed_bytes) + (end > room_end ? end : room_end) + (aof->next ? aof->next_room : 0);
+        atomic_load(&aof->closed_bytes) + (end > alloc_end ? end : alloc_end) + (aof->next ? aof->next_allocated : 0);
     pthread_mutex_unlock(&aof->lock);
     return bytes;
 }
 
-uint64_t aof_ahead_bytes(const struct aof *aof)
+uint64_t aof_preallocated_bytes(const struct aof *aof)
 {
-    uint64_t end = atomic_load(&aof->end), room_end = atomic_load(&aof->room_end);
-    return room_end > end ? room_end - end : 0;
+    uint64_t end = atomic_load(&aof->end), alloc_end = atomic_load(&aof->alloc_end);
+    return alloc_end > end ? alloc_end - end : 0;
 }
 
-void aof_keep_free(struct aof *aof, uint64_t bytes) { atomic_store(&aof->kept_free, bytes); }
+void aof_set_min_free(struct aof *aof, uint64_t bytes) { atomic_store(&aof->min_free, bytes); }
 
-bool aof_may_take_ahead(const struct aof *aof, uint64_t bytes)
+bool aof_can_preallocate(const struct aof *aof, uint64_t bytes)
 {
-    uint64_t kept = atomic_load(&aof->kept_free);
+    uint64_t kept = atomic_load(&aof->min_free);
     return kept == 0 || disk_room(aof->disk) >= kept + bytes;
 }
 
-int aof_set_broken(struct aof *aof, int rc)
+int aof_set_error(struct aof *aof, int rc)
 {
     int none = 0;
     atomic_compare_exchange_strong(&aof->error, &none, rc);
     return aof_error(aof);
 }
 
-/* --- the list of segments --- */
+/* --- segment list --- */
 
-int aof_reserve_known(struct aof *aof)
+int aof_grow_segment_list(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
     int rc = 0;
-    if (aof->known_count == aof->known_capacity) {
-        size_t capacity = aof->known_capacity ? 2 * aof->known_capacity : 16;
-        struct known *known = realloc(aof->known, capacity * sizeof *known);
-        if (known) {
-            aof->known = known;
-            aof->known_capacity = capacity;
+    if (aof->segment_count == aof->segment_capacity) {
+        size_t capacity = aof->segment_capacity ? 2 * aof->segment_capacity : 16;
+        struct segment_info *grown = realloc(aof->segments, capacity * sizeof *grown);
+        if (grown) {
+            aof->segments = grown;
+            aof->segment_capacity = capacity;
         }
-        rc = known ? 0 : -ENOMEM;
+        rc = grown ? 0 : -ENOMEM;
     }
     pthread_mutex_unlock(&aof->lock);
     return rc;
 }
 
-void aof_know(struct aof *aof, uint64_t first_index, uint64_t bytes)
+void aof_add_segment(struct aof *aof, uint64_t first_index, uint64_t bytes)
 {
-    CHECK(aof->known_count < aof->known_capacity);
-    aof->known[aof->known_count++] = (struct known){first_index, bytes};
+    CHECK(aof->segment_count < aof->segment_capacity);
+    aof->segments[aof->segment_count++] = (struct segment_info){first_index, bytes};
 }
 
-/* --- beginning a segment --- */
+/* --- starting a segment --- */
 
 /* A file that will become a segment. */
-struct blank {
+struct spare_file {
     struct disk_file *file;
     const char *name;
-    uint64_t room;
+    uint64_t allocated;
 };
 
-/* Takes the file that aof_prepare has made, or makes one now. The latter has another name, since aof_prepare may be
- * making its file at this moment. */
-static int take_blank(struct aof *aof, struct blank *blank)
+/* Takes the file that aof_prepare has created, or else creates one. The latter has a different name, because
+ * aof_prepare may be creating its own file concurrently. */
+static int get_spare(struct aof *aof, struct spare_file *spare)
 {
     pthread_mutex_lock(&aof->lock);
-    *blank = (struct blank){aof->next, AOF_NEXT_NAME, aof->next_room};
+    *spare = (struct spare_file){aof->next, AOF_NEXT_NAME, aof->next_allocated};
     aof->next = NULL;
     pthread_mutex_unlock(&aof->lock);
-    if (blank->file)
+    if (spare->file)
         return 0;
-    *blank = (struct blank){.name = AOF_NOW_NAME};
-    return disk_open(aof->disk, blank->name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &blank->file);
+    *spare = (struct spare_file){.name = AOF_NOW_NAME};
+    return disk_open(aof->disk, spare->name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &spare->file);
 }
 
-/* Reserves room for a new segment that has none yet. On a full disk it takes over the room that the current segment has
- * reserved. Otherwise even requests that make the store smaller would be refused until the next sync. */
-static void take_room(struct aof *aof, struct blank *blank)
+/* Preallocates space for a new segment. On a full disk, moves the current segment's preallocated space to the new one.
+ * Otherwise even requests that shrink the store would be rejected until the next sync. */
+static void allocate_spare(struct aof *aof, struct spare_file *spare)
 {
-    uint64_t end = atomic_load(&aof->end), room_end = atomic_load(&aof->room_end);
-    blank->room = AOF_ROOM_STEP_BYTES;
-    int rc = aof_may_take_ahead(aof, blank->room) ? disk_allocate(blank->file, 0, blank->room) : -ENOSPC;
-    if (is_no_room(rc) && aof->current && room_end > end) {
-        blank->room = room_end - end;
-        atomic_store(&aof->room_end, end);
+    uint64_t end = atomic_load(&aof->end), alloc_end = atomic_load(&aof->alloc_end);
+    spare->allocated = AOF_ALLOC_STEP_BYTES;
+    int rc = aof_can_preallocate(aof, spare->allocated) ? disk_allocate(spare->file, 0, spare->allocated) : -ENOSPC;
+    if (is_disk_full(rc) && aof->current && alloc_end > end) {
+        spare->allocated = alloc_end - end;
+        atomic_store(&aof->alloc_end, end);
         rc = disk_truncate(aof->current->file, end);
         if (rc == 0)
-            rc = disk_allocate(blank->file, 0, blank->room);
+            rc = disk_allocate(spare->file, 0, spare->allocated);
     }
     if (rc < 0)
-        blank->room = 0;
+        spare->allocated = 0;
 }
 
 /* Writes the header, then renames the file to the segment's name. */
-static int name_segment(struct aof *aof, const struct blank *blank, const struct segment_header *header)
+static int name_segment(struct aof *aof, const struct spare_file *spare, const struct segment_header *header)
 {
     char bytes[SEGMENT_HEADER_BYTES], name[LOG_NAME_BYTES];
     segment_header_encode(header, bytes);
     segment_name(header->first_index, name);
-    int rc = disk_write(blank->file, 0, bytes, sizeof bytes);
-    return rc < 0 ? rc : disk_rename(aof->disk, blank->name, name);
+    int rc = disk_write(spare->file, 0, bytes, sizeof bytes);
+    return rc < 0 ? rc : disk_rename(aof->disk, spare->name, name);
 }
 
-/* Makes `part` the current segment. */
-static void change_current(struct aof *aof, struct part *part, uint64_t room, bool abandon)
+/* Makes `segment` the current segment, and retires the previous one. */
+static void switch_segment(struct aof *aof, struct open_segment *segment, uint64_t allocated, bool abandon)
 {
     pthread_mutex_lock(&aof->lock);
-    struct part *old = aof->current;
+    struct open_segment *old = aof->current;
     uint64_t end = atomic_load(&aof->end);
-    /* The old segment has no record, and the new one takes its name. */
-    bool again = old && old->first_index == part->first_index;
+    /* If the old segment has no records, the new one has replaced it under the same name. */
+    bool replaces = old && old->first_index == segment->first_index;
     if (old) {
         old->end = end;
         old->abandoned = abandon;
         old->next = aof->retired;
         aof->retired = old;
     }
-    if (old && !again) {
-        aof->known[aof->known_count - 1].bytes = end;
+    if (old && !replaces) {
+        aof->segments[aof->segment_count - 1].bytes = end;
         atomic_fetch_add(&aof->closed_bytes, end);
     }
-    if (!again)
-        aof_know(aof, part->first_index, 0);
-    aof->current = part;
+    if (!replaces)
+        aof_add_segment(aof, segment->first_index, 0);
+    aof->current = segment;
     aof->names_changed = true;
     atomic_store(&aof->end, SEGMENT_HEADER_BYTES);
-    atomic_store(&aof->room_end, room);
+    atomic_store(&aof->alloc_end, allocated);
     aof->rotate_at = aof->options.segment_bytes;
     pthread_mutex_unlock(&aof->lock);
 }
@@ -191,54 +190,54 @@ static void change_current(struct aof *aof, struct part *part, uint64_t room, bo
 int aof_begin_segment(struct aof *aof, uint64_t synced_index, bool abandon)
 {
     struct segment_header header = {aof->options.epoch, aof_appended(aof) + 1, synced_index, aof->salt};
-    struct part *part = malloc(sizeof *part);
-    struct blank blank = {0};
-    int rc = part ? aof_reserve_known(aof) : -ENOMEM;
+    struct open_segment *segment = malloc(sizeof *segment);
+    struct spare_file spare = {0};
+    int rc = segment ? aof_grow_segment_list(aof) : -ENOMEM;
     if (rc == 0)
-        rc = take_blank(aof, &blank);
-    if (rc == 0 && blank.room == 0)
-        take_room(aof, &blank);
+        rc = get_spare(aof, &spare);
+    if (rc == 0 && spare.allocated == 0)
+        allocate_spare(aof, &spare);
     if (rc == 0)
-        rc = name_segment(aof, &blank, &header);
+        rc = name_segment(aof, &spare, &header);
     if (rc < 0) {
-        disk_close(blank.file);
-        free(part);
+        disk_close(spare.file);
+        free(segment);
         return rc;
     }
-    *part = (struct part){.file = blank.file, .first_index = header.first_index, .salt = header.salt};
-    change_current(aof, part, blank.room, abandon);
+    *segment = (struct open_segment){.file = spare.file, .first_index = header.first_index, .salt = header.salt};
+    switch_segment(aof, segment, spare.allocated, abandon);
     return 0;
 }
 
-/* --- room, appending, writing: for the store's thread --- */
+/* --- reserving, appending and writing --- */
 
-int aof_room(struct aof *aof, uint64_t bytes)
+int aof_reserve(struct aof *aof, uint64_t bytes)
 {
-    if (aof_error(aof) < 0 || aof->stuck < 0)
-        return aof_error(aof) < 0 ? aof_error(aof) : aof->stuck;
-    uint64_t have = atomic_load(&aof->room_end);
+    if (aof_error(aof) < 0 || aof->space_error < 0)
+        return aof_error(aof) < 0 ? aof_error(aof) : aof->space_error;
+    uint64_t have = atomic_load(&aof->alloc_end);
     uint64_t need = atomic_load(&aof->end) + aof->pending.len + bytes;
     if (need <= have)
         return 0;
-    /* Reserve a step more than needed; if the disk has no room for that, only what is needed now. */
-    uint64_t from = have > atomic_load(&aof->end) ? have : atomic_load(&aof->end), to = need + AOF_ROOM_STEP_BYTES;
-    int rc = aof_may_take_ahead(aof, to - from) ? disk_allocate(aof->current->file, from, to - from) : -ENOSPC;
-    if (is_no_room(rc)) {
+    /* Allocate one step more than needed, or only what is needed if the disk is too full for that. */
+    uint64_t from = have > atomic_load(&aof->end) ? have : atomic_load(&aof->end), to = need + AOF_ALLOC_STEP_BYTES;
+    int rc = aof_can_preallocate(aof, to - from) ? disk_allocate(aof->current->file, from, to - from) : -ENOSPC;
+    if (is_disk_full(rc)) {
         to = need;
         rc = disk_allocate(aof->current->file, from, to - from);
     }
     if (rc == 0)
-        atomic_store(&aof->room_end, to);
+        atomic_store(&aof->alloc_end, to);
     return rc;
 }
 
-void aof_give_back(struct aof *aof, uint64_t kept_bytes)
+void aof_release_space(struct aof *aof, uint64_t kept_bytes)
 {
     uint64_t end = atomic_load(&aof->end);
-    if (aof_ahead_bytes(aof) <= kept_bytes || disk_truncate(aof->current->file, end) < 0)
+    if (aof_preallocated_bytes(aof) <= kept_bytes || disk_truncate(aof->current->file, end) < 0)
         return;
     int rc = disk_allocate(aof->current->file, end, kept_bytes);
-    atomic_store(&aof->room_end, rc < 0 ? end : end + kept_bytes);
+    atomic_store(&aof->alloc_end, rc < 0 ? end : end + kept_bytes);
 }
 
 static int write_around_gap(struct disk_file *file, uint64_t offset, struct bytes bytes, const struct record_gap *gap)
@@ -258,9 +257,9 @@ static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_
     uint64_t end = atomic_load(&aof->end);
     int rc = gap ? write_around_gap(aof->current->file, end, bytes, gap)
                  : disk_write(aof->current->file, end, bytes.data, bytes.len);
-    aof->stuck = is_no_room(rc) ? rc : 0;
+    aof->space_error = is_disk_full(rc) ? rc : 0;
     if (rc < 0)
-        return is_no_room(rc) ? rc : aof_set_broken(aof, rc);
+        return is_disk_full(rc) ? rc : aof_set_error(aof, rc);
     pthread_mutex_lock(&aof->lock);
     atomic_store(&aof->end, end + bytes.len);
     atomic_store(&aof->written, aof_appended(aof));
@@ -268,18 +267,18 @@ static int write_bytes(struct aof *aof, struct bytes bytes, const struct record_
     return 0;
 }
 
-/* `records` have just been written, and end the current segment. */
-static void note_hint(struct aof *aof, struct bytes records)
+/* Adds the first of `records` to the offset index. They have just been written at the end of the current segment. */
+static void add_offset_entry(struct aof *aof, struct bytes records)
 {
-    struct log_hint hint = {.start = {aof->current->first_index, atomic_load(&aof->end) - records.len}};
+    struct offset_entry entry = {.start = {aof->current->first_index, atomic_load(&aof->end) - records.len}};
     size_t length;
-    if (record_peek(records, &hint.record, &length) == 0)
-        log_hints_note(&aof->hints, hint);
+    if (record_peek(records, &entry.record, &length) == 0)
+        offset_index_add(&aof->offsets, entry);
 }
 
-static void empty_pending(struct aof *aof)
+static void clear_pending(struct aof *aof)
 {
-    aof->pending.len = MARK_BYTES;
+    aof->pending.len = MARKER_BYTES;
     if (aof->pending.capacity <= KEEP_BYTES)
         return;
     char *smaller = realloc(aof->pending.data, KEEP_BYTES);
@@ -289,8 +288,8 @@ static void empty_pending(struct aof *aof)
     aof->pending.capacity = KEEP_BYTES;
 }
 
-/* Begins the next segment if the current one is full. If that fails, perhaps for lack of room, the current one is used
- * for a while longer. */
+/* Rotates if the current segment is full. If rotation fails, for example on a full disk, the current segment stays in
+ * use and rotation is retried later. */
 static void rotate_if_full(struct aof *aof)
 {
     uint64_t end = atomic_load(&aof->end);
@@ -303,23 +302,24 @@ static void rotate_if_full(struct aof *aof)
 int aof_write_pending(struct aof *aof)
 {
     uint64_t synced = aof_synced(aof);
-    size_t from = MARK_BYTES;
-    if (synced > aof->marked) {
-        from -= segment_mark_bytes(aof->current->salt);
-        segment_mark_encode(aof->current->salt, atomic_load(&aof->end), synced, aof->pending.data + from);
+    size_t from = MARKER_BYTES;
+    if (synced > aof->marker_index) {
+        from -= segment_marker_bytes(aof->current->salt);
+        segment_marker_encode(aof->current->salt, atomic_load(&aof->end), synced, aof->pending.data + from);
     }
     if (aof->pending.len == from)
         return 0;
     int rc = write_bytes(aof, bytes_make(aof->pending.data + from, aof->pending.len - from), NULL);
-    if (is_no_room(rc) && aof->pending.len == MARK_BYTES) { /* only a mark was pending, and it can wait */
-        aof->stuck = 0;
+    /* only a marker was pending, which can be written later */
+    if (is_disk_full(rc) && aof->pending.len == MARKER_BYTES) {
+        aof->space_error = 0;
         return 0;
     }
     if (rc < 0)
         return rc;
-    note_hint(aof, bytes_make(aof->pending.data + MARK_BYTES, aof->pending.len - MARK_BYTES));
-    aof->marked = synced;
-    empty_pending(aof);
+    add_offset_entry(aof, bytes_make(aof->pending.data + MARKER_BYTES, aof->pending.len - MARKER_BYTES));
+    aof->marker_index = synced;
+    clear_pending(aof);
     return 0;
 }
 
@@ -344,7 +344,7 @@ int aof_append_direct(struct aof *aof, uint64_t index, struct bytes record, cons
     if (rc < 0)
         atomic_store(&aof->appended, index - 1);
     else
-        note_hint(aof, record);
+        add_offset_entry(aof, record);
     return rc;
 }
 
@@ -357,48 +357,49 @@ int aof_append(struct aof *aof, uint64_t index, struct bytes record)
     if (rc == 0)
         rc = record.data ? buf_append(&aof->pending, record.data, record.len) : -ENOMEM;
     if (rc < 0)
-        rc = aof_set_broken(aof, rc);
+        rc = aof_set_error(aof, rc);
     atomic_store(&aof->appended, index);
     return rc;
 }
 
-/* Removes what a failed write has left behind the end: the records that come there later may be others. */
-static void clear_end(struct aof *aof)
+/* Removes any partial data that a failed write has left after the end, because different records may be written there
+ * next. */
+static void truncate_tail(struct aof *aof)
 {
     uint64_t end = atomic_load(&aof->end);
     if (disk_truncate(aof->current->file, end) == 0)
-        atomic_store(&aof->room_end, end);
+        atomic_store(&aof->alloc_end, end);
 }
 
-int aof_take(struct aof *aof, const struct log_end *last, struct bytes records)
+int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes records)
 {
     uint64_t before = aof_appended(aof);
     CHECK(last->index > before);
-    int rc = aof_room(aof, records.len);
+    int rc = aof_reserve(aof, records.len);
     if (rc == 0)
         rc = aof_write_pending(aof);
     bool is_direct = records.len >= DIRECT_BYTES;
     if (rc == 0 && !is_direct)
         rc = buf_append(&aof->pending, records.data, records.len);
     if (rc < 0)
-        return is_no_room(rc) ? -ENOSPC : rc;
+        return is_disk_full(rc) ? -ENOSPC : rc;
     atomic_store(&aof->appended, last->index);
     rc = is_direct ? write_bytes(aof, records, NULL) : aof_write_pending(aof);
     if (rc == 0 && is_direct)
-        note_hint(aof, records);
+        add_offset_entry(aof, records);
     if (rc < 0) {
         atomic_store(&aof->appended, before);
-        empty_pending(aof);
-        clear_end(aof);
-        aof->stuck = 0;
-        return is_no_room(rc) ? -ENOSPC : rc;
+        clear_pending(aof);
+        truncate_tail(aof);
+        aof->space_error = 0;
+        return is_disk_full(rc) ? -ENOSPC : rc;
     }
     aof->options.epoch = last->epoch;
     rotate_if_full(aof);
     return 0;
 }
 
-int aof_mend(struct aof *aof)
+int aof_repair(struct aof *aof)
 {
     uint64_t appended = aof_appended(aof);
     int rc = aof_begin_segment(aof, appended, true);
@@ -406,15 +407,15 @@ int aof_mend(struct aof *aof)
         return rc;
     pthread_mutex_lock(&aof->lock);
     aof->generation++;
-    for (struct part *part = aof->retired; part; part = part->next)
-        part->abandoned = true;
+    for (struct open_segment *segment = aof->retired; segment; segment = segment->next)
+        segment->abandoned = true;
     atomic_store(&aof->written, appended);
     atomic_store(&aof->synced, appended);
     atomic_store(&aof->error, 0);
     pthread_mutex_unlock(&aof->lock);
-    aof->marked = appended; /* the new segment's header says so */
-    aof->stuck = 0;
-    empty_pending(aof);
+    aof->marker_index = appended; /* the new segment's header records this index */
+    aof->space_error = 0;
+    clear_pending(aof);
     return 0;
 }
 
@@ -423,7 +424,7 @@ int aof_rotate(struct aof *aof)
     int rc = aof_error(aof);
     if (rc == 0)
         rc = aof_write_pending(aof);
-    if (rc < 0 || aof->current->first_index > aof_appended(aof)) /* a segment without records need not be rotated */
+    if (rc < 0 || aof->current->first_index > aof_appended(aof)) /* an empty segment needs no rotation */
         return rc;
     return aof_begin_segment(aof, aof_synced(aof), false);
 }

@@ -1,25 +1,23 @@
-/* The append-only file (the log): all records in order, in segments `log-<index>.aof`. Each segment is named by the
- * index of its first record.
+/* The append-only file (AOF), which is the store's write-ahead log. It holds all records in order, in segments named
+ * `log-<index>.aof` after the index of their first record.
  *
- * TWO THREADS. The store's thread appends records to memory (aof_append), and writes all pending records by one
- * write(2) before the answers leave (aof_write). Another thread does what may take long, one call at a time: aof_sync
- * calls fdatasync, and aof_prepare makes and allocates the next segment ahead of time. These calls do not touch the
- * data that the store's thread uses.
+ * Threads: the store's thread buffers records in memory (aof_append) and writes them with one write(2) before any reply
+ * is sent (aof_write). A background thread makes the slow calls, one at a time: aof_sync calls fdatasync, and
+ * aof_prepare preallocates the next segment. Both may run concurrently with the store's thread.
  *
  *   appended ──aof_write──> written (survives kill -9) ──aof_sync──> synced (survives power loss)
  *
- * MARKS. After each sync, the next write also puts a mark into the log that says up to which record everything is
- * synced (segment.h). Recovery needs marks to tell a torn tail from damage. aof_write writes the mark even if no record
- * is pending, so call it once after a sync.
+ * Sync markers: the first write after each sync adds a marker with the synced index (segment.h), which lets recovery
+ * distinguish a torn tail from corruption. aof_write writes the marker even if no record is pending, so call it once
+ * after each sync.
  *
- * ROOM FIRST. aof_room reserves room on the disk before a request changes anything. So a request is refused on a full
- * disk (-ENOSPC), instead of losing its record. This costs nothing while there is reserved room.
+ * Disk space: aof_reserve allocates space before a request modifies anything. On a full disk the request then fails
+ * with -ENOSPC instead of losing its record. The call is free while preallocated space remains.
  *
- * FAILURE. If a write fails for lack of room all the same (-ENOSPC, -EDQUOT), the records stay pending, and the next
- * aof_write tries again. After any other failed write or sync the log is broken: it takes no more records, and every
- * call returns the first error. A failed fsync cannot be repeated, since the kernel may have dropped the pages
- * (fsync(2)). aof_mend ends this state by a new segment behind a snapshot that has everything. That snapshot must be
- * safely on disk before aof_mend, since the records that the broken segment has lost are nowhere else.
+ * Errors: if a write still fails with -ENOSPC or -EDQUOT, the records stay pending and the next aof_write retries. Any
+ * other write or sync error puts the log into the failed state: it accepts no more records, and every call returns the
+ * first error. A failed fsync cannot be retried, because the kernel may have dropped the dirty pages (fsync(2)).
+ * aof_repair leaves the failed state by starting a new segment after a complete snapshot.
  */
 #ifndef KV_PERSIST_AOF_AOF_H
 #define KV_PERSIST_AOF_AOF_H
@@ -33,89 +31,91 @@
 struct aof;
 
 struct aof_options {
-    uint64_t segment_bytes; /* length at which a segment is followed by a new one */
+    uint64_t segment_bytes; /* size at which the log rotates to a new segment */
     uint64_t epoch;
 };
 
-/* The end of the log as recovery has found it, where new records go. All zeros: an empty directory. */
+/* The end of the log as found by recovery, where new records are appended. All zeros for an empty directory. */
 struct aof_end {
-    uint64_t index;                /* index of the last record */
-    const char *segment;           /* name of the last segment; NULL: begin a new one */
-    uint64_t segment_bytes;        /* offset behind the last good record in that segment */
-    struct log_place synced;       /* everything behind this place may not be on disk yet, and is written again */
-    const struct log_hints *hints; /* of the records up to `index`; may be NULL */
+    uint64_t index;                     /* index of the last record */
+    const char *segment;                /* name of the last segment; NULL to start a new one */
+    uint64_t segment_bytes;             /* offset after the last valid record in that segment */
+    struct log_offset synced;           /* data after this offset may not be on disk yet, and is rewritten */
+    const struct offset_index *offsets; /* offsets of the records up to `index`; may be NULL */
 };
 
-/* -errno, -ENOMEM. */
+/* Opens the log for appending at `end`, and discards everything after it. Returns -errno or -ENOMEM on failure. */
 int aof_open(struct disk *disk, const struct aof_options *options, const struct aof_end *end, struct aof **ret_aof);
-/* Begins an epoch in a log that has just been opened: appends its first record, which may have any later index
- * (epoch.h). The record is safely on disk on return, unless the disk is full. -errno, -ENOMEM: the log can only be
- * closed. */
+/* Starts an epoch in a newly opened log by appending the epoch's first record, which may skip indexes (epoch.h). The
+ * record is synced on return, unless the disk is full. Returns -errno or -ENOMEM on failure, after which the log can
+ * only be closed. */
 int aof_begin_epoch(struct aof *aof, uint64_t epoch, uint64_t index, struct bytes record);
-/* Writes and syncs everything that it still can. 0, or the reason why some appended records are not safe. Accepts NULL.
- * The other thread must not be using the log. */
+/* Writes and syncs as much as possible, and frees the log. Returns an error if some appended records are not durable.
+ * Accepts NULL. The background thread must not be using the log. */
 int aof_close(struct aof *aof);
 
-/* Is there room on the disk for `bytes` more? 0, -ENOSPC, -EDQUOT, or the error of a broken log. */
-int aof_room(struct aof *aof, uint64_t bytes);
-/* Takes a whole record (record_end), which must have the next index. A long record is written at once, with all pending
- * ones, instead of being copied. Without memory for the record (also if record.data is NULL) the log breaks: -ENOMEM. A
- * broken log returns its error, and only counts the record's index, so that a snapshot which mends the log must contain
- * it. */
+/* Reserves disk space for `bytes` more. Returns 0, -ENOSPC, -EDQUOT, or the error of a failed log. */
+int aof_reserve(struct aof *aof, uint64_t bytes);
+/* Appends a complete record (record_end), which must have the next index. A large record is not copied but written
+ * immediately, after all pending records. If there is no memory for the record, or record.data is NULL, the log fails
+ * with -ENOMEM. A failed log returns its error but still advances its index, so that the snapshot that repairs the log
+ * must include this record. */
 int aof_append(struct aof *aof, uint64_t index, struct bytes record);
-/* Appends and writes a large record without copying it. `gap` (record.h) may be NULL. After an error nothing was
- * appended. */
+/* Appends and writes a large record without copying it. `gap` (record.h) may be NULL. Appends nothing on failure. */
 struct record_gap;
 int aof_append_direct(struct aof *aof, uint64_t index, struct bytes record, const struct record_gap *gap);
-/* Writes whole records by one write(2), with those that are pending. They may begin epochs, in any record. `last`: the
- * last of them. After an error none of these records is in the log: -ENOSPC; -ENOMEM; the error of a broken log. */
-int aof_take(struct aof *aof, const struct log_end *last, struct bytes records);
-/* Writes all pending records; may begin the next segment. */
+/* Writes the pending records, and then `records` with one write(2). Any of these complete records may start an epoch;
+ * `last` is the position of the last one. Returns -ENOSPC, -ENOMEM or the error of a failed log, in which case none of
+ * `records` is in the log. */
+int aof_write_records(struct aof *aof, const struct log_end *last, struct bytes records);
+/* Writes all pending records, and rotates to a new segment if the current one is full. */
 int aof_write(struct aof *aof);
 
-/* Called by the other thread; a second call waits for the first. Syncs all records that were written before it began;
- * *ret_index is the last of them. */
+/* Syncs all records written before the call, and sets *ret_index to the last of them. For the background thread;
+ * concurrent calls are serialized. */
 int aof_sync(struct aof *aof, uint64_t *ret_index);
 
-/* Keeps `bytes` free on the disk: room is reserved ahead only beyond them. What aof_room is asked for is taken all the
- * same. */
-void aof_keep_free(struct aof *aof, uint64_t bytes);
+/* Limits preallocation so that `bytes` of the disk stay free. Space requested with aof_reserve is allocated
+ * regardless. */
+void aof_set_min_free(struct aof *aof, uint64_t bytes);
 
-/* Gives back the room that was reserved ahead, except `kept_bytes`. */
-void aof_give_back(struct aof *aof, uint64_t kept_bytes);
+/* Releases all preallocated space except `kept_bytes`. */
+void aof_release_space(struct aof *aof, uint64_t kept_bytes);
 
-/* Called by the other thread: reserves room on the disk ahead of time, and makes the next segment when the present one
- * nears its end. Does nothing if nothing is due, so call it with every aof_sync. Errors are ignored: they return, and
- * are reported, when the room is needed. */
+/* Preallocates disk space, and creates the next segment's file when the current segment is half full. For the
+ * background thread. Does nothing if neither is due, so call it with every aof_sync. Errors are ignored, because they
+ * recur and are reported when the space is needed. */
 void aof_prepare(struct aof *aof);
 
-uint64_t aof_appended(const struct aof *aof); /* indexes of the last record that was appended, written and synced */
+/* These return the index of the last record that was appended, written and synced. */
+uint64_t aof_appended(const struct aof *aof);
 uint64_t aof_written(const struct aof *aof);
 uint64_t aof_synced(const struct aof *aof);
-uint64_t aof_bytes(const struct aof *aof);       /* size of all existing segments */
-uint64_t aof_taken_bytes(struct aof *aof);       /* the same, with the room that is reserved ahead */
-uint64_t aof_ahead_bytes(const struct aof *aof); /* the part of that room that is in the current segment */
-int aof_error(const struct aof *aof);            /* the error of a broken log; 0: the log works */
+uint64_t aof_bytes(const struct aof *aof);              /* total size of all segments */
+uint64_t aof_allocated_bytes(struct aof *aof);          /* the same, plus preallocated space */
+uint64_t aof_preallocated_bytes(const struct aof *aof); /* preallocated space in the current segment */
+int aof_error(const struct aof *aof);                   /* the error of a failed log, or 0 */
 
-/* Where written records begin. For the store's thread only. */
-const struct log_hints *aof_hints(const struct aof *aof);
+/* Returns the offsets of recently written records. For the store's thread only. */
+const struct offset_index *aof_offset_index(const struct aof *aof);
 
-/* Begins a new segment behind the last appended record, so that a snapshot of this instant makes all older segments
- * unneeded. Does not wait for the disk. A broken log stays broken. */
+/* Starts a new segment after the last appended record, so that a snapshot taken now makes all older segments obsolete.
+ * Does not sync, and does not repair a failed log. */
 int aof_rotate(struct aof *aof);
-/* Continues a broken log in a new segment. A snapshot with everything that was appended must be safely on disk, since
- * the records that the broken segment has lost are nowhere else. */
-int aof_mend(struct aof *aof);
+/* Resumes a failed log in a new segment. A snapshot that includes every appended record must already be durable,
+ * because the records lost from the failed segment exist nowhere else. */
+int aof_repair(struct aof *aof);
 
-/* Keeps the segments with this record and later ones for replicas (feed.h), and the record before it, by which a
- * replica proves where it goes on; UINT64_MAX, as at first: none. Replicas go without where the disk lacks room:
- * aof_let_go says so, for the next aof_remove_until. Either thread may call all of these. */
-void aof_keep_from(struct aof *aof, uint64_t index);
-void aof_let_go(struct aof *aof);
-/* Removes the segments that have no record after `index`. Their room is free only when aof_sync has closed them, so
- * call that first. */
+/* aof_retain_from retains the records from `index` on for replicas (log_reader.h), and also the preceding record,
+ * against which a replica's position is verified. UINT64_MAX, the initial value, retains nothing. If the disk is short
+ * of space, aof_override_retention makes the next aof_remove_until ignore the retention. Either thread may call these
+ * functions and the two below. */
+void aof_retain_from(struct aof *aof, uint64_t index);
+void aof_override_retention(struct aof *aof);
+/* Removes the segments that have no record after `index`. Call aof_sync first: their space is not freed until it has
+ * closed them. */
 int aof_remove_until(struct aof *aof, uint64_t index);
-/* How many bytes that would free, with what is kept for replicas. */
+/* Returns how many bytes aof_remove_until would free if no segments were retained for replicas. */
 uint64_t aof_removable_bytes(struct aof *aof, uint64_t index);
 
 #endif

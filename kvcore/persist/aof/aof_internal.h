@@ -1,4 +1,4 @@
-/* What aof.c, aof_open.c and aof_sync.c share. */
+/* The AOF's private state, shared by aof.c, aof_open.c and aof_sync.c. aof.c describes the design. */
 #ifndef KV_PERSIST_AOF_AOF_INTERNAL_H
 #define KV_PERSIST_AOF_AOF_INTERNAL_H
 
@@ -7,76 +7,76 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-#define AOF_NEXT_NAME "log-next.tmp" /* made ahead by aof_prepare */
-#define AOF_NOW_NAME  "log-now.tmp"  /* where there was none */
+#define AOF_NEXT_NAME "log-next.tmp" /* created in advance by aof_prepare */
+#define AOF_NOW_NAME  "log-now.tmp"  /* created at rotation if no file was prepared */
 
-enum { AOF_ROOM_STEP_BYTES = 4 << 20 };
+enum { AOF_ALLOC_STEP_BYTES = 4 << 20 };
 
-/* An open file of the log: the current segment, or an older one. */
-struct part {
-    struct part *next; /* the part that was retired before this one */
+/* A segment whose file is open: the current segment or a retired one. */
+struct open_segment {
+    struct open_segment *next; /* the previously retired segment */
     struct disk_file *file;
     uint64_t first_index;
-    uint64_t salt;  /* 0: a segment of version 1 */
-    uint64_t end;   /* once retired: offset behind the last written byte */
-    bool abandoned; /* belongs to a broken log: do not sync it */
+    uint64_t salt;  /* 0 in a version 1 segment */
+    uint64_t end;   /* written length; set when the segment is retired */
+    bool abandoned; /* belongs to a failed log, and must not be synced */
 };
 
-struct known {
+struct segment_info {
     uint64_t first_index;
-    uint64_t bytes; /* not up to date for the last segment */
+    uint64_t bytes; /* not maintained for the current segment */
 };
 
 struct aof {
     struct disk *disk;
     struct aof_options options;
-    uint64_t salt; /* of new segments */
+    uint64_t salt; /* salt for new segments */
 
-    /* used by the store's thread */
+    /* Used only by the store's thread. */
     struct buf pending;
-    uint64_t marked;    /* the synced index that the last mark says */
-    uint64_t rotate_at; /* offset at which to begin the next segment, or to try again */
-    int stuck;          /* error of the last write if that can be repeated; else 0 */
-    struct log_hints hints;
+    uint64_t marker_index; /* synced index in the last sync marker */
+    uint64_t rotate_at;    /* offset at which to rotate, or to retry a failed rotation */
+    int space_error;       /* -ENOSPC or -EDQUOT if the last write must be retried; otherwise 0 */
+    struct offset_index offsets;
 
-    /* shared without the lock */
+    /* Shared between the threads without the lock. */
     atomic_uint_least64_t appended, written, synced;
-    /* Offsets in the current segment: behind the last written byte, behind the allocated room. */
-    atomic_uint_least64_t end, room_end;
-    atomic_uint_least64_t closed_bytes; /* size of all older segments */
-    atomic_uint_least64_t kept_free;    /* bytes on the disk that are not to be reserved ahead */
+    /* Written length and allocated length of the current segment. */
+    atomic_uint_least64_t end, alloc_end;
+    atomic_uint_least64_t closed_bytes; /* total size of all older segments */
+    atomic_uint_least64_t min_free;     /* disk space that preallocation must leave free */
     atomic_int error;
 
     pthread_mutex_t sync_lock; /* held during aof_sync */
-    pthread_mutex_t lock;      /* guards everything below */
-    struct part *current, *retired;
+    pthread_mutex_t lock;      /* protects all fields below */
+    struct open_segment *current, *retired;
     struct disk_file *next;
-    uint64_t next_room;
-    struct known *known; /* all segments, oldest first; the last is the current one */
-    size_t known_count, known_capacity;
-    uint64_t kept_from;  /* segments with this record and later ones stay */
-    bool lets_go;        /* not in the next aof_remove_until */
-    unsigned generation; /* how often the log was mended */
+    uint64_t next_allocated;
+    struct segment_info *segments; /* all segments, oldest first; the last is the current one */
+    size_t segment_count, segment_capacity;
+    uint64_t retain_from;  /* segments with this record or later ones are retained for replicas */
+    bool ignore_retention; /* the next aof_remove_until ignores retain_from */
+    unsigned generation;   /* incremented by each aof_repair */
     bool names_changed;
 };
 
-/* Makes `rc` the log's error unless it already has one. Returns the log's error. */
-int aof_set_broken(struct aof *aof, int rc);
+/* Puts the log into the failed state with `rc`, unless it has already failed. Returns the log's error. */
+int aof_set_error(struct aof *aof, int rc);
 
-/* aof_reserve_known makes room in the list of segments. aof_know then adds one; call it with the lock held. */
-int aof_reserve_known(struct aof *aof);
-void aof_know(struct aof *aof, uint64_t first_index, uint64_t bytes);
+/* aof_grow_segment_list ensures capacity for one more entry. aof_add_segment then adds it, and requires the lock. */
+int aof_grow_segment_list(struct aof *aof);
+void aof_add_segment(struct aof *aof, uint64_t first_index, uint64_t bytes);
 
-/* Begins a segment behind the last appended record. After an error nothing has changed. */
+/* Starts a segment after the last appended record. Changes nothing on failure. */
 int aof_begin_segment(struct aof *aof, uint64_t synced_index, bool abandon);
 
-/* Writes all pending records, behind a mark if more is synced than the last mark says. Never begins a new segment. */
+/* Writes all pending records, preceded by a sync marker if the synced index has advanced. Never rotates. */
 int aof_write_pending(struct aof *aof);
 
-/* May so many bytes be taken that nobody has asked for yet? */
-bool aof_may_take_ahead(const struct aof *aof, uint64_t bytes);
+/* Returns whether preallocating `bytes` would leave the minimum free space (aof_set_min_free). */
+bool aof_can_preallocate(const struct aof *aof, uint64_t bytes);
 
 int aof_remove_segment(struct disk *disk, uint64_t first_index);
-void aof_free_parts(struct part *part);
+void aof_close_segments(struct open_segment *segment);
 
 #endif

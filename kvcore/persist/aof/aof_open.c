@@ -1,4 +1,4 @@
-/* Opens the log where recovery has found its end, and closes it. */
+/* Opens the AOF at the end that recovery has found, and closes it. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
@@ -10,10 +10,11 @@
 
 #include <stdlib.h>
 
-/* Writes the part of a segment that is not known to be synced again, and syncs it. A sync alone would not be enough. If
- * a sync of the last run has failed, the kernel may take pages for clean that are not on the disk (fsync(2)), and a
- * power loss would reveal that. */
-static int sync_again(struct disk_file *file, uint64_t first_index, uint64_t size, const struct log_place *synced)
+/* Rewrites and syncs the part of a segment that is not known to be synced. A sync alone is not enough: if a sync failed
+ * in the previous run, the kernel may have marked pages clean that are not on disk (fsync(2)), and a power loss would
+ * lose them. */
+static int rewrite_unsynced(struct disk_file *file, uint64_t first_index, uint64_t size,
+                            const struct log_offset *synced)
 {
     enum { STEP_BYTES = 1 << 20 };
     uint64_t at = first_index < synced->segment ? size : first_index == synced->segment ? synced->offset : 0;
@@ -31,8 +32,8 @@ static int sync_again(struct disk_file *file, uint64_t first_index, uint64_t siz
     return rc < 0 ? rc : disk_sync(file);
 }
 
-/* Takes over a segment of an earlier run. */
-static int adopt_segment(struct aof *aof, uint64_t first_index, const struct log_place *synced)
+/* Syncs a segment of an earlier run and adds it to the segment list. */
+static int adopt_segment(struct aof *aof, uint64_t first_index, const struct log_offset *synced)
 {
     char name[LOG_NAME_BYTES];
     struct disk_file *file;
@@ -43,11 +44,11 @@ static int adopt_segment(struct aof *aof, uint64_t first_index, const struct log
         return rc;
     rc = disk_size(file, &size);
     if (rc == 0)
-        rc = sync_again(file, first_index, size, synced);
+        rc = rewrite_unsynced(file, first_index, size, synced);
     if (rc == 0)
-        rc = aof_reserve_known(aof);
+        rc = aof_grow_segment_list(aof);
     if (rc == 0) {
-        aof_know(aof, first_index, size);
+        aof_add_segment(aof, first_index, size);
         atomic_fetch_add(&aof->closed_bytes, size);
     }
     disk_close(file);
@@ -62,11 +63,10 @@ int aof_remove_segment(struct disk *disk, uint64_t first_index)
     return rc == -ENOENT ? 0 : rc;
 }
 
-/* Removes the segments behind the end, and takes over those before it. `kept` is left alone: it is the segment in which
- * the log continues, or one that a new segment is about to replace, so that there is always a log. The last segment is
- * removed first, and each removal is synced before the next: a power loss must not leave a later segment without the
- * earlier ones. */
-static int settle_segments(struct aof *aof, const struct segment_list *names, const struct aof_end *end, uint64_t kept)
+/* Removes the segments after the end, and adopts those before it. Skips `kept`, the segment in which the log continues
+ * or that a new segment is about to replace, so that a log exists at all times. Removal starts with the last segment,
+ * and each removal is synced, so that a power loss cannot leave a gap between segments. */
+static int adopt_segments(struct aof *aof, const struct segment_list *names, const struct aof_end *end, uint64_t kept)
 {
     int rc = 0;
     for (size_t i = names->count; rc == 0 && i-- > 0;) {
@@ -82,7 +82,7 @@ static int settle_segments(struct aof *aof, const struct segment_list *names, co
     return rc;
 }
 
-/* Cuts off everything behind the end, and continues there. */
+/* Truncates the segment at the recovered end, and makes it the current segment. */
 static int reopen_segment(struct aof *aof, uint64_t first_index, const struct aof_end *end)
 {
     struct disk_file *file;
@@ -91,23 +91,24 @@ static int reopen_segment(struct aof *aof, uint64_t first_index, const struct ao
         return rc;
     rc = disk_truncate(file, end->segment_bytes);
     if (rc == 0)
-        rc = sync_again(file, first_index, end->segment_bytes, &end->synced);
+        rc = rewrite_unsynced(file, first_index, end->segment_bytes, &end->synced);
     if (rc == 0)
-        rc = aof_reserve_known(aof);
+        rc = aof_grow_segment_list(aof);
     aof->current = rc == 0 ? malloc(sizeof *aof->current) : NULL;
     if (!aof->current) {
         disk_close(file);
         return rc < 0 ? rc : -ENOMEM;
     }
-    *aof->current = (struct part){.file = file, .first_index = first_index};
-    aof_know(aof, first_index, 0);
+    *aof->current = (struct open_segment){.file = file, .first_index = first_index};
+    aof_add_segment(aof, first_index, 0);
     atomic_store(&aof->end, end->segment_bytes);
     aof->rotate_at = aof->options.segment_bytes;
     return 0;
 }
 
-/* Continues in the last segment if recovery has named one, else in a new one. A segment of version 1 is followed by a
- * salted one at once. If that fails, as on a full disk, the old segment stays in use until the next rotation. */
+/* Continues in the last segment if recovery has named one, and otherwise starts a new segment. A version 1 segment is
+ * immediately followed by a salted one. If that fails, for example on a full disk, the old segment stays in use until
+ * the next rotation. */
 static int open_current(struct aof *aof, uint64_t first_index, const struct aof_end *end)
 {
     uint64_t inherited = 0;
@@ -135,11 +136,11 @@ static int open_segments(struct aof *aof, const struct aof_end *end)
     uint64_t kept = end->index + 1;
     if (end->segment && (!segment_index_of(end->segment, &kept) || end->segment_bytes < SEGMENT_HEADER_BYTES))
         return -EINVAL;
-    (void)disk_remove(aof->disk, AOF_NEXT_NAME); /* left by a run that was killed */
+    (void)disk_remove(aof->disk, AOF_NEXT_NAME); /* left behind by a killed process */
     (void)disk_remove(aof->disk, AOF_NOW_NAME);
     int rc = segment_list_read(aof->disk, &names);
     if (rc == 0)
-        rc = settle_segments(aof, &names, end, kept);
+        rc = adopt_segments(aof, &names, end, kept);
     if (rc == 0)
         rc = open_current(aof, kept, end);
     if (rc == 0)
@@ -156,9 +157,9 @@ int aof_open(struct disk *disk, const struct aof_options *options, const struct 
         return -ENOMEM;
     aof->disk = disk;
     aof->options = *options;
-    aof->kept_from = UINT64_MAX;
-    if (end->hints)
-        aof->hints = *end->hints;
+    aof->retain_from = UINT64_MAX;
+    if (end->offsets)
+        aof->offsets = *end->offsets;
     if (aof->options.segment_bytes < SEGMENT_BYTES_MIN)
         aof->options.segment_bytes = SEGMENT_BYTES_MIN;
     pthread_mutex_init(&aof->lock, NULL);
@@ -166,7 +167,7 @@ int aof_open(struct disk *disk, const struct aof_options *options, const struct 
     atomic_store(&aof->appended, end->index);
     atomic_store(&aof->written, end->index);
     atomic_store(&aof->synced, end->index);
-    int rc = buf_reserve(&aof->pending, MARK_BYTES);
+    int rc = buf_reserve(&aof->pending, MARKER_BYTES);
     if (rc == 0)
         rc = open_segments(aof, end);
     if (rc < 0) {
@@ -174,19 +175,19 @@ int aof_open(struct disk *disk, const struct aof_options *options, const struct 
         aof_close(aof);
         return rc;
     }
-    aof->pending.len = MARK_BYTES;
+    aof->pending.len = MARKER_BYTES;
     *ret_aof = aof;
     return 0;
 }
 
-/* No mark may say that the indexes in between were synced: if the record is torn, nothing was promised. On a full disk
- * the record waits, in front of all later ones. */
+/* No marker may report the skipped indexes as synced, or recovery would treat a torn epoch record as corruption. On a
+ * full disk the record stays pending, ahead of all later records. */
 int aof_begin_epoch(struct aof *aof, uint64_t epoch, uint64_t index, struct bytes record)
 {
     uint64_t synced;
-    CHECK(index > aof_appended(aof) && aof->pending.len == MARK_BYTES);
+    CHECK(index > aof_appended(aof) && aof->pending.len == MARKER_BYTES);
     aof->options.epoch = epoch;
-    aof->marked = index - 1;
+    aof->marker_index = index - 1;
     atomic_store(&aof->appended, index - 1);
     atomic_store(&aof->written, index - 1);
     atomic_store(&aof->synced, index - 1);
@@ -198,8 +199,8 @@ int aof_begin_epoch(struct aof *aof, uint64_t epoch, uint64_t index, struct byte
     return rc < 0 ? rc : aof_sync(aof, &synced);
 }
 
-/* Writes and syncs everything, and adds a last mark that says so. */
-static int finish(struct aof *aof)
+/* Writes and syncs all records, adds a final sync marker, and releases the preallocated space. */
+static int flush_and_trim(struct aof *aof)
 {
     uint64_t index;
     int rc = aof_write(aof);
@@ -216,9 +217,9 @@ int aof_close(struct aof *aof)
 {
     if (!aof)
         return 0;
-    int rc = aof->current ? finish(aof) : 0;
-    aof_free_parts(aof->retired);
-    aof_free_parts(aof->current);
+    int rc = aof->current ? flush_and_trim(aof) : 0;
+    aof_close_segments(aof->retired);
+    aof_close_segments(aof->current);
     if (aof->next) {
         disk_close(aof->next);
         (void)disk_remove(aof->disk, AOF_NEXT_NAME);
@@ -226,7 +227,7 @@ int aof_close(struct aof *aof)
     pthread_mutex_destroy(&aof->lock);
     pthread_mutex_destroy(&aof->sync_lock);
     buf_close(&aof->pending);
-    free(aof->known);
+    free(aof->segments);
     free(aof);
     return rc;
 }

@@ -1,84 +1,86 @@
-/* The log's other thread: syncs what was written, closes old segments, prepares the next one, and removes those that
- * are no longer needed. See aof.c. */
+/* The part of the AOF that runs in the background thread: syncs written records, closes retired segments, prepares the
+ * next segment and removes obsolete ones. aof.c describes the design.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof_internal.h"
 #include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>
 
-/* The work of one aof_sync. */
-struct work {
-    struct part *retired; /* the newest first */
+/* The state that one aof_sync captures under the lock. */
+struct sync_job {
+    struct open_segment *retired; /* newest first */
     struct disk_file *current;
     uint64_t target;
     unsigned generation;
     bool names;
 };
 
-static void take_work(struct aof *aof, struct work *work)
+static void start_job(struct aof *aof, struct sync_job *job)
 {
     pthread_mutex_lock(&aof->lock);
-    *work = (struct work){.current = aof->current->file, .names = aof->names_changed, .generation = aof->generation};
-    work->target = aof_written(aof);
-    work->retired = aof->retired;
+    *job = (struct sync_job){.current = aof->current->file, .names = aof->names_changed, .generation = aof->generation};
+    job->target = aof_written(aof);
+    job->retired = aof->retired;
     aof->retired = NULL;
     aof->names_changed = false;
     pthread_mutex_unlock(&aof->lock);
 }
 
-static int sync_retired(struct part *part)
+static int sync_retired(struct open_segment *segment)
 {
-    if (!part || part->abandoned)
+    if (!segment || segment->abandoned)
         return 0;
-    int rc = sync_retired(part->next);
+    int rc = sync_retired(segment->next);
     if (rc < 0)
         return rc;
-    /* Frees the room reserved behind the end; if that fails, the room stays reserved. */
-    (void)disk_truncate(part->file, part->end);
-    return disk_sync(part->file);
+    /* Release the preallocated space. A failure only leaves it allocated. */
+    (void)disk_truncate(segment->file, segment->end);
+    return disk_sync(segment->file);
 }
 
-void aof_free_parts(struct part *part)
+void aof_close_segments(struct open_segment *segment)
 {
-    while (part) {
-        struct part *next = part->next;
-        disk_close(part->file);
-        free(part);
-        part = next;
+    while (segment) {
+        struct open_segment *next = segment->next;
+        disk_close(segment->file);
+        free(segment);
+        segment = next;
     }
 }
 
-/* Publishes the result of a sync. If the log was mended meanwhile, the result for the old segments no longer counts. */
-static void tell(struct aof *aof, const struct work *work, int rc)
+/* Publishes the result of a sync. If the log was repaired during the sync, the result refers to abandoned segments and
+ * is ignored. */
+static void publish_result(struct aof *aof, const struct sync_job *job, int rc)
 {
     pthread_mutex_lock(&aof->lock);
-    if (aof->generation != work->generation)
+    if (aof->generation != job->generation)
         aof->names_changed = true;
     else if (rc < 0)
-        aof_set_broken(aof, rc);
-    else if (work->target > aof_synced(aof))
-        atomic_store(&aof->synced, work->target);
+        aof_set_error(aof, rc);
+    else if (job->target > aof_synced(aof))
+        atomic_store(&aof->synced, job->target);
     pthread_mutex_unlock(&aof->lock);
 }
 
 static int sync_all(struct aof *aof, uint64_t *ret_index)
 {
-    struct work work;
+    struct sync_job job;
     int rc = aof_error(aof);
     if (rc < 0)
         return rc;
-    take_work(aof, &work);
-    if (work.target > aof_synced(aof) || work.names) {
-        rc = sync_retired(work.retired);
+    start_job(aof, &job);
+    if (job.target > aof_synced(aof) || job.names) {
+        rc = sync_retired(job.retired);
         if (rc == 0)
-            rc = disk_sync(work.current);
-        if (rc == 0 && work.names)
+            rc = disk_sync(job.current);
+        if (rc == 0 && job.names)
             rc = disk_sync_names(aof->disk);
-        tell(aof, &work, rc);
+        publish_result(aof, &job, rc);
     }
-    aof_free_parts(work.retired);
+    aof_close_segments(job.retired);
     if (rc == 0)
-        *ret_index = work.target;
+        *ret_index = job.target;
     return rc;
 }
 
@@ -90,25 +92,25 @@ int aof_sync(struct aof *aof, uint64_t *ret_index)
     return rc;
 }
 
-/* Reserves more room for the current segment, unless it is long enough to be followed by the next one soon. */
-static void extend_room(struct aof *aof)
+/* Preallocates more space for the current segment, unless enough remains or the segment will rotate soon. */
+static void preallocate(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
-    struct part *part = aof->current;
-    uint64_t have = atomic_load(&aof->room_end);
+    struct open_segment *segment = aof->current;
+    uint64_t have = atomic_load(&aof->alloc_end);
     uint64_t end = atomic_load(&aof->end);
     pthread_mutex_unlock(&aof->lock);
     uint64_t from = have > end ? have : end;
-    if (from - end > AOF_ROOM_STEP_BYTES / 2 || from >= aof->options.segment_bytes ||
-        !aof_may_take_ahead(aof, AOF_ROOM_STEP_BYTES) || disk_allocate(part->file, from, AOF_ROOM_STEP_BYTES) < 0)
+    if (from - end > AOF_ALLOC_STEP_BYTES / 2 || from >= aof->options.segment_bytes ||
+        !aof_can_preallocate(aof, AOF_ALLOC_STEP_BYTES) || disk_allocate(segment->file, from, AOF_ALLOC_STEP_BYTES) < 0)
         return;
     pthread_mutex_lock(&aof->lock);
-    if (aof->current == part) /* unless the other thread has changed the segment or its room meanwhile */
-        atomic_compare_exchange_strong(&aof->room_end, &have, (from + AOF_ROOM_STEP_BYTES));
+    if (aof->current == segment) /* the store's thread may have rotated or allocated in the meantime */
+        atomic_compare_exchange_strong(&aof->alloc_end, &have, (from + AOF_ALLOC_STEP_BYTES));
     pthread_mutex_unlock(&aof->lock);
 }
 
-static void make_next(struct aof *aof)
+static void create_next(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
     bool due = !aof->next && atomic_load(&aof->end) > aof->options.segment_bytes / 2;
@@ -116,12 +118,13 @@ static void make_next(struct aof *aof)
     struct disk_file *file;
     if (!due || disk_open(aof->disk, AOF_NEXT_NAME, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &file) < 0)
         return;
-    uint64_t room = aof->options.segment_bytes < AOF_ROOM_STEP_BYTES ? aof->options.segment_bytes : AOF_ROOM_STEP_BYTES;
-    if (!aof_may_take_ahead(aof, room) || disk_allocate(file, 0, room) < 0)
-        room = 0;
+    uint64_t allocated =
+        aof->options.segment_bytes < AOF_ALLOC_STEP_BYTES ? aof->options.segment_bytes : AOF_ALLOC_STEP_BYTES;
+    if (!aof_can_preallocate(aof, allocated) || disk_allocate(file, 0, allocated) < 0)
+        allocated = 0;
     pthread_mutex_lock(&aof->lock);
     aof->next = file;
-    aof->next_room = room;
+    aof->next_allocated = allocated;
     pthread_mutex_unlock(&aof->lock);
 }
 
@@ -129,31 +132,31 @@ void aof_prepare(struct aof *aof)
 {
     if (aof_error(aof) < 0)
         return;
-    extend_room(aof);
-    make_next(aof);
+    preallocate(aof);
+    create_next(aof);
 }
 
-void aof_keep_from(struct aof *aof, uint64_t index)
+void aof_retain_from(struct aof *aof, uint64_t index)
 {
     pthread_mutex_lock(&aof->lock);
-    aof->kept_from = index && index < UINT64_MAX ? index - 1 : index;
+    aof->retain_from = index && index < UINT64_MAX ? index - 1 : index;
     pthread_mutex_unlock(&aof->lock);
 }
 
-void aof_let_go(struct aof *aof)
+void aof_override_retention(struct aof *aof)
 {
     pthread_mutex_lock(&aof->lock);
-    aof->lets_go = true;
+    aof->ignore_retention = true;
     pthread_mutex_unlock(&aof->lock);
 }
 
-/* The first segment, if it has no record after `index`; 0: it must stay. */
-static uint64_t removable(struct aof *aof, uint64_t index, bool lets_go)
+/* Returns the first index of the oldest segment if that segment can be removed, and otherwise 0. */
+static uint64_t first_removable(struct aof *aof, uint64_t index, bool ignore_retention)
 {
     pthread_mutex_lock(&aof->lock);
-    bool go = aof->known_count > 1 && aof->known[1].first_index <= index + 1 &&
-              (lets_go || aof->known[1].first_index <= aof->kept_from);
-    uint64_t first = go ? aof->known[0].first_index : 0;
+    bool is_removable = aof->segment_count > 1 && aof->segments[1].first_index <= index + 1 &&
+                        (ignore_retention || aof->segments[1].first_index <= aof->retain_from);
+    uint64_t first = is_removable ? aof->segments[0].first_index : 0;
     pthread_mutex_unlock(&aof->lock);
     return first;
 }
@@ -162,38 +165,37 @@ uint64_t aof_removable_bytes(struct aof *aof, uint64_t index)
 {
     uint64_t bytes = 0;
     pthread_mutex_lock(&aof->lock);
-    for (size_t i = 0; i + 1 < aof->known_count && aof->known[i + 1].first_index <= index + 1; i++)
-        bytes += aof->known[i].bytes;
+    for (size_t i = 0; i + 1 < aof->segment_count && aof->segments[i + 1].first_index <= index + 1; i++)
+        bytes += aof->segments[i].bytes;
     pthread_mutex_unlock(&aof->lock);
     return bytes;
 }
 
-static void forget(struct aof *aof, uint64_t first_index)
+static void drop_segment_info(struct aof *aof, uint64_t first_index)
 {
     pthread_mutex_lock(&aof->lock);
-    if (aof->known_count > 1 && aof->known[0].first_index == first_index) {
-        atomic_fetch_sub(&aof->closed_bytes, aof->known[0].bytes);
-        aof->known_count--;
-        memmove(aof->known, aof->known + 1, aof->known_count * sizeof *aof->known);
+    if (aof->segment_count > 1 && aof->segments[0].first_index == first_index) {
+        atomic_fetch_sub(&aof->closed_bytes, aof->segments[0].bytes);
+        aof->segment_count--;
+        memmove(aof->segments, aof->segments + 1, aof->segment_count * sizeof *aof->segments);
     }
     pthread_mutex_unlock(&aof->lock);
 }
 
-/* Syncs the names of the remaining segments before removing any: a power loss must not leave a directory without a
- * log. */
+/* The directory is synced before any removal, so that a power loss cannot leave it without a log. */
 int aof_remove_until(struct aof *aof, uint64_t index)
 {
     pthread_mutex_lock(&aof->lock);
-    bool lets_go = aof->lets_go;
-    aof->lets_go = false;
+    bool ignore_retention = aof->ignore_retention;
+    aof->ignore_retention = false;
     pthread_mutex_unlock(&aof->lock);
-    uint64_t first = removable(aof, index, lets_go);
+    uint64_t first = first_removable(aof, index, ignore_retention);
     int rc = first ? disk_sync_names(aof->disk) : 0;
     while (rc == 0 && first) {
         rc = aof_remove_segment(aof->disk, first);
         if (rc == 0)
-            forget(aof, first);
-        first = removable(aof, index, lets_go);
+            drop_segment_info(aof, first);
+        first = first_removable(aof, index, ignore_retention);
     }
     return rc;
 }

@@ -1,17 +1,18 @@
-/* Epochs of a store: how a start avoids giving ids and indexes a second time.
+/* Decides at startup or promotion how a store continues, so that no inode id or log index is ever issued twice. This
+ * module does no I/O.
  *
- * A store may come back with less than it had: power failed before the last changes were synced, the store keeps only
- * snapshots, or somebody put a backup back. Programs and mounts still know ids and indexes of lost nodes and changes,
- * and must not find something else under them. So node.conf has two marks, one for ids and one for indexes, which move
- * ahead in large steps. Every id and index that was ever given lies below its mark.
+ * A store may restart with less data than it had: power failed before the last writes were synced, it keeps only
+ * snapshots, or it was restored from a backup. Clients may still hold the ids and indexes of the lost inodes and
+ * writes, which must not come to refer to something else. node.conf therefore holds two reservations, an upper limit
+ * for ids and one for indexes, which advance in large steps. Every id and index ever issued is below its limit.
  *
- * A start that cannot prove that it has everything begins a new epoch behind the marks. There are two proofs: the last
- * run ended in order, with this very index; or the process was killed while its log was sound, and the machine has not
- * restarted since. If node.conf is a copy, the original may have passed its marks since: then the epoch begins at a
- * random place behind them.
+ * A store that cannot prove that its data is complete starts a new epoch above the limits. There are two proofs: the
+ * last run shut down cleanly at exactly the recovered index; or the process was killed while its log was intact, and
+ * the machine has not rebooted since. If node.conf is a copy, the original store may have passed the limits, so the
+ * epoch starts at a random distance above them.
  *
- * THE FIRST RECORD of an epoch says that it begins, at which index the previous one has ended, and from which sequence
- * on new ids are given. The indexes between the two were lost or never given. Pure.
+ * The first record of an epoch holds the last index of the previous epoch and the lowest sequence number for new ids.
+ * The indexes that it skips were lost or never issued.
  */
 #ifndef KV_PERSIST_AOF_EPOCH_H
 #define KV_PERSIST_AOF_EPOCH_H
@@ -19,52 +20,53 @@
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/aof/record.h"
 
-enum { EPOCH_SEQUENCES = 1 << 22, EPOCH_INDEXES = 1 << 28 }; /* how far ahead the marks are, at the least */
+enum { EPOCH_SEQUENCES = 1 << 22, EPOCH_INDEXES = 1 << 28 }; /* minimum size of each reservation */
 
 /* What recovery has found in the data directory. */
-struct epoch_found {
-    uint64_t epoch;         /* the highest in any record */
-    uint64_t index;         /* of the last change; 0: there was none */
-    uint64_t next_sequence; /* greater than every id's sequence in the tree */
-    uint64_t run;           /* the machine's present run (nodeconf.h) */
-    bool whole;             /* there is another proof that it has everything */
+struct recovered_state {
+    uint64_t epoch;         /* highest epoch of any record */
+    uint64_t index;         /* index of the last write, or 0 */
+    uint64_t next_sequence; /* greater than the sequence number of every id in the tree */
+    uint64_t boot_id;       /* identifies the current boot (nodeconf.h) */
+    bool is_complete;       /* the caller has its own proof that no write was lost */
 };
 
-/* A random place behind `from`, where new ids begin: far enough from those of other copies of the store, and near
- * enough that inode numbers stay below 2^53 for long. */
-uint64_t epoch_place(uint64_t from, uint64_t chance);
+/* Returns a random sequence number above `from` for new ids. The range is wide enough to avoid the ids of other copies
+ * of the store, and narrow enough that inode numbers stay below 2^53 for a long time. */
+uint64_t epoch_random_sequence(uint64_t from, uint64_t random);
 
-/* Decides whether the store goes on in its last epoch, and changes `conf` to say so. Save it before any id or index is
- * given. Returns the index of the record that begins the new epoch conf->promised_epoch; 0: the last epoch goes on.
- * `chance`: a random number. */
-uint64_t epoch_plan(struct nodeconf *conf, const struct epoch_found *found, uint64_t chance);
+/* Decides whether a standalone store continues its last epoch, and updates `conf`, which the caller must save before
+ * issuing any id or index. Returns 0 if the epoch continues, and otherwise the index of the first record of the new
+ * epoch, conf->promised_epoch. `random` is any random number. */
+uint64_t epoch_plan(struct nodeconf *conf, const struct recovered_state *found, uint64_t random);
 
-/* The same for a member of a shard, which begins an epoch only when it is to lead. Returns whether it has everything.
- * If not, conf->lacks says so until then. */
-bool epoch_wait(struct nodeconf *conf, const struct epoch_found *found, uint64_t chance);
-/* For a member that begins the epoch `epoch` in a running store. Returns the index of the epoch's first record. `lost`:
- * other nodes may have given any number of ids and indexes of which this one does not know. If that is so, or
- * conf->lacks was set, then ids go on from conf->first_sequence, and `conf` must be saved before the record is
- * written. */
-uint64_t epoch_lead(struct nodeconf *conf, const struct epoch_found *found, uint64_t epoch, bool lost, uint64_t chance);
+/* Like epoch_plan, but for a shard member, which starts an epoch only when it is promoted. Returns whether its data is
+ * complete. If not, conf->lost_writes stays set until the promotion. */
+bool epoch_plan_member(struct nodeconf *conf, const struct recovered_state *found, uint64_t random);
+/* Plans the start of `epoch` in a running shard member, and returns the index of the epoch's first record. `lost` means
+ * that other nodes may have issued any number of ids and indexes unknown to this node. If `lost` or conf->lost_writes
+ * is set, new ids start at conf->first_sequence, and the caller must save `conf` before writing the record. */
+uint64_t epoch_plan_promotion(struct nodeconf *conf, const struct recovered_state *found, uint64_t epoch, bool lost,
+                              uint64_t random);
 
-/* What an epoch's first record says about the lasting sessions. */
+/* Flags in the first record of an epoch, which concern the resumable sessions. */
 enum epoch_flag {
-    EPOCH_TAKEN_OVER = 1, /* a node begins it that did not lead until then */
-    EPOCH_COVERS = 2,     /* the sessions' covers still hold, and this epoch's primary keeps them up */
+    EPOCH_TAKEN_OVER = 1,   /* the new primary was not the primary of the previous epoch */
+    EPOCH_SCOPES_VALID = 2, /* the sessions' lease scopes remain valid, and the new primary maintains them */
 };
 
-/* Appends the first record of an epoch to `out`. `before`: the last index of the previous epoch; `sequence`: the least
- * one of new ids. -ENOMEM. */
-int epoch_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before, uint64_t sequence,
-                 unsigned flags);
-/* Is this the first record of an epoch? */
-bool epoch_begins(const struct record *record, uint64_t *ret_before);
-/* The least sequence of new ids, by the first record of an epoch; 0: an older kvfs wrote it. */
+/* Appends the first record of an epoch to `out`. `before` is the last index of the previous epoch, and `sequence` the
+ * lowest sequence number for new ids. Returns -ENOMEM on failure. */
+int epoch_encode_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before,
+                        uint64_t sequence, unsigned flags);
+/* Returns whether `record` starts an epoch. If so, *ret_before is the last index of the previous epoch. */
+bool epoch_is_first_record(const struct record *record, uint64_t *ret_before);
+/* Returns the lowest sequence number for new ids from an epoch's first record, or 0 if an older kvfs wrote the
+ * record. */
 uint64_t epoch_first_sequence(const struct record *record);
-/* Its flags (enum epoch_flag); 0 if an older kvfs wrote it. */
+/* Returns the flags (enum epoch_flag) of an epoch's first record, or 0 if an older kvfs wrote the record. */
 uint64_t epoch_flags(const struct record *record);
-/* May this record stand behind the one of index `last`? It has the next index, or begins an epoch there. */
-bool epoch_follows(const struct record *record, uint64_t last);
+/* Returns whether `record` may directly follow index `last`: it has the next index, or starts an epoch after `last`. */
+bool epoch_can_follow(const struct record *record, uint64_t last);
 
 #endif

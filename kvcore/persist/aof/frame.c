@@ -22,10 +22,10 @@ void frame_seal_gap(char *frame, size_t length, enum frame_kind kind, size_t off
 
 int frame_check(struct bytes bytes, uint32_t seed, size_t *ret_length)
 {
-    if (bytes.len < FRAME_HEAD_BYTES)
+    if (bytes.len < FRAME_HEADER_BYTES)
         return -ENODATA;
     uint32_t length = get_u32(bytes.data + 4);
-    if (length < FRAME_HEAD_BYTES || length > RECORD_BYTES_MAX)
+    if (length < FRAME_HEADER_BYTES || length > RECORD_BYTES_MAX)
         return -EBADMSG;
     if (length > bytes.len)
         return -ENODATA;

@@ -1,4 +1,6 @@
-/* node.conf: what a node must remember beside its data. docs/reference/formats.md has the bytes. */
+/* Loads and saves node.conf, the node's persistent state apart from its data: its id, its promised epoch, and its id
+ * and index reservations (epoch.h). docs/reference/formats.md specifies the file.
+ */
 #ifndef KV_PERSIST_AOF_NODECONF_H
 #define KV_PERSIST_AOF_NODECONF_H
 
@@ -9,10 +11,10 @@
 
 enum { NODECONF_VERSION = 2, NODECONF_BYTES = 136 };
 
-/* The state of a store before its first record: the order of its directories, and its root's attributes. */
-struct origin {
+/* The state of a store before its first record: the seed that orders directory entries, and the root's attributes. */
+struct initial_state {
     uint64_t hash_seed;
-    uint64_t sequence; /* at which its ids begin (tree_set_base_sequence) */
+    uint64_t sequence; /* sequence number of the first ids (tree_begin_ids) */
     int64_t time_ns;
     uint32_t uid, gid, mode;
 };
@@ -20,31 +22,30 @@ struct origin {
 struct nodeconf {
     uint64_t node_id;        /* random, never 0 */
     uint64_t promised_epoch; /* never decreases */
-    uint64_t log_index;      /* a segment of the log begins with this record or a later one; 0: no log is kept */
-    struct origin origin;
-    uint64_t first_sequence; /* ids are given from this one on (tree_skip_ids) */
-    /* All ids and indexes that were ever given are below these marks. A higher mark is saved before an id or index
-     * beyond the old one is given. 0: an older kvfs has saved no marks, and no origin either; or the store was
-     * `installed`. */
-    uint64_t sequence_mark, index_mark;
-    bool ended;          /* the last run ended in order, with everything up to `last_index` on disk */
-    bool lacks;          /* a start has found less than there was, and the store has begun no epoch since */
-    bool installed;      /* the store is a copy of another node's, and has not been started here yet (copy.h) */
-    uint64_t last_index; /* the index of the last change when this was saved */
-    uint64_t
-        run; /* as long as this is the machine's run (disk_run), the log has every change that anybody was told of */
+    uint64_t last_segment;   /* the newest log segment starts at this index or later; 0 if there is no log */
+    struct initial_state initial;
+    uint64_t first_sequence; /* lowest sequence number for new ids (tree_skip_ids) */
+    /* The reservations. Every id and index ever issued is below its limit, because a higher limit is saved before the
+     * old one is reached. Both are 0 if the store is `installed`, or if an older kvfs wrote the file, which then has no
+     * initial state either. */
+    uint64_t sequence_limit, index_limit;
+    bool clean_shutdown; /* the last run ended with everything up to `last_index` on disk */
+    bool lost_writes;    /* a start found that writes were lost, and no epoch has started since */
+    bool installed;      /* the store came from a full sync, and has not been started here yet (full_sync.h) */
+    uint64_t last_index; /* index of the last write when the file was saved */
+    uint64_t boot_id;    /* While disk_run still returns this value, the log has every write that a client has seen. */
 
-    bool is_copy; /* the file was copied, so the original store may have gone on since; found out by nodeconf_load */
+    bool is_copy; /* set by nodeconf_load: the file was copied, so the original store may have continued */
 };
 
-static inline bool nodeconf_has_marks(const struct nodeconf *conf) { return conf->sequence_mark; }
+static inline bool nodeconf_has_reservations(const struct nodeconf *conf) { return conf->sequence_limit; }
 
-/* -ENOENT: the directory has no node.conf yet; -EBADMSG: it is damaged; KV_VERSION: a newer kvfs wrote it, and the data
- * may be in an unknown format; -errno. `errmsg` is a sentence about the error. */
+/* Loads node.conf. Returns -ENOENT if the directory has none, -EBADMSG if it is corrupt, KV_VERSION if a newer kvfs
+ * wrote it and the data may have an unknown format, or another -errno. Sets `errmsg` on failure. */
 int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, struct errmsg *errmsg);
 
-/* Replaces node.conf, which is safely on disk when this returns. A copy stays one while conf->is_copy is set. After an
- * error either the old or the new one is there. -errno. */
+/* Atomically and durably replaces node.conf. If conf->is_copy is set, the next load reports a copy again. Returns
+ * -errno on failure, which leaves either the old or the new file. */
 int nodeconf_save(struct disk *disk, const struct nodeconf *conf);
 
 #endif

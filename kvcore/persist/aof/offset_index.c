@@ -1,24 +1,24 @@
 #include "kvcore/persist/aof/offset_index.h"
 
-/* `age` 0 is the newest hint. */
-static const struct log_hint *hint_of_age(const struct log_hints *hints, uint64_t age)
+/* Age 0 is the newest entry. */
+static const struct offset_entry *entry_by_age(const struct offset_index *offsets, uint64_t age)
 {
-    return &hints->ring[(hints->added - 1 - age) % LOG_HINTS_MAX];
+    return &offsets->ring[(offsets->added - 1 - age) % OFFSET_INDEX_ENTRIES];
 }
 
-void log_hints_note(struct log_hints *hints, struct log_hint hint)
+void offset_index_add(struct offset_index *offsets, struct offset_entry entry)
 {
-    const struct log_place *last = hints->added ? &hint_of_age(hints, 0)->start : NULL;
-    if (!last || hint.start.segment != last->segment || hint.start.offset >= last->offset + LOG_HINT_STEP_BYTES)
-        hints->ring[hints->added++ % LOG_HINTS_MAX] = hint;
+    const struct log_offset *last = offsets->added ? &entry_by_age(offsets, 0)->start : NULL;
+    if (!last || entry.start.segment != last->segment || entry.start.offset >= last->offset + OFFSET_INDEX_STEP_BYTES)
+        offsets->ring[offsets->added++ % OFFSET_INDEX_ENTRIES] = entry;
 }
 
-struct log_hint log_hints_pick(const struct log_hints *hints, struct log_end theirs, struct log_end ours)
+struct offset_entry offset_index_find(const struct offset_index *offsets, struct log_end theirs, struct log_end ours)
 {
-    for (uint64_t age = 0; hints && age < hints->added && age < LOG_HINTS_MAX; age++) {
-        const struct log_hint *hint = hint_of_age(hints, age);
-        if (log_end_reaches(theirs, hint->record) && log_end_reaches(ours, hint->record))
-            return *hint;
+    for (uint64_t age = 0; offsets && age < offsets->added && age < OFFSET_INDEX_ENTRIES; age++) {
+        const struct offset_entry *entry = entry_by_age(offsets, age);
+        if (log_end_reaches(theirs, entry->record) && log_end_reaches(ours, entry->record))
+            return *entry;
     }
-    return (struct log_hint){0};
+    return (struct offset_entry){0};
 }

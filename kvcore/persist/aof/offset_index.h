@@ -1,8 +1,11 @@
-/* Where some of the log's newest records begin, so that a replica's place is found without reading a whole segment.
- * The table is in memory only. The log's writer adds to it (aof.c), and recovery makes it anew from the records that it
- * replays, so no entry outlives a cut or a copy.
+/* A sparse in-memory index from recent log records to their file offsets, used to find a replica's position without
+ * reading a whole segment.
  *
- * Rejected: searching the segment for a mark or a record. A value may hold any bytes, with checksums that fit.
+ * The AOF adds entries as it writes (aof.c), and recovery rebuilds the index from the records that it replays, so no
+ * entry survives a truncation or a full sync.
+ *
+ * Rejected: scanning the segment for a marker or record, because a stored value can imitate either, including the
+ * checksum.
  */
 #ifndef KV_PERSIST_AOF_OFFSET_INDEX_H
 #define KV_PERSIST_AOF_OFFSET_INDEX_H
@@ -10,24 +13,25 @@
 #include "kvcore/persist/aof/log_end.h"
 #include "kvcore/persist/aof/segment.h"
 
-enum { LOG_HINTS_MAX = 256, LOG_HINT_STEP_BYTES = 256 << 10 };
+enum { OFFSET_INDEX_ENTRIES = 256, OFFSET_INDEX_STEP_BYTES = 256 << 10 };
 
-/* Zeros: no hint. */
-struct log_hint {
+/* All zeros if there is no entry. */
+struct offset_entry {
     struct log_end record;
-    struct log_place start; /* of that record */
+    struct log_offset start; /* where the record starts */
 };
 
-/* A ring. Zeros: empty. */
-struct log_hints {
-    struct log_hint ring[LOG_HINTS_MAX];
+/* A ring buffer of entries. A zeroed struct is empty. */
+struct offset_index {
+    struct offset_entry ring[OFFSET_INDEX_ENTRIES];
     uint64_t added;
 };
 
-/* Takes hints in the order of the log. Keeps the first of each segment, and then one in LOG_HINT_STEP_BYTES. */
-void log_hints_note(struct log_hints *hints, struct log_hint hint);
+/* Adds an entry; calls must be in log order. Keeps the first entry of each segment, and then one for every
+ * OFFSET_INDEX_STEP_BYTES. */
+void offset_index_add(struct offset_index *offsets, struct offset_entry entry);
 
-/* The last hint whose record both logs may have. `hints` may be NULL. */
-struct log_hint log_hints_pick(const struct log_hints *hints, struct log_end theirs, struct log_end ours);
+/* Returns the newest entry whose record can be in both logs, or zeros. `offsets` may be NULL. */
+struct offset_entry offset_index_find(const struct offset_index *offsets, struct log_end theirs, struct log_end ours);
 
 #endif

@@ -1,18 +1,8 @@
-/* A RECORD'S BYTES
+/* See "Record" in docs/reference/formats.md for the layout, and effect_code.h for the effects.
  *
- *   0   4   CRC-32C of all that follows
- *   4   4   length of the whole record
- *   8   1   1: a record (what else can stand in a segment: segment.h)
- *   9   4   length of the effects
- *   13  4   how many effects
- *   17  8   time, ns since 1970
- *   25      varints: epoch, index, slot, session, message
- *           effects (effect_code.h)
- *           result, to the end
- *
- * The checksum covers the length too. Recovery, which knows what follows, can tell a flipped bit in the length from an
- * incomplete record. Lengths that are known only at the end have a fixed size, so that they can be filled in then.
- * While a record is being built, its bytes are the only state: they also hold the count of effects.
+ * The checksum also covers the length, so recovery, which inspects what follows, can distinguish a flipped bit in the
+ * length from an incomplete record. Fields that are known only at the end have a fixed size, so that they can be filled
+ * in later. A record under construction has no state other than its bytes, which include the effect count.
  */
 #include "kvcore/persist/aof/record.h"
 
@@ -26,16 +16,16 @@
 #include "kvcore/tree/mutate/effect_code.h"
 
 enum {
-    AT_EFFECT_BYTES = FRAME_HEAD_BYTES,
+    AT_EFFECT_BYTES = FRAME_HEADER_BYTES,
     AT_EFFECT_COUNT = AT_EFFECT_BYTES + 4,
     AT_TIME = AT_EFFECT_COUNT + 4,
     AT_VARINTS = AT_TIME + 8,
-    HEAD_BYTES_MAX = AT_VARINTS + 5 * VARINT_BYTES_MAX,
+    HEADER_BYTES_MAX = AT_VARINTS + 5 * VARINT_BYTES_MAX,
 };
 
-int record_begin(struct buf *out, const struct record_head *head, size_t *ret_start)
+int record_begin(struct buf *out, const struct record_header *head, size_t *ret_start)
 {
-    int rc = buf_reserve(out, HEAD_BYTES_MAX);
+    int rc = buf_reserve(out, HEADER_BYTES_MAX);
     if (rc < 0)
         return rc;
     char *start = out->data + out->len;
@@ -46,17 +36,17 @@ int record_begin(struct buf *out, const struct record_head *head, size_t *ret_st
     at = put_varint(at, head->slot);
     at = put_varint(at, head->session);
     at = put_varint(at, head->message);
-    /* Offset of the effects, until record_end puts their length here. */
+    /* The field holds the offset of the effects until record_end replaces it with their length. */
     put_u32(start + AT_EFFECT_BYTES, (uint32_t)(at - start));
     *ret_start = out->len;
     out->len = (size_t)(at - out->data);
     return 0;
 }
 
-/* Version and time of a record that is being built, read back from its bytes. */
+/* Returns the default version and time for the effects of a record under construction, decoded from its header. */
 static struct effect_base base_of(const char *start)
 {
-    struct decode decode = {start + AT_VARINTS, start + HEAD_BYTES_MAX, false};
+    struct decode decode = {start + AT_VARINTS, start + HEADER_BYTES_MAX, false};
     decode_varint(&decode);
     return (struct effect_base){decode_varint(&decode), (int64_t)get_u64(start + AT_TIME)};
 }
@@ -139,9 +129,9 @@ int record_read_checked(struct bytes bytes, struct record *ret_record)
     return 0;
 }
 
-int record_peek(struct bytes bytes, struct log_end *ret_place, size_t *ret_length)
+int record_peek(struct bytes bytes, struct log_end *ret_position, size_t *ret_length)
 {
-    if (bytes.len < FRAME_HEAD_BYTES)
+    if (bytes.len < FRAME_HEADER_BYTES)
         return -ENODATA;
     size_t length = get_u32(bytes.data + 4), have = bytes.len < length ? bytes.len : length;
     if (bytes.data[8] != FRAME_RECORD || length < AT_VARINTS || length > RECORD_BYTES_MAX)
@@ -149,11 +139,11 @@ int record_peek(struct bytes bytes, struct log_end *ret_place, size_t *ret_lengt
     if (have < AT_VARINTS)
         return -ENODATA;
     struct decode decode = {bytes.data + AT_VARINTS, bytes.data + have, false};
-    struct log_end place = {.epoch = decode_varint(&decode)};
-    place.index = decode_varint(&decode);
+    struct log_end position = {.epoch = decode_varint(&decode)};
+    position.index = decode_varint(&decode);
     if (decode.bad)
         return have < length ? -ENODATA : -EBADMSG;
-    *ret_place = place;
+    *ret_position = position;
     *ret_length = length;
     return 0;
 }

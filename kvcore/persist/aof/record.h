@@ -1,10 +1,12 @@
-/* A record: the changes of one request, for the log, for replicas and for recovery. docs/reference/formats.md has the bytes.
+/* Encodes and decodes log records. A record holds all modifications made by one request, and is the unit of logging,
+ * replication and recovery: its effects are applied completely or not at all. docs/reference/formats.md specifies the
+ * encoding.
  *
- * A record is atomic: all its effects or none. It is built in a buffer while its request runs, effect by effect:
+ * A record is built in a buffer while its request executes, one effect at a time:
  *
  *   record_begin ... record_add ... record_add ... record_end
  *
- * and read in place: the result of record_read points into the bytes that it was given.
+ * Decoding copies nothing: the result of record_read points into the input bytes.
  */
 #ifndef KV_PERSIST_AOF_RECORD_H
 #define KV_PERSIST_AOF_RECORD_H
@@ -13,57 +15,60 @@
 #include "kvcore/persist/aof/log_end.h"
 #include "kvcore/tree/effect.h"
 
-/* The fields before the effects. Session and message id identify the request, so that a repetition after a lost reply
- * is recognized; 0: none. The record's `result` is the answer to the request, which is not interpreted here. It is
- * empty if the request cannot be repeated. */
-struct record_head {
+/* The fields that precede the effects. `session` and `message` identify the request, so that a retry after a lost reply
+ * is recognized; they are 0 if not needed. The record's `result`, which this module does not interpret, holds the reply
+ * to the request. It is empty if the request cannot be retried. */
+struct record_header {
     uint64_t epoch;
-    uint64_t index; /* one more than the index of the record before */
+    uint64_t index; /* the previous record's index plus 1, except at the start of an epoch */
     int64_t time_ns;
     uint64_t session;
-    uint64_t message; /* its id, and above that its round */
+    uint64_t message; /* message id, with its wrap count in the upper 32 bits */
     uint16_t slot;
 };
 
 struct record {
-    struct record_head head;
+    struct record_header head;
     uint32_t effect_count;
-    struct bytes effects; /* the encoded effects, one after the other */
+    struct bytes effects; /* the encoded effects, concatenated */
     struct bytes result;
-    size_t length; /* of the whole record */
+    size_t length; /* total length of the record */
 };
 
-/* A large value that is not copied into its record. Its place in the buffer stays untouched and takes no memory. */
+/* A large value that is not copied into its record. Its range in the buffer is never touched, so it uses no physical
+ * memory. */
 struct record_gap {
-    size_t offset;      /* from the start of the record */
-    struct bytes value; /* borrowed; empty: there is no gap */
+    size_t offset;      /* relative to the start of the record */
+    struct bytes value; /* borrowed; empty if there is no gap */
 };
 
-enum { RECORD_GAP_SLACK_BYTES = 64 << 10 }; /* reserved after a gap, since growing the buffer would copy the gap */
+enum { RECORD_GAP_SLACK_BYTES = 64 << 10 }; /* reserved after a gap, because growing the buffer would copy the gap */
 
-/* Begins a record at the end of `out`; *ret_start is its offset. -ENOMEM. */
-int record_begin(struct buf *out, const struct record_head *head, size_t *ret_start);
-/* Adds an effect. Version and time are stored only if they differ from the record's index and time. -ENOMEM: the caller
- * must remove the record (buf.len = start). */
+/* Starts a record at the end of `out`, and sets *ret_start to its offset. Returns -ENOMEM on failure. */
+int record_begin(struct buf *out, const struct record_header *head, size_t *ret_start);
+/* Adds an effect. Its version and time are stored only if they differ from the record's index and time. Returns -ENOMEM
+ * on failure, and the caller must then discard the record (out->len = start). */
 int record_add(struct buf *out, size_t start, const struct effect *effect);
-/* Completes the record with its result, length and checksum. -ENOMEM. */
+/* Completes the record with its result, length and checksum. Returns -ENOMEM on failure. */
 int record_end(struct buf *out, size_t start, struct bytes result);
 
-/* The same for a record with one gap. The effect is a CREATE of a file, a SET or a WRITE. */
+/* Like record_add and record_end, but leave a gap for the effect's value. The effect must be a SET, a WRITE, or the
+ * CREATE of a regular file. A record has at most one gap. */
 int record_add_gap(struct buf *out, size_t start, const struct effect *effect, struct record_gap *ret_gap);
 int record_end_gap(struct buf *out, size_t start, struct bytes result, const struct record_gap *gap);
 
-/* Reads the record at the front of `bytes`. 0; -ENODATA: the record is incomplete; -EBADMSG: the record or its checksum
- * is invalid. Never reads beyond the bytes, whatever they are. */
+/* Verifies and decodes the record at the start of `bytes`. Returns -ENODATA if the record is incomplete, and -EBADMSG
+ * if it or its checksum is invalid. Never reads outside `bytes`, whatever the input. */
 int record_read(struct bytes bytes, struct record *ret_record);
-/* The same for bytes that record_read has already accepted: does not compute the checksum again. */
+/* Like record_read, but skips the checksum. `bytes` must already have passed record_read. */
 int record_read_checked(struct bytes bytes, struct record *ret_record);
 
-/* Reads only the head of the record at the front of `bytes`: its place in the log, and its length, which may be more
- * than there is. The checksum is not looked at. -ENODATA: the head is incomplete; -EBADMSG: this cannot be a record. */
-int record_peek(struct bytes bytes, struct log_end *ret_place, size_t *ret_length);
+/* Decodes only the position and length of the record at the start of `bytes`, without verifying the checksum. The
+ * length may exceed bytes.len. Returns -ENODATA if the header is incomplete, and -EBADMSG if it is invalid. */
+int record_peek(struct bytes bytes, struct log_end *ret_position, size_t *ret_length);
 
-/* Reads the next effect; *at starts at 0. 1 and *ret_effect, which borrows from the record; 0: no more; -EBADMSG. */
+/* Decodes the next effect; *at must start at 0. Returns 1 and sets *ret_effect, which borrows from the record, or
+ * returns 0 at the end and -EBADMSG for an invalid effect. */
 int record_next(const struct record *record, size_t *at, struct effect *ret_effect);
 
 #endif

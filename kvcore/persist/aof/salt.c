@@ -6,7 +6,7 @@
 
 #include <stdlib.h>
 
-/* 1 and *ret_salt; 0: the header is incomplete, corrupt or of a newer version. */
+/* Returns 1 and sets *ret_salt, or returns 0 if the header is incomplete, corrupt or of a newer version. */
 static int read_salt(struct disk *disk, uint64_t first_index, uint64_t *ret_salt)
 {
     char name[LOG_NAME_BYTES], bytes[SEGMENT_HEADER_BYTES];

@@ -1,17 +1,4 @@
-/* THE HEADER
- *
- *   0   8   "KVFSLOG\n"
- *   8   4   format version
- *   12  4   the salt, low half; version 1: 0
- *   16  8   epoch
- *   24  8   index of the first record
- *   32  8   index up to which all was synced
- *   40  4   the salt, high half; version 1: 0
- *   44  4   CRC-32C of the 44 bytes before
- *
- * A MARK is a frame with 8 bytes of index and, from version 2 on, 8 bytes of salt. Its checksum is seeded with that of
- * the 8 bytes of its offset.
- */
+/* See "Log segment" in docs/reference/formats.md for the layout of the header and of sync markers. */
 #include "kvcore/persist/aof/segment.h"
 
 #include "kvcore/base/code.h"
@@ -33,11 +20,11 @@ void segment_name(uint64_t first_index, char name[LOG_NAME_BYTES])
 bool segment_index_of(const char *name, uint64_t *ret_first_index)
 {
     uint64_t index;
-    char again[LOG_NAME_BYTES];
+    char canonical[LOG_NAME_BYTES];
     if (sscanf(name, "log-%" SCNu64 ".aof", &index) != 1)
         return false;
-    segment_name(index, again);
-    if (strcmp(name, again) != 0)
+    segment_name(index, canonical);
+    if (strcmp(name, canonical) != 0)
         return false;
     *ret_first_index = index;
     return true;
@@ -71,39 +58,39 @@ int segment_header_decode(struct bytes bytes, struct segment_header *ret_header)
     return 0;
 }
 
-static uint32_t mark_seed(uint64_t offset)
+static uint32_t marker_seed(uint64_t offset)
 {
     char bytes[8];
     put_u64(bytes, offset);
     return crc32c(0, bytes, sizeof bytes);
 }
 
-void segment_mark_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out)
+void segment_marker_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out)
 {
-    put_u64(out + FRAME_HEAD_BYTES, synced_index);
+    put_u64(out + FRAME_HEADER_BYTES, synced_index);
     if (salt)
-        put_u64(out + MARK_UNSALTED_BYTES, salt);
-    frame_seal(out, segment_mark_bytes(salt), FRAME_MARK, mark_seed(offset));
+        put_u64(out + MARKER_UNSALTED_BYTES, salt);
+    frame_seal(out, segment_marker_bytes(salt), FRAME_MARKER, marker_seed(offset));
 }
 
-static int read_mark(struct bytes bytes, uint64_t offset, struct segment_frame *frame)
+static int read_marker(struct bytes bytes, uint64_t offset, struct segment_frame *frame)
 {
-    /* The length comes first: a value may imitate any number of long marks, and each would cost a checksum. */
-    if (!segment_is_mark_length(get_u32(bytes.data + 4)))
+    /* Check the length first: a value can imitate any number of long markers, and each would cost a checksum. */
+    if (!segment_is_marker_length(get_u32(bytes.data + 4)))
         return -EBADMSG;
-    int rc = frame_check(bytes, mark_seed(offset), &frame->length);
+    int rc = frame_check(bytes, marker_seed(offset), &frame->length);
     if (rc < 0)
         return rc;
-    frame->kind = FRAME_MARK;
-    frame->synced_index = get_u64(bytes.data + FRAME_HEAD_BYTES);
-    frame->salt = frame->length == MARK_BYTES ? get_u64(bytes.data + MARK_UNSALTED_BYTES) : 0;
+    frame->kind = FRAME_MARKER;
+    frame->synced_index = get_u64(bytes.data + FRAME_HEADER_BYTES);
+    frame->salt = frame->length == MARKER_BYTES ? get_u64(bytes.data + MARKER_UNSALTED_BYTES) : 0;
     return 0;
 }
 
 int segment_frame_read(struct bytes bytes, uint64_t offset, struct segment_frame *ret_frame)
 {
-    if (bytes.len >= FRAME_HEAD_BYTES && bytes.data[8] == FRAME_MARK)
-        return read_mark(bytes, offset, ret_frame);
+    if (bytes.len >= FRAME_HEADER_BYTES && bytes.data[8] == FRAME_MARKER)
+        return read_marker(bytes, offset, ret_frame);
     int rc = record_read(bytes, &ret_frame->record);
     if (rc < 0)
         return rc;

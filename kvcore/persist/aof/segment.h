@@ -1,15 +1,16 @@
-/* A segment is one file of the log, `log-<20 digits>.aof`, named by the index of its first record. It has a header and
- * then frames, each a record (record.h) or a mark. docs/reference/formats.md has the bytes.
+/* The format of a log segment, a file named `log-<20 digits>.aof` after the index of its first record. A segment has a
+ * header followed by frames, each a record (record.h) or a sync marker. docs/reference/formats.md specifies the layout.
  *
- * MARKS tell a torn tail from damage. After a power loss any part of the unsynced log may be missing. So a bad record
- * with good ones behind it is not damage there, and cutting the log at that place loses no promised change. A bad
- * record in the synced part is damage: the disk has lost data that it had promised to keep. So the writer notes up to
- * which record everything is synced, in a mark before the next records and in the header of each new segment. A bad
- * record is damage if a mark or header behind it, in this segment or a later one, says that it was synced.
+ * Sync markers distinguish a torn tail from corruption. A power loss can drop any part of the unsynced log, so an
+ * invalid record there is expected even if valid records follow, and truncating at that point loses no write that was
+ * reported as durable. An invalid record in the synced part is corruption: the disk has lost synced data. The writer
+ * therefore stores the synced index in a marker before the next records, and in the header of each new segment. An
+ * invalid record is corruption if a later marker or header, in this segment or a later one, shows that it was synced.
  *
- * Recovery finds the marks after a bad record by trying every offset, including those inside stored values. So a mark
- * contains the log's salt (salt.h), which no client knows, and its checksum covers its offset, which invalidates the
- * marks in a stored copy of this very log. Version 1 has no salt: there a crafted value can pass for a mark.
+ * Recovery finds the markers after an invalid record by trying every offset, including offsets inside stored values. A
+ * marker therefore contains the log's salt (salt.h), which no client knows. Its checksum also covers its file offset,
+ * which invalidates the markers in a copy of this log that is stored as a value. Version 1 has no salt, so a crafted
+ * value can be mistaken for a marker there.
  */
 #ifndef KV_PERSIST_AOF_SEGMENT_H
 #define KV_PERSIST_AOF_SEGMENT_H
@@ -22,50 +23,52 @@
 enum {
     SEGMENT_VERSION = 2,
     SEGMENT_HEADER_BYTES = 48,
-    MARK_UNSALTED_BYTES = FRAME_HEAD_BYTES + 8, /* version 1 */
-    MARK_BYTES = MARK_UNSALTED_BYTES + 8,
+    MARKER_UNSALTED_BYTES = FRAME_HEADER_BYTES + 8, /* version 1 */
+    MARKER_BYTES = MARKER_UNSALTED_BYTES + 8,
 };
 
 struct segment_header {
-    uint64_t epoch;        /* the node's epoch when the segment began */
+    uint64_t epoch;        /* the node's epoch when the segment was created */
     uint64_t first_index;  /* index of the first record in the segment */
-    uint64_t synced_index; /* index up to which everything was synced when the segment began */
-    uint64_t salt;         /* 0: the segment is of version 1 */
+    uint64_t synced_index; /* the log was synced up to this index when the segment was created */
+    uint64_t salt;         /* 0 in a version 1 segment */
 };
 
-/* A place between two frames. */
-struct log_place {
-    uint64_t segment; /* the segment's first index */
+/* The location of a frame boundary in the log. */
+struct log_offset {
+    uint64_t segment; /* first index of the segment */
     uint64_t offset;
 };
 
 void segment_name(uint64_t first_index, char name[LOG_NAME_BYTES]);
-/* False: the name is not a segment's. */
+/* Parses a segment's file name. Returns false for any other name. */
 bool segment_index_of(const char *name, uint64_t *ret_first_index);
 
 void segment_header_encode(const struct segment_header *header, char out[SEGMENT_HEADER_BYTES]);
-/* -ENODATA: the header is incomplete; -EBADMSG; KV_VERSION: the format is newer. */
+/* Decodes a header. Returns -ENODATA if it is incomplete, -EBADMSG if it is invalid, and KV_VERSION if its format is
+ * newer. */
 int segment_header_decode(struct bytes bytes, struct segment_header *ret_header);
 
-/* The length of a mark in a segment with this salt. */
-static inline size_t segment_mark_bytes(uint64_t salt) { return salt ? MARK_BYTES : MARK_UNSALTED_BYTES; }
-static inline bool segment_is_mark_length(size_t length)
+/* Returns the length of a sync marker in a segment with this salt. */
+static inline size_t segment_marker_bytes(uint64_t salt) { return salt ? MARKER_BYTES : MARKER_UNSALTED_BYTES; }
+static inline bool segment_is_marker_length(size_t length)
 {
-    return length == MARK_BYTES || length == MARK_UNSALTED_BYTES;
+    return length == MARKER_BYTES || length == MARKER_UNSALTED_BYTES;
 }
 
-/* Encodes a mark for the place `offset` of its segment. Writes segment_mark_bytes(salt) bytes. */
-void segment_mark_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out);
+/* Encodes a sync marker that is valid only at `offset` in its segment. Writes segment_marker_bytes(salt) bytes. */
+void segment_marker_encode(uint64_t salt, uint64_t offset, uint64_t synced_index, char *out);
 
 struct segment_frame {
     enum frame_kind kind;
     size_t length;
-    struct record record;  /* if it is a record */
-    uint64_t synced_index; /* if it is a mark */
-    uint64_t salt;         /* if it is a mark; 0: unsalted */
+    struct record record;  /* only for FRAME_RECORD */
+    uint64_t synced_index; /* only for FRAME_MARKER */
+    uint64_t salt;         /* only for FRAME_MARKER; 0 if unsalted */
 };
 
-/* Reads the frame at the front of `bytes`, which begin at `offset` of the segment. Returns as record_read does. */
+/* Decodes the frame at the start of `bytes`, which were read from `offset` in the segment. Returns the same errors as
+ * record_read. */
 int segment_frame_read(struct bytes bytes, uint64_t offset, struct segment_frame *ret_frame);
 
 #endif

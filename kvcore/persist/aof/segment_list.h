@@ -1,4 +1,4 @@
-/* Lists the segments of a data directory. */
+/* Lists the log segments in a data directory. */
 #ifndef KV_PERSIST_AOF_SEGMENT_LIST_H
 #define KV_PERSIST_AOF_SEGMENT_LIST_H
 
@@ -10,7 +10,7 @@ struct segment_list {
     int rc;
 };
 
-/* Fills a zeroed list. The caller frees list->first, also after an error. -errno, -ENOMEM. */
+/* Fills a zeroed list. The caller frees list->first, even on failure. Returns -errno or -ENOMEM on failure. */
 int segment_list_read(struct disk *disk, struct segment_list *list);
 
 #endif

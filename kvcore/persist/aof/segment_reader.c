@@ -3,9 +3,9 @@
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 
-/* Large enough that the cost of a call does not matter, and small enough that the bytes are still in the processor's
- * cache when they are decoded. */
-enum { PIECE_BYTES = 256 << 10 };
+/* Large enough to amortize the system call, and small enough that the data is still in the CPU cache when it is
+ * decoded. */
+enum { READ_BYTES = 256 << 10 };
 
 int segment_reader_open(struct segment_reader *reader, struct disk *disk, const char *name)
 {
@@ -33,7 +33,7 @@ static int fill(struct segment_reader *reader, size_t need)
     reader->offset += reader->at;
     reader->at = 0;
     uint64_t left = reader->size - reader->offset - window->len;
-    size_t more = need > window->len + PIECE_BYTES ? need - window->len : PIECE_BYTES;
+    size_t more = need > window->len + READ_BYTES ? need - window->len : READ_BYTES;
     more = more < left ? more : (size_t)left;
     int rc = buf_reserve(window, more);
     if (rc < 0)
@@ -42,7 +42,7 @@ static int fill(struct segment_reader *reader, size_t need)
     if (got < 0)
         return (int)got;
     window->len += (size_t)got;
-    if ((size_t)got < more) /* the file has become shorter */
+    if ((size_t)got < more) /* the file has shrunk */
         reader->size = reader->offset + window->len;
     return 0;
 }
@@ -79,9 +79,10 @@ int segment_reader_next(struct segment_reader *reader, struct segment_frame *ret
         }
         if (rc != -ENODATA || !has_more(reader))
             return rc;
-        size_t need = rest.len < FRAME_HEAD_BYTES ? FRAME_HEAD_BYTES : get_u32(rest.data + 4);
+        size_t need = rest.len < FRAME_HEADER_BYTES ? FRAME_HEADER_BYTES : get_u32(rest.data + 4);
         if (need >
-            reader->size - segment_reader_offset(reader)) /* the length may be wrong: read no more than the file has */
+            /* the length may be corrupt, so do not allocate more than the file holds */
+            reader->size - segment_reader_offset(reader))
             return -ENODATA;
         rc = fill(reader, need);
         if (rc < 0)

@@ -1,4 +1,4 @@
-/* Reads a segment from its beginning, frame by frame, in large pieces. */
+/* A buffered sequential reader for one log segment. It verifies each frame before returning it. */
 #ifndef KV_PERSIST_AOF_SEGMENT_READER_H
 #define KV_PERSIST_AOF_SEGMENT_READER_H
 
@@ -9,29 +9,30 @@
 struct segment_reader {
     struct disk_file *file;
     uint64_t size;
-    struct buf window; /* a part of the file, from `offset` on */
+    struct buf window; /* buffered file contents, starting at `offset` */
     uint64_t offset;
     size_t at; /* position of the next frame in the window */
 };
 
-/* -errno, -ENOMEM. */
+/* Opens the segment `name`. Returns -errno or -ENOMEM on failure. */
 int segment_reader_open(struct segment_reader *reader, struct disk *disk, const char *name);
 void segment_reader_close(struct segment_reader *reader);
 
-/* Must be called first. Errors as from segment_header_decode; -errno, -ENOMEM. */
+/* Reads the header, and must precede segment_reader_next. Returns the errors of segment_header_decode, -errno or
+ * -ENOMEM. */
 int segment_reader_header(struct segment_reader *reader, struct segment_header *ret_header);
 
-/* Reads the next frame. 1 and *ret_frame, borrowed until the next call; 0: the end of the file; -ENODATA: the file ends
- * within the frame; -EBADMSG: not a valid frame; -errno, -ENOMEM. */
+/* Reads the next frame. Returns 1 and sets *ret_frame, which is valid until the next call, or returns 0 at the end of
+ * the file. Returns -ENODATA if the file ends inside the frame, -EBADMSG if the frame is invalid, -errno or -ENOMEM. */
 int segment_reader_next(struct segment_reader *reader, struct segment_frame *ret_frame);
 
-/* Offset of the next frame, or of the one that could not be read. */
+/* Returns the file offset of the next frame, or of the frame that could not be read. */
 static inline uint64_t segment_reader_offset(const struct segment_reader *reader)
 {
     return reader->offset + reader->at;
 }
 
-/* The bytes of the frame that was returned last. */
+/* Returns the raw bytes of the most recently read frame. */
 static inline struct bytes segment_reader_bytes(const struct segment_reader *reader, const struct segment_frame *frame)
 {
     return bytes_make(reader->window.data + reader->at - frame->length, frame->length);

@@ -39,7 +39,7 @@ static int try_source(struct disk *disk, uint64_t index, struct copy_source *sou
 {
     char name[LOG_NAME_BYTES];
     struct snapshot_info info;
-    struct log_damage damage;
+    struct log_corruption damage;
     snapshot_name(index, name);
     int rc = disk_open(disk, name, DISK_STREAM, &source->file);
     if (rc == 0)

@@ -29,8 +29,8 @@ struct copy_source {
 };
 
 /* Opens the newest snapshot that is not damaged; reads all of it to know that. -ENOENT: there is none; -errno, -ENOMEM.
- * The file stays readable when a newer snapshot replaces it. The log behind it has to be kept (aof_keep_from) until the
- * replica has asked for that. A snapshot may be older than what the replica has: then take a new one first. */
+ * The file stays readable when a newer snapshot replaces it. The log behind it has to be kept (aof_retain_from) until
+ * the replica has asked for that. A snapshot may be older than what the replica has: then take a new one first. */
 int copy_source_open(struct disk *disk, struct copy_source *ret_source);
 /* As disk_read. */
 int64_t copy_source_read(struct copy_source *source, uint64_t offset, void *into, size_t bytes);

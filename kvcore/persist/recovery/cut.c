@@ -84,7 +84,7 @@ static int find_held(struct cut *cut)
     for (size_t i = cut->files.snapshot_count; i-- > 0;) {
         char name[LOG_NAME_BYTES];
         struct snapshot_info info;
-        struct log_damage damage;
+        struct log_corruption damage;
         if (cut->files.snapshots[i] > cut->end.index)
             continue;
         snapshot_name(cut->files.snapshots[i], name);
@@ -113,11 +113,11 @@ static int search_segment(struct cut *cut, uint64_t first_index, uint64_t *last_
         return rc;
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
-        const struct record_head *head = &frame.record.head;
+        const struct record_header *head = &frame.record.head;
         const struct log_end place = {head->epoch, head->index};
-        if (frame.kind == FRAME_MARK)
+        if (frame.kind == FRAME_MARKER)
             continue;
-        if (!epoch_follows(&frame.record, *last_index))
+        if (!epoch_can_follow(&frame.record, *last_index))
             rc = -EBADMSG;
         else if (!log_end_reaches(cut->end, place))
             break;
@@ -176,7 +176,7 @@ static int keep_segment(const struct cut *cut, uint64_t first_index, struct kept
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && written == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct bytes bytes = segment_reader_bytes(&reader, &frame);
-        if (frame.kind == FRAME_MARK || frame.record.head.index <= cut->last.index)
+        if (frame.kind == FRAME_MARKER || frame.record.head.index <= cut->last.index)
             continue;
         written = buf_append(&kept->pending, bytes.data, bytes.len);
         if (written == 0 && kept->pending.len >= PENDING_BYTES)
@@ -236,7 +236,7 @@ static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret
     int rc = segment_reader_header(reader, &header);
     *ret_end = 0;
     while (rc >= 0 && (rc = segment_reader_next(reader, &frame)) > 0) {
-        if (frame.kind == FRAME_MARK)
+        if (frame.kind == FRAME_MARKER)
             continue;
         if (frame.record.head.index >= index) {
             *ret_end = segment_reader_offset(reader) - frame.length;
@@ -305,7 +305,7 @@ static int cut_files(struct disk *disk, uint64_t index, uint64_t *ret_segment)
 /* node.conf must not ask for what has gone. */
 static int settle_nodeconf(struct disk *disk, struct nodeconf *conf, uint64_t index, uint64_t segment)
 {
-    conf->log_index = conf->log_index < segment ? conf->log_index : segment;
+    conf->last_segment = conf->last_segment < segment ? conf->last_segment : segment;
     conf->last_index = conf->last_index < index ? conf->last_index : index - 1;
     return conf->node_id ? nodeconf_save(disk, conf) : disk_sync_names(disk);
 }
@@ -338,7 +338,7 @@ static int has_changes(struct disk *disk, const char *name)
         return rc;
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0)
-        if (frame.kind != FRAME_MARK && frame.record.effect_count > 0)
+        if (frame.kind != FRAME_MARKER && frame.record.effect_count > 0)
             break;
     segment_reader_close(&reader);
     return rc > 0 || rc == -EBADMSG || rc == -ENODATA ? 1 : rc;

@@ -13,10 +13,10 @@
 
 struct feed {
     struct disk *disk;
-    struct disk_file *file; /* a segment */
-    uint64_t offset;        /* of the next frame in it */
-    struct log_end end;     /* the last record that was read */
-    struct log_hint hint;   /* for feed_open */
+    struct disk_file *file;   /* a segment */
+    uint64_t offset;          /* of the next frame in it */
+    struct log_end end;       /* the last record that was read */
+    struct offset_entry hint; /* for feed_open */
     /* For feed_read_parts: */
     size_t whole_bytes_max;          /* a longer record is read in parts; 0: none is */
     struct log_end large;            /* the large record at `offset` */
@@ -55,7 +55,7 @@ enum found {
 static enum found take_mark(struct piece *piece)
 {
     size_t length = get_u32(piece->bytes + piece->at + 4);
-    if (!segment_is_mark_length(length))
+    if (!segment_is_marker_length(length))
         return FOUND_NOTHING;
     piece->needed = length;
     if (piece->len - piece->at < length)
@@ -75,8 +75,8 @@ static enum found take_frame(struct feed *feed, struct piece *piece, uint64_t un
     char *frame = piece->bytes + piece->at;
     size_t left = piece->len - piece->at, length;
     struct log_end place;
-    piece->needed = FRAME_HEAD_BYTES;
-    if (left >= FRAME_HEAD_BYTES && frame[8] == FRAME_MARK)
+    piece->needed = FRAME_HEADER_BYTES;
+    if (left >= FRAME_HEADER_BYTES && frame[8] == FRAME_MARKER)
         return take_mark(piece);
     int rc = record_peek(bytes_make(frame, left), &place, &length);
     if (rc == -ENODATA)
@@ -226,11 +226,11 @@ static int look_ahead(struct feed *feed, uint64_t written, struct buf *scratch, 
     rc = record_read(buf_bytes(scratch), ret_record);
     if (rc < 0)
         return -EBADMSG;
-    return epoch_follows(ret_record, end.index) ? 1 : -EBADMSG;
+    return epoch_can_follow(ret_record, end.index) ? 1 : -EBADMSG;
 }
 
 /* Moves the reader ahead to the last record that both logs may have, so that those before it are not checked. */
-static int skip_ahead(struct segment_reader *reader, const struct log_hint *hint, struct log_end theirs,
+static int skip_ahead(struct segment_reader *reader, const struct offset_entry *hint, struct log_end theirs,
                       struct log_end ours)
 {
     const struct log_end end = {theirs.epoch, theirs.index < ours.index ? theirs.index : ours.index};
@@ -260,7 +260,7 @@ static int search_segment(struct feed *feed, uint64_t first_index, struct log_en
     if (rc >= 0)
         rc = skip_ahead(&reader, feed->hint.start.segment == first_index ? &feed->hint : NULL, theirs, ours);
     while (rc >= 0 && !(found && feed->end.index == ours.index) && (rc = segment_reader_next(&reader, &frame)) > 0) {
-        if (frame.kind == FRAME_MARK)
+        if (frame.kind == FRAME_MARKER)
             continue;
         struct log_end place = {frame.record.head.epoch, frame.record.head.index};
         if (!log_end_reaches(theirs, place))
@@ -287,7 +287,7 @@ static int follows_in_epoch(struct feed *feed, struct log_end theirs, struct log
     int rc = open_next(feed);
     if (rc == 0)
         rc = look_ahead(feed, ours.index, scratch, &record);
-    return rc <= 0 ? rc : record.head.epoch == theirs.epoch && !epoch_begins(&record, &before);
+    return rc <= 0 ? rc : record.head.epoch == theirs.epoch && !epoch_is_first_record(&record, &before);
 }
 
 /* Leaves the feed behind the last record that both logs have, if that is certain. 1; 0: there is none. */
@@ -311,7 +311,7 @@ static int snapshot_end_of(struct disk *disk, uint64_t index, struct log_end *re
 {
     char name[LOG_NAME_BYTES];
     struct snapshot_reader reader;
-    struct log_damage damage = {0};
+    struct log_corruption damage = {0};
     snapshot_name(index, name);
     int rc = snapshot_reader_open(&reader, disk, name, &damage);
     if (rc < 0)
@@ -366,7 +366,7 @@ static int find_common(struct feed *feed, struct log_end theirs, struct log_end 
     return rc;
 }
 
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct log_hint *hint,
+int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *hint,
               struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common)
 {
     if (theirs.epoch > ours.epoch || (theirs.epoch == ours.epoch && theirs.index > ours.index))

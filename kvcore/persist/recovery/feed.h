@@ -12,7 +12,7 @@
  *
  * THE STORE GOES ON WRITING. The current segment is read while the store's thread appends to it. Up to the last record
  * that was written everything is whole; what follows may be half there and is not looked at. One feed is used by one
- * thread at a time, but that need not be the store's. Old segments may be removed meanwhile, unless aof_keep_from
+ * thread at a time, but that need not be the store's. Old segments may be removed meanwhile, unless aof_retain_from
  * prevents that: the feed reads on in the one that it has open.
  *
  * DAMAGE. feed_read looks only at the heads of records, so the replica has to check what it gets. feed_open checks the
@@ -41,9 +41,9 @@ enum feed_start { FEED_GOES_ON, FEED_CUTS, FEED_COPIES };
  * -ESTALE: the replica has records behind `ours`, and this log has no later epoch: it must not be cut for that. -errno,
  * -ENOMEM.
  *
- * `hint` is from log_hints_pick, or NULL: the search reads on from there (feed_seek.h). Without one it may take as long
- * as reading a segment. If the log is cut or replaced after the hint was picked, the result must be dropped. */
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct log_hint *hint,
+ * `hint` is from offset_index_find, or NULL: the search reads on from there (feed_seek.h). Without one it may take as
+ * long as reading a segment. If the log is cut or replaced after the hint was picked, the result must be dropped. */
+int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *hint,
               struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common);
 
 /* Appends whole records to `out`, byte for byte as they are in the log, without marks: those up to index `until`, which
@@ -51,7 +51,7 @@ int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, con
  * none.
  *
  * -ENODATA: what follows is not in the log any more, because old segments were removed, or because the log was broken
- * and mended (aof_mend): open a new feed. -errno, -ENOMEM. After an error nothing was read. */
+ * and mended (aof_repair): open a new feed. -errno, -ENOMEM. After an error nothing was read. */
 int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index);
 
 /* Like feed_read, but stops before a record of more than max_bytes. If that record is the next one, appends up to

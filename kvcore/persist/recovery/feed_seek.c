@@ -34,7 +34,7 @@ static struct bytes bytes_from(const struct window *window, size_t at)
 }
 
 /* Moves *offset to the hint's record, if `end` reaches it and a failing disk has not lost it. */
-static int take_hint(struct window *window, const struct log_hint *hint, struct log_end end, uint64_t *offset)
+static int take_hint(struct window *window, const struct offset_entry *hint, struct log_end end, uint64_t *offset)
 {
     struct log_end place;
     size_t length;
@@ -57,8 +57,8 @@ static int skip_records(struct window *window, uint64_t size, struct log_end end
         if (rc < 0)
             return rc;
         struct bytes frame = bytes_from(window, (size_t)(at - window->offset));
-        length = frame.len >= FRAME_HEAD_BYTES ? get_u32(frame.data + AT_LENGTH) : 0;
-        if (segment_is_mark_length(length) && frame.data[FRAME_HEAD_BYTES - 1] == FRAME_MARK)
+        length = frame.len >= FRAME_HEADER_BYTES ? get_u32(frame.data + AT_LENGTH) : 0;
+        if (segment_is_marker_length(length) && frame.data[FRAME_HEADER_BYTES - 1] == FRAME_MARKER)
             continue;
         if (record_peek(frame, &place, &length) < 0 || place.index <= last.index || !log_end_reaches(end, place))
             break;
@@ -68,7 +68,7 @@ static int skip_records(struct window *window, uint64_t size, struct log_end end
     return 0;
 }
 
-int feed_seek(struct disk_file *segment, uint64_t size, const struct log_hint *hint, struct log_end end,
+int feed_seek(struct disk_file *segment, uint64_t size, const struct offset_entry *hint, struct log_end end,
               uint64_t *ret_offset)
 {
     uint64_t offset = SEGMENT_HEADER_BYTES;

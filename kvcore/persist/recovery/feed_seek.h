@@ -16,7 +16,7 @@
 /* *ret_offset is the start of the segment's last record that a log which ends at `end` may have, or of an earlier frame
  * where the segment is damaged or has no such record. The checksums of records are left to the caller. `size`: of the
  * file. `hint`: one in this segment, or NULL. -errno, -ENOMEM. */
-int feed_seek(struct disk_file *segment, uint64_t size, const struct log_hint *hint, struct log_end end,
+int feed_seek(struct disk_file *segment, uint64_t size, const struct offset_entry *hint, struct log_end end,
               uint64_t *ret_offset);
 
 #endif

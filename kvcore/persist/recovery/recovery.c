@@ -32,8 +32,8 @@ struct run {
     struct tree *tree;
     struct snapshot_info held; /* the loaded snapshot; zeros: none */
     char snapshot[LOG_NAME_BYTES];
-    uint64_t needed_index;    /* index of a damaged snapshot, which the log must reach */
-    struct log_damage spoilt; /* damage of that snapshot */
+    uint64_t needed_index;        /* index of a damaged snapshot, which the log must reach */
+    struct log_corruption spoilt; /* damage of that snapshot */
     struct replay replay;
     char report[512];
     struct errmsg *errmsg;
@@ -72,7 +72,7 @@ static int fail_on(struct run *run, const char *name, int rc)
 static int tell_notes(struct run *run, const char *name)
 {
     struct recovery_target *target = run->target;
-    struct log_damage damage;
+    struct log_corruption damage;
     struct buf notes = {0};
     if (!target || !target->take_notes)
         return 0;
@@ -88,7 +88,7 @@ static int try_snapshot(struct run *run, uint64_t index)
 {
     char name[LOG_NAME_BYTES];
     struct snapshot_progress progress = {{on_snapshot_progress}, run};
-    struct log_damage damage = {0};
+    struct log_corruption damage = {0};
     snapshot_name(index, name);
     int rc = snapshot_load(run->disk, name, run->progress ? &progress.progress : NULL, &run->tree, &run->held, &damage);
     if (rc == 0) {
@@ -117,7 +117,7 @@ static int load_snapshot(struct run *run)
 /* Makes an empty tree if there is no snapshot. */
 static int make_tree(struct run *run)
 {
-    const struct origin *origin = &run->options->origin;
+    const struct initial_state *origin = &run->options->origin;
     if (run->tree)
         return 0;
     run->tree = tree_new(origin->hash_seed, origin->uid, origin->gid, origin->mode, origin->time_ns);

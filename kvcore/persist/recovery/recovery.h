@@ -20,10 +20,10 @@
 #include "kvcore/tree/tree.h"
 
 struct recovery_options {
-    bool log;             /* read the log; false for a store that keeps only snapshots */
-    bool snapshots;       /* read the snapshots */
-    uint64_t log_index;   /* a segment must begin at this record or later (nodeconf.h); 0: there may be none */
-    struct origin origin; /* the tree's origin, if there is no snapshot */
+    bool log;                    /* read the log; false for a store that keeps only snapshots */
+    bool snapshots;              /* read the snapshots */
+    uint64_t log_index;          /* a segment must begin at this record or later (nodeconf.h); 0: there may be none */
+    struct initial_state origin; /* the tree's origin, if there is no snapshot */
 };
 
 /* Lets the owner recover state beside the tree. */
@@ -42,8 +42,8 @@ struct recovery {
     int64_t time_ns;               /* time of the last change */
     char segment[LOG_NAME_BYTES];  /* segment in which the log continues (aof_open); "": a new one */
     uint64_t segment_bytes;        /* offset behind the last good record in that segment */
-    struct log_place synced;       /* everything before this place is known to be on disk */
-    struct log_hints hints;        /* where records of the log begin */
+    struct log_offset synced;      /* everything before this place is known to be on disk */
+    struct offset_index hints;     /* where records of the log begin */
     char snapshot[LOG_NAME_BYTES]; /* the snapshot that was loaded; "": none */
     uint64_t records;              /* number of records replayed from the log */
     uint64_t torn_bytes;           /* number of bytes cut from the end of `segment` */

@@ -61,7 +61,7 @@ static int apply(struct replay *replay, const struct record *record)
 /* Takes one record. 0: continue; 1: replay stops here. */
 static int take_record(struct replay *replay, const struct record *record)
 {
-    if (!epoch_follows(record, replay->next_index - 1))
+    if (!epoch_can_follow(record, replay->next_index - 1))
         return stop(replay, replay->next_index, "record %" PRIu64 " stands where %" PRIu64 " belongs",
                     record->head.index, replay->next_index);
     replay->next_index = record->head.index + 1;
@@ -75,7 +75,7 @@ static int take_record(struct replay *replay, const struct record *record)
  * that the records before it are synced, not that it is itself. */
 static void note_synced(struct replay *replay, uint64_t synced_index)
 {
-    struct log_place here = {replay->first_index, replay->end};
+    struct log_offset here = {replay->first_index, replay->end};
     uint64_t last_index = replay->next_index - 1;
     if (synced_index < replay->marked_index)
         return;
@@ -85,9 +85,10 @@ static void note_synced(struct replay *replay, uint64_t synced_index)
 }
 
 /* The record begins at replay->end. */
-static void note_hint(struct replay *replay, const struct record_head *head)
+static void note_hint(struct replay *replay, const struct record_header *head)
 {
-    log_hints_note(&replay->hints, (struct log_hint){{head->epoch, head->index}, {replay->first_index, replay->end}});
+    offset_index_add(&replay->hints,
+                     (struct offset_entry){{head->epoch, head->index}, {replay->first_index, replay->end}});
 }
 
 static void tell_progress(struct replay *replay, const struct segment_reader *reader, uint64_t *told)
@@ -109,7 +110,7 @@ static int read_frames(struct replay *replay, struct segment_reader *reader)
         rc = frame.kind == FRAME_RECORD ? take_record(replay, &frame.record) : 0;
         if (rc != 0)
             return rc;
-        if (frame.kind == FRAME_MARK)
+        if (frame.kind == FRAME_MARKER)
             note_synced(replay, frame.synced_index);
         else
             note_hint(replay, &frame.record.head);
@@ -165,7 +166,7 @@ static int check_order(struct replay *replay, uint64_t first_index, bool is_firs
 {
     if (is_first && first_index <= replay->held + 1) {
         replay->next_index = first_index;
-        replay->synced = replay->marked = (struct log_place){first_index, 0};
+        replay->synced = replay->marked = (struct log_offset){first_index, 0};
         replay->marked_index = first_index - 1;
         return 0;
     }
@@ -219,12 +220,12 @@ static size_t try_frame(struct search *search, size_t at)
         if (length > rest.len || length > search->budget)
             return 0;
         search->budget -= length;
-    } else if (rest.data[8] != FRAME_MARK) {
+    } else if (rest.data[8] != FRAME_MARKER) {
         return 0;
     }
     if (segment_frame_read(rest, search->offset + at, &frame) < 0)
         return 0;
-    if (frame.kind == FRAME_MARK && search->salt && frame.salt != search->salt)
+    if (frame.kind == FRAME_MARKER && search->salt && frame.salt != search->salt)
         return 0;
     if (frame.kind == FRAME_RECORD)
         search->beyond->records++;
@@ -235,7 +236,7 @@ static size_t try_frame(struct search *search, size_t at)
 
 static void search_frames(struct search *search)
 {
-    for (size_t at = 0; at + FRAME_HEAD_BYTES <= search->bytes.len;) {
+    for (size_t at = 0; at + FRAME_HEADER_BYTES <= search->bytes.len;) {
         size_t length = try_frame(search, at);
         at += length ? length : 1;
     }

@@ -24,10 +24,10 @@ struct replay {
     uint64_t end;         /* ... the offset behind its last good frame, ... */
     uint64_t size;        /* ... and the file's size */
     uint64_t next_index;
-    struct log_place synced; /* by the marks, everything before this place is on disk */
-    struct log_place marked; /* place of the last mark, behind record `marked_index` */
+    struct log_offset synced; /* by the marks, everything before this place is on disk */
+    struct log_offset marked; /* place of the last mark, behind record `marked_index` */
     uint64_t marked_index;
-    struct log_hints hints;
+    struct offset_index hints;
 
     bool stopped; /* replay has stopped before the end of all segments; then: */
     uint64_t bad_index;

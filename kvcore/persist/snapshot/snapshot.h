@@ -92,15 +92,15 @@ bool snapshot_index_of(const char *name, uint64_t *ret_index);
 /* Loads a snapshot into a new tree. -EBADMSG and *ret_damage: the file is damaged; KV_VERSION: its format is newer;
  * -errno, -ENOMEM. `progress` may be NULL. */
 int snapshot_load(struct disk *disk, const char *name, struct log_progress *progress, struct tree **ret_tree,
-                  struct snapshot_info *ret_info, struct log_damage *ret_damage);
+                  struct snapshot_info *ret_info, struct log_corruption *ret_damage);
 
 /* Appends the notes that snapshot_put_notes has stored; does not read the rest of the file. Errors as from
  * snapshot_load. */
-int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_damage *ret_damage);
+int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_damage);
 
 /* Reads a snapshot and checks everything that can be checked without a tree. Errors as from snapshot_load. */
 int snapshot_check(struct disk *disk, const char *name, struct log_progress *progress, struct snapshot_info *ret_info,
-                   struct log_damage *ret_damage);
+                   struct log_corruption *ret_damage);
 
 /* Does the same for a snapshot that comes piece by piece. NULL: no memory. */
 struct snapshot_checker *snapshot_checker_new(void);

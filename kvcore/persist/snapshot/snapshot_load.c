@@ -142,7 +142,7 @@ static struct snapshot_info info_of(const struct snapshot_reader *reader, const 
 }
 
 int snapshot_load(struct disk *disk, const char *name, struct log_progress *progress, struct tree **ret_tree,
-                  struct snapshot_info *ret_info, struct log_damage *ret_damage)
+                  struct snapshot_info *ret_info, struct log_corruption *ret_damage)
 {
     struct snapshot_reader reader;
     struct build build = {0};
@@ -165,7 +165,7 @@ int snapshot_load(struct disk *disk, const char *name, struct log_progress *prog
     return rc;
 }
 
-int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_damage *ret_damage)
+int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_damage)
 {
     struct snapshot_reader reader;
     struct block_head head = {.kind = BLOCK_SLOTS};
@@ -185,7 +185,7 @@ int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct 
 }
 
 int snapshot_check(struct disk *disk, const char *name, struct log_progress *progress, struct snapshot_info *ret_info,
-                   struct log_damage *ret_damage)
+                   struct log_corruption *ret_damage)
 {
     struct snapshot_reader reader;
     struct load load = {0};
@@ -202,7 +202,7 @@ int snapshot_check(struct disk *disk, const char *name, struct log_progress *pro
 struct snapshot_checker {
     struct snapshot_reader reader;
     struct load load;
-    struct log_damage damage;
+    struct log_corruption damage;
 };
 
 struct snapshot_checker *snapshot_checker_new(void)

@@ -65,9 +65,9 @@ static int damaged(struct snapshot_reader *reader, uint64_t offset, const char *
 {
     reader->damage->offset = offset;
     snprintf(reader->damage->text, sizeof reader->damage->text, "%s", why);
-    reader->damage->records_beyond = 0;
+    reader->damage->valid_after = 0;
     if (reader->seed)
-        reader->damage->records_beyond = count_beyond(reader);
+        reader->damage->valid_after = count_beyond(reader);
     return -EBADMSG;
 }
 
@@ -87,7 +87,7 @@ static int read_header(struct snapshot_reader *reader)
 }
 
 int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, const char *name,
-                         struct log_damage *ret_damage)
+                         struct log_corruption *ret_damage)
 {
     *reader = (struct snapshot_reader){.damage = ret_damage};
     snprintf(ret_damage->file, sizeof ret_damage->file, "%s", name);
@@ -104,7 +104,7 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, cons
     return rc;
 }
 
-int snapshot_reader_begin(struct snapshot_reader *reader, struct log_damage *ret_damage)
+int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_damage)
 {
     *reader = (struct snapshot_reader){.damage = ret_damage, .buffer = malloc(BUFFER_BYTES)};
     return reader->buffer ? 0 : -ENOMEM;

@@ -11,7 +11,7 @@
 struct snapshot_reader {
     struct disk_file *file;
     struct snapshot_header header;
-    struct log_damage *damage;
+    struct log_corruption *damage;
     uint64_t size;    /* of the file */
     uint64_t offset;  /* offset in the file of the start of `buffer` */
     uint64_t current; /* offset of the block returned last */
@@ -24,11 +24,11 @@ struct snapshot_reader {
 /* Opens a snapshot and reads its header. -EBADMSG and *ret_damage, which the reader uses until it is closed;
  * KV_VERSION; -errno, -ENOMEM. */
 int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, const char *name,
-                         struct log_damage *ret_damage);
+                         struct log_corruption *ret_damage);
 void snapshot_reader_close(struct snapshot_reader *reader);
 
 /* Instead of snapshot_reader_open, for a snapshot that comes piece by piece. -ENOMEM. */
-int snapshot_reader_begin(struct snapshot_reader *reader, struct log_damage *ret_damage);
+int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_damage);
 /* Takes bytes from the front of these. Returns how many: none only if snapshot_reader_look would return 1. */
 size_t snapshot_reader_put(struct snapshot_reader *reader, struct bytes bytes);
 /* 1: call snapshot_reader_next, which has a whole block, or damage to tell; 0: put more first. Errors of the header as

@@ -173,8 +173,8 @@ static void lead(struct primary *primary, bool is_first)
     struct store_state *state = &store->state;
     struct buf first = {0};
     primary->recorder.epoch = ++primary->shard->epoch;
-    CHECK(epoch_record(&first, primary->recorder.epoch, state->index + 1, state->last_time_ns, state->index,
-                       state->tree->first_sequence, EPOCH_TAKEN_OVER | EPOCH_COVERS) == 0);
+    CHECK(epoch_encode_record(&first, primary->recorder.epoch, state->index + 1, state->last_time_ns, state->index,
+                              state->tree->first_sequence, EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID) == 0);
     struct record record = record_at(&first, 0);
     CHECK(apply_record(state, &record, NULL) == 0);
     on_record(&primary->recorder, state->index, buf_bytes(&first));

@@ -29,7 +29,7 @@ static void compare(const struct primary *primary, struct taking *taking)
     char name[LOG_NAME_BYTES];
     struct tree *tree;
     struct snapshot_info info;
-    struct log_damage damage;
+    struct log_corruption damage;
     snapshot_name(taking->index, name);
     if (snapshot_load(taking->disk, name, NULL, &tree, &info, &damage) < 0) {
         universe_fail("a snapshot of shard %u cannot be loaded", primary->shard->number);

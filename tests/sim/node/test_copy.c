@@ -66,8 +66,12 @@ static struct disk *another(struct disk *old)
 
 static struct disk *synced_store(struct disk *old)
 {
-    const struct nodeconf conf = {
-        .node_id = NODE, .promised_epoch = PROMISED, .log_index = 1, .sequence_mark = 9, .last_index = 3, .run = 4};
+    const struct nodeconf conf = {.node_id = NODE,
+                                  .promised_epoch = PROMISED,
+                                  .last_segment = 1,
+                                  .sequence_limit = 9,
+                                  .last_index = 3,
+                                  .boot_id = 4};
     struct disk *disk = another(old);
     assert_int_equal(nodeconf_save(disk, &conf), 0);
     return disk;
@@ -94,8 +98,8 @@ static bool start_store(struct disk *disk)
     assert_int_equal(conf.promised_epoch, PROMISED);
     bool is_new = conf.installed;
     story_expect_recovered(disk, is_new ? NEW_INDEX : OLD_INDEX, is_new ? NEW_INDEX : OLD_INDEX, &recovery);
-    assert_int_equal(conf.log_index, is_new ? 0 : 1);
-    assert_int_equal(conf.sequence_mark, is_new ? 0 : 9);
+    assert_int_equal(conf.last_segment, is_new ? 0 : 1);
+    assert_int_equal(conf.sequence_limit, is_new ? 0 : 9);
     assert_int_equal(disk_list(disk, note_old, &has_old), 0);
     assert_int_equal(has_old, !is_new);
     return is_new;

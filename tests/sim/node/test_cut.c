@@ -49,8 +49,12 @@ static struct disk *make_store(void)
 /* Another disk with the same, on which a loss of power takes other parts. */
 static struct disk *another(struct disk *store)
 {
-    const struct nodeconf conf = {
-        .node_id = NODE, .log_index = 1, .sequence_mark = 9, .last_index = ALL, .ended = true, .run = 4};
+    const struct nodeconf conf = {.node_id = NODE,
+                                  .last_segment = 1,
+                                  .sequence_limit = 9,
+                                  .last_index = ALL,
+                                  .clean_shutdown = true,
+                                  .boot_id = 4};
     disk_sim_power_on(store);
     struct disk *disk = disk_sim_clone(store);
     assert_int_equal(nodeconf_save(disk, &conf), 0);
@@ -94,7 +98,7 @@ static bool start_store(struct disk *disk)
     leftovers_remove(disk, "");
     assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
-    assert_true(conf.ended);
+    assert_true(conf.clean_shutdown);
     bool is_cut = conf.last_index == CUT;
     story_expect_recovered(disk, is_cut ? CUT : ALL, is_cut ? CUT : ALL, &recovery);
     assert_int_equal(recovery.torn_bytes, 0);
@@ -203,7 +207,7 @@ static void records_without_effects_leave_no_file(void **state)
 {
     (void)state;
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
-    const struct record_head head = {.epoch = 1, .index = ALL + 1, .session = 1};
+    const struct record_header head = {.epoch = 1, .index = ALL + 1, .session = 1};
     struct disk *store = make_store(), *disk = another(store);
     struct recovery recovery;
     struct buf record = {0};

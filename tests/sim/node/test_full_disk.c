@@ -67,7 +67,7 @@ static void start(struct life *life)
     node_sim_start(&life->node);
     client_sim_open(&life->client, &life->node);
     if (life->has_replica)
-        aof_keep_from(life->node.engine.journal.aof, 1);
+        aof_retain_from(life->node.engine.journal.aof, 1);
 }
 
 static void expect_all(struct life *life)

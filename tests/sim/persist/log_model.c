@@ -48,11 +48,11 @@ void log_model_write(struct disk *disk, const struct log_model *model, struct ch
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
     for (size_t i = 0; i < model->count; i++) {
         struct log_end place = model->places[i];
-        const struct record_head head = {.epoch = place.epoch, .index = place.index, .time_ns = 1};
+        const struct record_header head = {.epoch = place.epoch, .index = place.index, .time_ns = 1};
         struct buf record = {0};
         size_t start;
         if (place.epoch > last.epoch) {
-            assert_int_equal(epoch_record(&record, place.epoch, place.index, 1, last.index, 1, 0), 0);
+            assert_int_equal(epoch_encode_record(&record, place.epoch, place.index, 1, last.index, 1, 0), 0);
             assert_int_equal(aof_begin_epoch(aof, place.epoch, place.index, buf_bytes(&record)), 0);
         } else {
             assert_int_equal(record_begin(&record, &head, &start), 0);

@@ -80,7 +80,7 @@ static int live_a_step(struct life *life)
     default:
         if (life->appended == STORY_RECORDS)
             return 0;
-        rc = aof_room(life->aof, story_record(life->appended + 1).len);
+        rc = aof_reserve(life->aof, story_record(life->appended + 1).len);
         if (rc < 0)
             return rc;
         life->tried = life->appended + 1;
@@ -194,21 +194,21 @@ static void a_full_disk_refuses_by_room_and_goes_on_when_there_is_some(void **st
     disk_sim_set_budget(life.disk, 3 * SEGMENT_BYTES);
     assert_int_equal(open_life(&life, &recovery), 0);
     uint64_t refused = 1;
-    for (; aof_room(life.aof, story_record(refused).len) == 0; refused++) {
+    for (; aof_reserve(life.aof, story_record(refused).len) == 0; refused++) {
         assert_int_equal(aof_append(life.aof, refused, story_record(refused)), 0);
         if (chance_below(&chance, 2))
             assert_int_equal(aof_write(life.aof), 0);
         if (chance_below(&chance, 8) == 0)
             aof_prepare(life.aof);
     }
-    assert_int_equal(aof_room(life.aof, story_record(refused).len), -ENOSPC);
+    assert_int_equal(aof_reserve(life.aof, story_record(refused).len), -ENOSPC);
     life.appended = refused - 1;
     assert_int_equal(aof_error(life.aof), 0);
     assert_int_equal(aof_write(life.aof), 0); /* what it had room for goes through */
     assert_int_equal(aof_sync(life.aof, &index), 0);
     assert_int_equal(index, life.appended);
     disk_sim_set_budget(life.disk, 0);
-    assert_int_equal(aof_room(life.aof, story_record(refused).len), 0);
+    assert_int_equal(aof_reserve(life.aof, story_record(refused).len), 0);
     assert_int_equal(aof_append(life.aof, refused, story_record(refused)), 0);
     aof_close(life.aof);
     story_expect_recovered(life.disk, refused, refused, &recovery);
@@ -227,10 +227,10 @@ static void a_write_without_room_is_tried_again(void **state)
     assert_int_equal(aof_append(life.aof, 1, story_record(1)), 0);
     disk_sim_fail(life.disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
     assert_int_equal(aof_write(life.aof), -ENOSPC);
-    assert_int_equal(aof_room(life.aof, 1), -ENOSPC);
+    assert_int_equal(aof_reserve(life.aof, 1), -ENOSPC);
     assert_int_equal(aof_written(life.aof), 0);
     assert_int_equal(aof_write(life.aof), 0);
-    assert_int_equal(aof_room(life.aof, 1), 0);
+    assert_int_equal(aof_reserve(life.aof, 1), 0);
     assert_int_equal(aof_written(life.aof), 1);
     aof_close(life.aof);
     story_expect_recovered(life.disk, 1, 1, &recovery);
@@ -252,7 +252,7 @@ static void a_broken_log_is_mended_by_rotation(void **state)
     assert_int_equal(aof_append(life.aof, 2, story_record(2)), -EIO); /* its index counts all the same */
     assert_int_equal(aof_rotate(life.aof), -EIO);
     assert_int_equal(story_snapshot(life.disk, 2), 1);
-    assert_int_equal(aof_mend(life.aof), 0);
+    assert_int_equal(aof_repair(life.aof), 0);
     assert_int_equal(aof_error(life.aof), 0);
     assert_int_equal(aof_append(life.aof, 3, story_record(3)), 0);
     assert_int_equal(aof_write(life.aof), 0);

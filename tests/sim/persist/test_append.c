@@ -191,7 +191,7 @@ static void records_that_do_not_fit_end_in_loading_again(void **state)
     size_t start;
     members_catch_up(&f, REPLICA);
     records.len = 0;
-    const struct record_head head = {.epoch = last.epoch, .index = last.index + 1};
+    const struct record_header head = {.epoch = last.epoch, .index = last.index + 1};
     effect.version = head.index;
     assert_int_equal(record_begin(&records, &head, &start), 0);
     assert_int_equal(record_add(&records, start, &effect), 0);

@@ -48,7 +48,7 @@ static enum feed_start ask(struct disk *disk, struct log_end theirs, struct log_
 /* `aof` may be NULL: then there is no hint. */
 static struct feed *go_on(struct disk *disk, const struct aof *aof, struct log_end theirs, struct log_end ours)
 {
-    const struct log_hint hint = log_hints_pick(aof ? aof_hints(aof) : NULL, theirs, ours);
+    const struct offset_entry hint = offset_index_find(aof ? aof_offset_index(aof) : NULL, theirs, ours);
     struct feed *feed;
     enum feed_start start;
     struct log_end common;
@@ -94,7 +94,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
         uint64_t index, had = 1, appended = 1;
         append(aof, 1, 1);
         while (had < STORY_RECORDS) {
-            aof_keep_from(aof, had + 1);
+            aof_retain_from(aof, had + 1);
             switch (chance_below(&chance, 10)) {
             case 0:
                 assert_int_equal(aof_sync(aof, &index), 0);
@@ -166,12 +166,12 @@ static struct aof *long_log(struct disk *disk, bool syncs)
 {
     struct aof *aof = open_log_of(disk, 64 << 20);
     struct buf value = {0}, record = {0};
-    char filling[100] = {0}, mark[MARK_BYTES];
+    char filling[100] = {0}, mark[MARKER_BYTES];
     for (uint64_t i = 1, synced; i <= LONG_RECORDS; i++) {
-        const struct record_head head = {.epoch = 1, .index = i};
+        const struct record_header head = {.epoch = 1, .index = i};
         size_t start;
         value.len = record.len = 0;
-        segment_mark_encode(1, SEGMENT_HEADER_BYTES, i - 1, mark);
+        segment_marker_encode(1, SEGMENT_HEADER_BYTES, i - 1, mark);
         assert_int_equal(buf_append(&value, mark, sizeof mark), 0);
         assert_int_equal(record_begin(&value, &head, &start), 0);
         assert_int_equal(record_end(&value, start, bytes_make(filling, sizeof filling)), 0);
@@ -258,7 +258,7 @@ static void a_replica_goes_on_anywhere_in_a_long_segment(void **state)
 
 static void put_record(struct buf *out, uint64_t index, struct bytes body)
 {
-    const struct record_head head = {.epoch = 1, .index = index};
+    const struct record_header head = {.epoch = 1, .index = index};
     size_t start;
     assert_int_equal(record_begin(out, &head, &start), 0);
     assert_int_equal(record_end(out, start, body), 0);
@@ -275,14 +275,14 @@ static void a_value_that_looks_like_the_log_is_not_fed(void **state)
     put_record(&records[1], 1, bytes_make(padding, sizeof padding));
     put_record(&records[2], 2, bytes_make("real", 4));
     put_record(&records[3], 3, bytes_make("real", 4));
-    assert_int_equal(buf_append(&value, padding, MARK_BYTES), 0);
+    assert_int_equal(buf_append(&value, padding, MARKER_BYTES), 0);
     put_record(&value, 2, bytes_make("fake", 4));
     put_record(&value, 3, bytes_make("fake", 4));
     put_record(&records[4], 4, buf_bytes(&value));
     const char *place = memmem(records[4].data, records[4].len, value.data, value.len);
     assert_non_null(place);
     uint64_t offset = SEGMENT_HEADER_BYTES + records[1].len + records[2].len + records[3].len, index;
-    segment_mark_encode(1, offset + (uint64_t)(place - records[4].data), 1, value.data);
+    segment_marker_encode(1, offset + (uint64_t)(place - records[4].data), 1, value.data);
     records[4].len = 0;
     put_record(&records[4], 4, buf_bytes(&value));
     for (uint64_t i = 1; i <= 4; i++)
@@ -356,7 +356,7 @@ static void long_records_come_whole(void **state)
     for (size_t i = 0; i < sizeof value; i++)
         value[i] = (char)chance_next(&chance);
     for (uint64_t i = 1; i <= COUNT; i++) {
-        const struct record_head head = {.epoch = 1, .index = i, .time_ns = 1};
+        const struct record_header head = {.epoch = 1, .index = i, .time_ns = 1};
         assert_int_equal(record_begin(&all, &head, &start), 0);
         assert_int_equal(record_end(&all, start, bytes_make(value, lengths[i - 1])), 0);
         assert_int_equal(aof_append(aof, i, bytes_make(all.data + start, all.len - start)), 0);
@@ -423,13 +423,13 @@ static void segments_that_a_replica_needs_stay_unless_there_is_no_room(void **st
     struct feed *feed;
     append(aof, 1, STORY_RECORDS);
     assert_int_equal(aof_rotate(aof), 0);
-    aof_keep_from(aof, 100);
+    aof_retain_from(aof, 100);
     assert_int_equal(aof_remove_until(aof, STORY_RECORDS), 0);
     assert_int_equal(ask(disk, at(1), at(STORY_RECORDS), &feed), FEED_COPIES);
     assert_int_equal(ask(disk, at(99), at(STORY_RECORDS), &feed), FEED_GOES_ON);
     assert_int_equal(read_on(feed, 100, 1), 100);
     assert_true(aof_removable_bytes(aof, STORY_RECORDS) > 0);
-    aof_let_go(aof);
+    aof_override_retention(aof);
     assert_int_equal(aof_remove_until(aof, STORY_RECORDS), 0);
     assert_int_equal(aof_removable_bytes(aof, STORY_RECORDS), 0);
     struct buf out = {0};
@@ -461,7 +461,7 @@ static void a_mended_log_goes_on_behind_its_snapshot(void **state)
     assert_int_equal(aof_write(aof), -EIO);
     assert_int_equal(aof_append(aof, 12, story_record(12)), -EIO);
     assert_int_equal(story_snapshot(disk, 12), 1);
-    assert_int_equal(aof_mend(aof), 0);
+    assert_int_equal(aof_repair(aof), 0);
     append(aof, 13, 14);
     assert_int_equal(read_on(feed, 14, 1 << 20), 10);
     assert_int_equal(feed_read(feed, 14, 1 << 20, &out, &index), -ENODATA);
@@ -490,7 +490,7 @@ static void a_replica_that_has_all_of_a_snapshot_goes_on_behind_it(void **state)
     assert_int_equal(aof_remove_until(aof, 20), 0);
     assert_int_equal(ask(disk, at(20), at(20), &feed), FEED_GOES_ON);
     feed_close(feed);
-    assert_int_equal(epoch_record(&record, 2, 30, 1, 20, 1, 0), 0);
+    assert_int_equal(epoch_encode_record(&record, 2, 30, 1, 20, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 30, buf_bytes(&record)), 0);
     assert_int_equal(ask(disk, at(20), (struct log_end){2, 30}, &feed), FEED_GOES_ON);
     struct buf out = {0};
@@ -518,7 +518,7 @@ static struct aof *log_behind_snapshot(struct disk *disk, uint64_t last)
     assert_int_equal(story_snapshot(disk, 20), 1);
     assert_int_equal(aof_remove_until(aof, 20), 0);
     append(aof, 21, last);
-    assert_int_equal(epoch_record(&record, 2, 30, 1, last, 1, 0), 0);
+    assert_int_equal(epoch_encode_record(&record, 2, 30, 1, last, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 30, buf_bytes(&record)), 0);
     buf_close(&record);
     return aof;
@@ -647,7 +647,7 @@ static void a_wrong_length_takes_no_memory(void **state)
     uint64_t index;
     int rc = 0;
     for (uint64_t i = 1; i <= RECORDS; i++) {
-        const struct record_head head = {.epoch = 1, .index = i, .time_ns = 1};
+        const struct record_header head = {.epoch = 1, .index = i, .time_ns = 1};
         record.len = 0;
         assert_int_equal(record_begin(&record, &head, &start), 0);
         assert_int_equal(record_end(&record, start, bytes_make(value, sizeof value)), 0);
@@ -719,7 +719,7 @@ static void a_replica_is_not_cut_without_a_later_epoch(void **state)
     append(aof, 1, 5);
     assert_int_equal(feed_open(disk, at(6), at(5), NULL, &feed, &start, &common), -ESTALE);
     assert_int_equal(feed_open(disk, (struct log_end){2, 3}, at(5), NULL, &feed, &start, &common), -ESTALE);
-    assert_int_equal(epoch_record(&record, 2, 6, 1, 5, 1, 0), 0);
+    assert_int_equal(epoch_encode_record(&record, 2, 6, 1, 5, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 6, buf_bytes(&record)), 0);
     assert_int_equal(ask(disk, (struct log_end){2, 3}, (struct log_end){2, 6}, &feed), FEED_COPIES);
     buf_close(&record);

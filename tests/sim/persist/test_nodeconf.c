@@ -13,7 +13,8 @@ static struct errmsg errmsg;
 
 static int save(struct disk *disk, uint64_t epoch, uint64_t log_index)
 {
-    const struct nodeconf conf = {.node_id = 77, .promised_epoch = epoch, .log_index = log_index, .sequence_mark = 1};
+    const struct nodeconf conf = {
+        .node_id = 77, .promised_epoch = epoch, .last_segment = log_index, .sequence_limit = 1};
     return nodeconf_save(disk, &conf);
 }
 
@@ -33,7 +34,7 @@ static void what_was_saved_is_there_after_every_power_loss(void **state)
         disk_sim_power_on(disk);
         assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
         assert_int_equal(found.node_id, 77);
-        assert_int_equal(found.log_index, found.promised_epoch ? 3 : 0);
+        assert_int_equal(found.last_segment, found.promised_epoch ? 3 : 0);
         assert_true(found.promised_epoch == epoch || found.promised_epoch == epoch + 1);
         disk_free(disk);
     }
@@ -106,14 +107,14 @@ static void all_that_was_saved_comes_back(void **state)
     struct disk *disk = disk_sim_new(1);
     const struct nodeconf conf = {.node_id = 1,
                                   .promised_epoch = 2,
-                                  .log_index = 3,
-                                  .origin = {4, 5, 6, 7, 8, 9},
+                                  .last_segment = 3,
+                                  .initial = {4, 5, 6, 7, 8, 9},
                                   .first_sequence = 10,
-                                  .sequence_mark = 11,
-                                  .index_mark = 12,
-                                  .ended = true,
+                                  .sequence_limit = 11,
+                                  .index_limit = 12,
+                                  .clean_shutdown = true,
                                   .last_index = 13,
-                                  .run = 14};
+                                  .boot_id = 14};
     struct nodeconf found;
     memset(&found, 0, sizeof found);
     assert_int_equal(nodeconf_save(disk, &conf), 0);
@@ -152,8 +153,8 @@ static void format_1_has_no_marks(void **state)
     assert_int_equal(disk_write(file, 0, bytes, sizeof bytes), 0);
     disk_close(file);
     assert_int_equal(nodeconf_load(disk, &found, &errmsg), 0);
-    assert_true(found.node_id == 77 && found.promised_epoch == 5 && found.log_index == 6);
-    assert_false(nodeconf_has_marks(&found) || found.is_copy || found.ended);
+    assert_true(found.node_id == 77 && found.promised_epoch == 5 && found.last_segment == 6);
+    assert_false(nodeconf_has_reservations(&found) || found.is_copy || found.clean_shutdown);
     disk_free(disk);
 }
 

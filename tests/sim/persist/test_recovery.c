@@ -99,7 +99,7 @@ static void a_flipped_bit_anywhere_is_refused_where_it_is(void **state)
             bool is_last_mark = segment == SEGMENTS - 1 && frame == layout.count - 1;
             if (is_last_mark) {
                 story_expect_recovered(disk, RECORDS, RECORDS, &recovery);
-                assert_true(recovery.torn_bytes == MARK_BYTES && recovery.report[0]);
+                assert_true(recovery.torn_bytes == MARKER_BYTES && recovery.report[0]);
             } else {
                 assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
                 expect_refused_at(&layout, layout.starts[frame]);
@@ -147,15 +147,15 @@ static void a_segment_cut_at_any_length_is_a_torn_end_or_refused(void **state)
 static void append_forged_marks(struct disk *disk, struct aof *aof, uint64_t first_index, uint64_t index)
 {
     char name[LOG_NAME_BYTES], value[200] = {0};
-    const struct record_head head = {.epoch = 1, .index = index};
+    const struct record_header head = {.epoch = 1, .index = index};
     struct buf record = {0};
     size_t start, len;
     assert_int_equal(aof_write(aof), 0);
     segment_name(first_index, name);
     disk_sim_bytes(disk, name, &len);
     assert_int_equal(record_begin(&record, &head, &start), 0);
-    segment_mark_encode(0, len + record.len, 1000, value);
-    segment_mark_encode(42, len + record.len + MARK_BYTES, 1000, value + MARK_BYTES);
+    segment_marker_encode(0, len + record.len, 1000, value);
+    segment_marker_encode(42, len + record.len + MARKER_BYTES, 1000, value + MARKER_BYTES);
     assert_int_equal(record_end(&record, start, bytes_make(value, sizeof value)), 0);
     assert_int_equal(aof_append(aof, index, buf_bytes(&record)), 0);
     assert_int_equal(aof_write(aof), 0);
@@ -220,12 +220,12 @@ static struct disk *make_unsalted_log(void)
     struct disk *disk = disk_sim_new(1);
     struct disk_file *file;
     struct buf bytes = {0};
-    char name[LOG_NAME_BYTES], header[SEGMENT_HEADER_BYTES], mark[MARK_UNSALTED_BYTES];
+    char name[LOG_NAME_BYTES], header[SEGMENT_HEADER_BYTES], mark[MARKER_UNSALTED_BYTES];
     segment_header_encode(&(struct segment_header){.epoch = 1, .first_index = 1}, header);
     assert_int_equal(buf_append(&bytes, header, sizeof header), 0);
     for (uint64_t index = 1; index <= 2; index++)
         assert_int_equal(buf_append(&bytes, story_record(index).data, story_record(index).len), 0);
-    segment_mark_encode(0, bytes.len, 2, mark);
+    segment_marker_encode(0, bytes.len, 2, mark);
     assert_int_equal(buf_append(&bytes, mark, sizeof mark), 0);
     segment_name(1, name);
     assert_int_equal(disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file), 0);
@@ -262,7 +262,7 @@ static void a_log_of_version_1_opens_on_a_full_disk(void **state)
     story_expect_recovered(disk, 3, 3, &recovery);
     assert_string_equal(recovery.segment, "log-00000000000000000001.aof");
     uint64_t index;
-    assert_int_equal(recover_with_hole(disk, 1, -MARK_UNSALTED_BYTES - 4, 4, &index), -EBADMSG);
+    assert_int_equal(recover_with_hole(disk, 1, -MARKER_UNSALTED_BYTES - 4, 4, &index), -EBADMSG);
     disk_free(disk);
 }
 

@@ -21,7 +21,7 @@
 
 #include <cmocka.h>
 
-enum { TERM_MS = 10000, NODES = 3, WHOLE = EPOCH_TAKEN_OVER | EPOCH_COVERS };
+enum { TERM_MS = 10000, NODES = 3, WHOLE = EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID };
 
 /* --- the set --- */
 
@@ -173,7 +173,7 @@ static void fail_over(unsigned flags)
 {
     struct buf bytes = {0};
     const struct store_state *state = &(++f.primary)->store.state;
-    assert_int_equal(epoch_record(&bytes, 2, state->index + 1, state->last_time_ns, state->index, 0, flags), 0);
+    assert_int_equal(epoch_encode_record(&bytes, 2, state->index + 1, state->last_time_ns, state->index, 0, flags), 0);
     apply_from(f.primary, buf_bytes(&bytes));
     buf_close(&bytes);
     store_lead(&f.primary->store);

@@ -17,7 +17,7 @@ enum { RECORDS = 50000 };
 
 static void make_record(struct buf *out, uint64_t index)
 {
-    const struct record_head head = {.epoch = 1, .index = index, .time_ns = (int64_t)index};
+    const struct record_header head = {.epoch = 1, .index = index, .time_ns = (int64_t)index};
     char result[300];
     size_t start;
     memset(result, (int)(index % 251), sizeof result);

@@ -6,21 +6,21 @@
 
 #include <cmocka.h>
 
-static uint64_t picked(const struct log_hints *hints, uint64_t epoch, uint64_t index)
+static uint64_t picked(const struct offset_index *hints, uint64_t epoch, uint64_t index)
 {
-    return log_hints_pick(hints, (struct log_end){epoch, index}, (struct log_end){9, 5000}).record.index;
+    return offset_index_find(hints, (struct log_end){epoch, index}, (struct log_end){9, 5000}).record.index;
 }
 
 static void a_hint_is_kept_for_each_segment_and_step(void **state)
 {
     (void)state;
-    struct log_hints hints = {0};
+    struct offset_index hints = {0};
     assert_int_equal(picked(&hints, 1, 1), 0);
-    log_hints_note(&hints, (struct log_hint){{1, 1}, {1, 48}});
-    log_hints_note(&hints, (struct log_hint){{1, 2}, {1, 100}});
-    log_hints_note(&hints, (struct log_hint){{1, 3}, {1, 48 + LOG_HINT_STEP_BYTES}});
-    log_hints_note(&hints, (struct log_hint){{2, 4}, {4, 48}});
-    log_hints_note(&hints, (struct log_hint){{2, 6000}, {6000, 48}});
+    offset_index_add(&hints, (struct offset_entry){{1, 1}, {1, 48}});
+    offset_index_add(&hints, (struct offset_entry){{1, 2}, {1, 100}});
+    offset_index_add(&hints, (struct offset_entry){{1, 3}, {1, 48 + OFFSET_INDEX_STEP_BYTES}});
+    offset_index_add(&hints, (struct offset_entry){{2, 4}, {4, 48}});
+    offset_index_add(&hints, (struct offset_entry){{2, 6000}, {6000, 48}});
     assert_int_equal(picked(&hints, 1, 2), 1);
     assert_int_equal(picked(&hints, 1, 9), 3);    /* the replica has no record of epoch 2 */
     assert_int_equal(picked(&hints, 2, 7000), 4); /* our log is fed up to 5000 */
@@ -29,11 +29,11 @@ static void a_hint_is_kept_for_each_segment_and_step(void **state)
 static void the_oldest_hints_make_way(void **state)
 {
     (void)state;
-    struct log_hints hints = {0};
+    struct offset_index hints = {0};
     for (uint64_t i = 1; i <= 1000; i++)
-        log_hints_note(&hints, (struct log_hint){{1, i}, {i, 48}});
+        offset_index_add(&hints, (struct offset_entry){{1, i}, {i, 48}});
     for (uint64_t i = 1; i <= 1000; i++)
-        assert_int_equal(picked(&hints, 1, i), i > 1000 - LOG_HINTS_MAX ? i : 0);
+        assert_int_equal(picked(&hints, 1, i), i > 1000 - OFFSET_INDEX_ENTRIES ? i : 0);
 }
 
 int main(void)

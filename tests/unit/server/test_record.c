@@ -14,7 +14,7 @@
 
 #include <cmocka.h>
 
-static const struct record_head some_head = {
+static const struct record_header some_head = {
     .epoch = 7,
     .index = 300,
     .time_ns = 1700000000123456789,
@@ -37,7 +37,7 @@ static void replay(struct tree *tree, struct bytes bytes)
 }
 
 /* One record of up to four random effects, those that the tree takes. */
-static void random_record(struct model *model, struct tree *tree, struct chance *chance, struct record_head *head,
+static void random_record(struct model *model, struct tree *tree, struct chance *chance, struct record_header *head,
                           struct buf *out)
 {
     const struct model_taste taste = {.names_max = 150, .long_ones = 40};
@@ -68,7 +68,7 @@ static void replayed_records_give_an_equal_tree(void **state)
     struct chance chance = chance_start(__func__);
     uint64_t seed = chance_next(&chance);
     struct tree *written = tree_new(seed, 10, 20, 0755, 1000), *replayed = tree_new(seed, 10, 20, 0755, 1000);
-    struct record_head head = {.epoch = 1};
+    struct record_header head = {.epoch = 1};
     struct buf out = {0};
     model_init(&model, written);
     for (unsigned i = 1; i <= RECORDS; i++) {
@@ -180,14 +180,14 @@ static void nonsense_under_a_good_checksum_is_refused(void **state)
     struct chance chance = chance_start(__func__);
     struct tree *tree = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
     struct tree *other = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
-    struct record_head head = {.epoch = 1};
+    struct record_header head = {.epoch = 1};
     struct buf out = {0};
     model_init(&model, tree);
     for (unsigned i = 1; i <= RECORDS; i++) {
         out.len = 0;
         random_record(&model, tree, &chance, &head, &out);
         for (uint64_t flips = 1 + chance_below(&chance, 3); flips; flips--)
-            out.data[FRAME_HEAD_BYTES + chance_below(&chance, out.len - FRAME_HEAD_BYTES)] ^=
+            out.data[FRAME_HEADER_BYTES + chance_below(&chance, out.len - FRAME_HEADER_BYTES)] ^=
                 (char)(1 << chance_below(&chance, 8));
         frame_seal(out.data, out.len, FRAME_RECORD, 0);
         struct record record;
@@ -213,11 +213,11 @@ static void nonsense_under_a_good_checksum_is_refused(void **state)
 static void a_mark_holds_only_where_it_stands(void **state)
 {
     (void)state;
-    char mark[MARK_BYTES];
+    char mark[MARKER_BYTES];
     struct segment_frame frame;
-    segment_mark_encode(0x1234567890, 4711, 99, mark);
+    segment_marker_encode(0x1234567890, 4711, 99, mark);
     assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4711, &frame), 0);
-    assert_int_equal(frame.kind, FRAME_MARK);
+    assert_int_equal(frame.kind, FRAME_MARKER);
     assert_int_equal(frame.synced_index, 99);
     assert_int_equal(frame.salt, 0x1234567890);
     assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4712, &frame), -EBADMSG);

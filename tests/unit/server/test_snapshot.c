@@ -76,7 +76,7 @@ static void expect_loaded(struct disk *disk, const char *name, const char *expec
 {
     struct tree *loaded;
     struct snapshot_info info = {0}, checked = {0};
-    struct log_damage damage = {0};
+    struct log_corruption damage = {0};
     int rc = snapshot_load(disk, name, NULL, &loaded, &info, &damage);
     if (rc < 0)
         fail_msg("%s: %s at %llu: %s", name, error_name(rc), (unsigned long long)damage.offset, damage.text);
@@ -135,7 +135,7 @@ static void notes_come_before_nodes_that_change_meanwhile(void **state)
     struct rig rig;
     struct snapshot *snapshot;
     struct buf notes = {0};
-    struct log_damage damage = {0};
+    struct log_corruption damage = {0};
     (void)state;
     rig_open(&rig, chance_start(__func__), 500);
     change(&rig, 3000);
@@ -376,12 +376,12 @@ static void expect_refused(struct disk *disk, uint64_t offset, uint64_t beyond)
 {
     struct tree *loaded = NULL;
     struct snapshot_info info;
-    struct log_damage damage = {0}, checked = {0};
+    struct log_corruption damage = {0}, checked = {0};
     assert_int_equal(snapshot_load(disk, "damaged", NULL, &loaded, &info, &damage), -EBADMSG);
     assert_null(loaded);
     assert_string_equal(damage.file, "damaged");
     assert_int_equal(damage.offset, offset);
-    assert_int_equal(damage.records_beyond, beyond);
+    assert_int_equal(damage.valid_after, beyond);
     assert_true(damage.text[0]);
     assert_int_equal(snapshot_check(disk, "damaged", NULL, &info, &checked), -EBADMSG);
     assert_int_equal(check_pieces(disk, "damaged", 1000, &info), -EBADMSG);
@@ -470,7 +470,7 @@ static void a_newer_format_is_told_from_damage(void **state)
     char *bytes = small_snapshot(&rig, &len);
     struct tree *loaded;
     struct snapshot_info info;
-    struct log_damage damage;
+    struct log_corruption damage;
     bytes[8] = SNAPSHOT_VERSION + 1;
     snapshot_header_seal(bytes);
     put_file(rig.disk, "newer", bytes, len);

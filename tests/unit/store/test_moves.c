@@ -454,7 +454,7 @@ static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
     struct tree *tree = pair->sides[0].store.state.tree, *loaded;
     struct disk *disk = disk_sim_new(1);
     struct snapshot_info info = {.index = 1};
-    struct log_damage damage;
+    struct log_corruption damage;
     struct snapshot *snapshot;
     char name[LOG_NAME_BYTES];
     put(pair, "m/a", "x");
