@@ -23,8 +23,8 @@
 #include "replica/host/listen_address.h"
 #include "replica/member/member.h"
 #include "replica/member/peer_search.h"
-#include "replica/sync/feeders.h"
-#include "replica/sync/upstream.h"
+#include "replica/sync/primary_link.h"
+#include "replica/sync/senders.h"
 
 /* The server functions that replication calls. */
 struct replication_server {

@@ -84,7 +84,7 @@ uint32_t member_count_in_sync(const struct member *member)
     return count;
 }
 
-/* Without sentinels, a primary that hears fewer than min_in_sync members may have been replaced (convene.h). */
+/* Without sentinels, a primary that hears fewer than min_in_sync members may have been replaced (election.h). */
 bool member_may_read(const struct member *member, int64_t now_ms)
 {
     uint32_t least = member_is_watched(member) ? 0 : member->options.min_in_sync;
@@ -101,7 +101,7 @@ bool member_serves(const struct member *member, int64_t now_ms)
 /* With fewer than min_in_sync members in sync, only minor records count as committed, and only once writes are
  * rejected: otherwise a session that had waited to begin would make a write that waits in turn. That also requires that
  * no member outside the set can be promoted without a loss. Sentinels ensure this; without them, such a member may not
- * know that it has been removed (convene.h). */
+ * know that it has been removed (election.h). */
 uint64_t member_releasable(const struct member *member, uint64_t minor_end)
 {
     uint64_t committed = member_leads(member) ? member->shard.committed : 0;

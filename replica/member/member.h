@@ -14,7 +14,7 @@
  *
  * WITHOUT SENTINELS the primary owns the configuration. It saves each change in its shard.conf and sends it to the
  * others. Before it removes a member from the in-sync set it polls all members, because it may have been replaced while
- * it was paused or partitioned. A restarted primary polls them first (convene.h). Once a second it polls the members
+ * it was paused or partitioned. A restarted primary polls them first (election.h). Once a second it polls the members
  * that are not connected, in case an operator has promoted one.
  *
  * WITH SENTINELS their register owns the configuration, and they elect a new primary. Members still exchange rosters,
@@ -27,10 +27,10 @@
 #include "kvcore/base/log.h"
 #include "replica/member/peer_search.h"
 #include "replica/member/register_client.h"
-#include "replica/sync/convene.h"
+#include "replica/sync/election.h"
 #include "replica/sync/shard.h"
 #include "replica/sync/shard_file.h"
-#include "replica/sync/wire.h"
+#include "replica/sync/sync_codec.h"
 
 #define MEMBER_DIVERGED_TEXT                                                                                           \
     "the replica has committed records that the primary lacks; an old disk may have been restored. To keep them, "     \

@@ -24,7 +24,7 @@ struct shard_file {
     uint64_t promised;
     int64_t promised_lease_ms; /* shard.h; 0: not recorded, which means at most SHARD_LEASE_MS */
     bool is_foreign;           /* the data beside this file are another store's, until a copy replaces them */
-    bool is_sub;               /* a sub-replica (wire.h), which follows `source`, HOST:PORT */
+    bool is_sub;               /* a sub-replica (sync_codec.h), which follows `source`, HOST:PORT */
     char source[ROSTER_ADDRESS_BYTES];
     struct membership membership;    /* the last that this member was told of */
     uint64_t next_incarnation;       /* drawn at a start, and not in use yet; 0: none */

@@ -1,6 +1,6 @@
 /* What a primary sends to a replica, turn by turn of its loop. The replica is the other end of a socket pair. */
 #include "kvcore/persist/snapshot/snapshot.h"
-#include "replica/sync/feeders.h"
+#include "replica/sync/senders.h"
 #include "tests/support/disk_sim.h"
 
 #include <setjmp.h>

@@ -1,4 +1,4 @@
-/* A model of the replication connections, replica/sync/upstream.c and replica/sync/feeders.c. Unlike TCP, it loses,
+/* A model of the replication connections, replica/sync/primary_link.c and replica/sync/senders.c. Unlike TCP, it loses,
  * repeats and reorders messages; each carries the id of its connection. */
 #include "tests/sim/shard/shard_parts.h"
 

@@ -1,5 +1,5 @@
 /* Tests how members without a primary agree on one. */
-#include "replica/sync/convene.h"
+#include "replica/sync/election.h"
 
 #include <setjmp.h>
 #include <stddef.h>

@@ -1,7 +1,7 @@
 /* Tests the messages between members: what was encoded comes back, and nothing else is accepted. */
 #include "kvcore/base/error.h"
 #include "kvcore/topology/member_status.h"
-#include "replica/sync/wire.h"
+#include "replica/sync/sync_codec.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

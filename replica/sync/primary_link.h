@@ -4,8 +4,8 @@
  *                              CUTS    ──> log_cut, load again ──> follow
  *                              COPIES  ──> the snapshot beside the own store, then instead of it, load it ──> follow
  */
-#ifndef KV_REPLICA_SYNC_UPSTREAM_H
-#define KV_REPLICA_SYNC_UPSTREAM_H
+#ifndef KV_REPLICA_SYNC_PRIMARY_LINK_H
+#define KV_REPLICA_SYNC_PRIMARY_LINK_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/primary_conn.h"
@@ -13,7 +13,7 @@
 #include "kvcore/engine/follow.h"
 #include "kvcore/persist/recovery/copy.h"
 #include "replica/sync/shard.h"
-#include "replica/sync/wire.h"
+#include "replica/sync/sync_codec.h"
 
 struct upstream;
 

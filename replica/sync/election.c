@@ -1,4 +1,4 @@
-#include "replica/sync/convene.h"
+#include "replica/sync/election.h"
 
 #include "kvcore/base/bytes.h"
 

@@ -1,4 +1,4 @@
-#include "replica/sync/feeders.h"
+#include "replica/sync/senders.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -11,8 +11,8 @@
  * THE LOG IS KEPT for a replica that was cut off or is loading a copy, FEEDERS_KEEP_MS long, so that it needs no copy
  * when it is back.
  */
-#ifndef KV_REPLICA_SYNC_FEEDERS_H
-#define KV_REPLICA_SYNC_FEEDERS_H
+#ifndef KV_REPLICA_SYNC_SENDERS_H
+#define KV_REPLICA_SYNC_SENDERS_H
 
 #include "kvcore/net/conn.h"
 #include "kvcore/os/disk.h"
@@ -20,7 +20,7 @@
 #include "kvcore/persist/recovery/feed.h"
 #include "replica/sync/send_window.h"
 #include "replica/sync/shard.h"
-#include "replica/sync/wire.h"
+#include "replica/sync/sync_codec.h"
 
 #include <uv.h>
 

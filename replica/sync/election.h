@@ -8,8 +8,8 @@
  *
  * With sentinels a person's choice becomes true by a compare-and-swap on the latest roster, so its set can be trusted.
  */
-#ifndef KV_REPLICA_SYNC_CONVENE_H
-#define KV_REPLICA_SYNC_CONVENE_H
+#ifndef KV_REPLICA_SYNC_ELECTION_H
+#define KV_REPLICA_SYNC_ELECTION_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"

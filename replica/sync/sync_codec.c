@@ -1,4 +1,4 @@
-#include "replica/sync/wire.h"
+#include "replica/sync/sync_codec.h"
 
 #include "kvcore/topology/member_address.h"
 #include "kvcore/topology/peer_codec.h"

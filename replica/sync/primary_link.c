@@ -1,4 +1,4 @@
-#include "replica/sync/upstream.h"
+#include "replica/sync/primary_link.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"

@@ -5,8 +5,8 @@
  *   replica <──feed(fed)──────── primary            records, a copy's bytes, or a new roster, each a heartbeat, too
  *   replica ──feed(ack)────────> primary
  */
-#ifndef KV_REPLICA_SYNC_WIRE_H
-#define KV_REPLICA_SYNC_WIRE_H
+#ifndef KV_REPLICA_SYNC_SYNC_CODEC_H
+#define KV_REPLICA_SYNC_SYNC_CODEC_H
 
 #include "kvcore/topology/member_status.h"
 #include "replica/sync/lineage.h"
