@@ -200,7 +200,7 @@ static int open_membership(struct daemon *daemon, const struct config *config)
         .login = daemon->login,
         .min_in_sync = config->min_in_sync,
         .priority = config->priority,
-        .times = {.lease_ms = lease_ms, .silent_ms = config->replica_timeout_ms}};
+        .times = {.lease_ms = lease_ms, .timeout_ms = config->replica_timeout_ms}};
     int rc = replication_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
     if (rc == 0)
         server_use_service(daemon->server, &daemon->membership.service);

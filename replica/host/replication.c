@@ -97,7 +97,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     journal_share(replication_journal(replication), true);
     replication->server.set_lease_check(replication->server.server, has_lease, replication);
     for (uint32_t i = 0; i < config->count; i++)
-        feeders_expect(&replication->feeders, config->members[i].node, before.index, clock_now_ms());
+        senders_retain_log(&replication->senders, config->members[i].node, before.index, clock_now_ms());
     return 0;
 }
 
@@ -136,13 +136,13 @@ static void sync_log(struct member_host *host) { engine_sync(replication_of(host
 static void roster_changed(struct member_host *host)
 {
     replication_publish_addresses(replication_of(host));
-    feeders_tell(&replication_of(host)->feeders);
+    senders_resend_membership(&replication_of(host)->senders);
 }
 
 static void heartbeat(struct member_host *host)
 {
     struct replication *replication = replication_of(host);
-    if (member_leads(&replication->member) || replication->feeders.first)
+    if (member_leads(&replication->member) || replication->senders.first)
         replication_push(replication, true);
 }
 
@@ -162,22 +162,22 @@ static bool is_loading(const struct member_host *host) { return engine_is_loadin
 
 static bool has_primary(const struct member_host *host)
 {
-    const struct upstream *upstream = replication_of(host)->upstream;
-    return upstream && upstream->state != UPSTREAM_SEEKS;
+    const struct primary_link *link = replication_of(host)->primary_link;
+    return link && link->state != PRIMARY_LINK_CONNECTING;
 }
 
 static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
 {
-    const struct feeder *feeder = feeders_of_node(&replication_of(host)->feeders, node);
-    if (feeder)
+    const struct replica_link *link = senders_find_node(&replication_of(host)->senders, node);
+    if (link)
         *ret_replica =
-            (struct member_replica){.address = feeder->who.address,
-                                    .obstacle = feeder->refusal,
-                                    .is_unconfirmed = replication_is_check_pending(replication_of(host), feeder),
-                                    .priority = feeder->who.priority,
-                                    .ack = feeder->ack,
-                                    .ack_ms = feeder->heard_ms};
-    return feeder;
+            (struct member_replica){.address = link->replica.address,
+                                    .obstacle = link->blocked_reason,
+                                    .is_unconfirmed = replication_is_check_pending(replication_of(host), link),
+                                    .priority = link->replica.priority,
+                                    .ack = link->ack,
+                                    .ack_ms = link->last_recv_ms};
+    return link;
 }
 
 static const struct member_host host_functions = {.save = save,
@@ -223,33 +223,33 @@ void replication_finish_step(struct replication *replication)
     replication->engine->store.hindrance = replication->member.blocked[0] ? replication->member.blocked : NULL;
     if (member_leads(&replication->member))
         return;
-    feeders_part(&replication->feeders, false);
-    const struct upstream *upstream = replication->upstream;
-    if (upstream && upstream->state != UPSTREAM_LOADS && replication->link_incarnation &&
+    senders_disconnect_all(&replication->senders, false);
+    const struct primary_link *link = replication->primary_link;
+    if (link && link->state != PRIMARY_LINK_LOADING && replication->link_incarnation &&
         !member_may_follow(&replication->member, replication->link_incarnation))
         replication_close_link(replication);
-    if (!replication->upstream)
+    if (!replication->primary_link)
         replication_find_primary(replication);
 }
 
 void replication_push(struct replication *replication, bool with_heartbeat)
 {
     const struct shard *shard = &replication->member.shard;
-    struct fed head = {.epoch = shard->epoch,
-                       .beat_ms =
-                           member_leads(&replication->member) ? shard_beat_ms(shard, clock_now_ms()) : clock_now_ms(),
-                       .time_ns = engine_time_ns(replication->engine),
-                       .committed = shard->committed,
-                       .end = shard->tail.index,
-                       .to_sync = journal_sync_wanted(replication_journal(replication))};
+    struct append head = {.epoch = shard->epoch,
+                          .heartbeat_ms = member_leads(&replication->member) ? shard_heartbeat_ms(shard, clock_now_ms())
+                                                                             : clock_now_ms(),
+                          .time_ns = engine_time_ns(replication->engine),
+                          .committed = shard->committed,
+                          .end = shard->tail.index,
+                          .to_sync = journal_sync_wanted(replication_journal(replication))};
     if (!member_leads(&replication->member)) { /* sub-replicas receive only committed records */
         uint64_t committed = replication->primary_committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
         head.to_sync = 0;
     }
-    replication->feeders.forced_epoch = replication->member.file.forced_epoch;
-    replication->feeders.log_epoch = engine_log_end(replication->engine).epoch;
-    feeders_push(&replication->feeders, &head, with_heartbeat);
+    replication->senders.forced_epoch = replication->member.file.forced_epoch;
+    replication->senders.log_epoch = engine_log_end(replication->engine).epoch;
+    senders_push(&replication->senders, &head, with_heartbeat);
 }
 
 /* --- log progress and ticks --- */
@@ -259,9 +259,9 @@ static void on_log(void *user)
 {
     struct replication *replication = user;
     struct log_end end = engine_log_end(replication->engine);
-    if (replication->upstream)
-        upstream_synced(replication->upstream, engine_log_synced(replication->engine));
-    if (!member_leads(&replication->member) || !replication->member.shard.begun)
+    if (replication->primary_link)
+        primary_link_report_synced(replication->primary_link, engine_log_synced(replication->engine));
+    if (!member_leads(&replication->member) || !replication->member.shard.first_index)
         return;
     member_log_grew(&replication->member, end.index, engine_log_synced(replication->engine), clock_now_ms());
     replication_push(replication, false);
@@ -272,7 +272,7 @@ static void retain_log(struct replication *replication)
 {
     if (replication_journal(replication))
         aof_retain_from(replication_journal(replication)->aof,
-                        feeders_needed_from(&replication->feeders, clock_now_ms()));
+                        senders_oldest_needed(&replication->senders, clock_now_ms()));
 }
 
 /* Returns whether the log has rejected a write since the last call, or is in an error state. */
@@ -297,8 +297,8 @@ static void on_tick(uv_timer_t *timer)
     replication_finish_step(replication);
     if (++replication->ticks % TICKS_PER_SECOND == 0)
         retain_log(replication);
-    if (replication->upstream)
-        upstream_tick(replication->upstream, &replication->options.times);
+    if (replication->primary_link)
+        primary_link_tick(replication->primary_link, &replication->options.times);
     replication_find_primary(replication);
 }
 
@@ -345,9 +345,9 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
              options->min_in_sync);
     replication->info.add = replication_add_info;
     store_add_info_source(&engine->store, &replication->info);
-    feeders_open(&replication->feeders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
+    senders_open(&replication->senders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
                  replication);
-    replication->feeders.lineage = &replication->member.file.lineage;
+    replication->senders.lineage = &replication->member.file.lineage;
     uv_timer_init(loop, &replication->tick);
     uv_unref((uv_handle_t *)&replication->tick);
     replication->tick.data = replication;
@@ -416,6 +416,6 @@ void replication_close(struct replication *replication, void (*on_closed)(void *
     store_remove_info_source(&replication->engine->store, &replication->info);
     replication_close_link(replication);
     uv_close((uv_handle_t *)&replication->tick, on_tick_closed);
-    feeders_close(&replication->feeders, replication_on_part_closed);
+    senders_close(&replication->senders, replication_on_part_closed);
     peers_close(&replication->peers, replication_on_part_closed, replication);
 }

@@ -74,8 +74,8 @@ struct replication {
     struct member_host host;
     struct member member;
     bool is_joining; /* the node is not in a shard yet, and is trying to join one */
-    struct feeders feeders;
-    struct upstream *upstream; /* NULL unless this node replicates from another */
+    struct senders senders;
+    struct primary_link *primary_link; /* NULL unless this node replicates from another */
     struct peers peers;
     uint64_t primary_committed; /* on a replica: the commit index that the primary last reported */
     uint64_t primary_end;       /* on a replica: the last index of the primary's log */

@@ -49,7 +49,7 @@ static void describe_promotion(const struct replication *replication, char ret_t
         (time_t)(clock_real_ns(clock_system()) / 1000000000 - (clock_now_ms() - replication->last_recv_ms) / 1000);
     if (replication->last_recv_ms)
         strftime(since, sizeof since, "%Y-%m-%d %H:%M:%S", localtime_r(&last_recv_s, &parts));
-    if (replication->member.promotion.result.lost)
+    if (replication->member.promotion.result.may_lose_writes)
         snprintf(ret_text, ERROR_TEXT_BYTES,
                  "this node is the primary now; acknowledged writes may be missing since %s", since);
     else
@@ -77,30 +77,30 @@ void replication_admin_done(struct member_host *host, int error, const char *tex
 
 /* --- `replicas` --------------------------------------------------------------------------------------------------- */
 
-static const char *state_of(const struct feeder *feeder)
+static const char *state_of(const struct replica_link *link)
 {
-    static const char *const states[] = {[FEEDER_LOOKS] = "joining",
-                                         [FEEDER_WAITS] = "joining",
-                                         [FEEDER_COPIES] = "copying",
-                                         [FEEDER_FEEDS] = "following"};
-    return feeder ? states[feeder->state] : "away";
+    static const char *const states[] = {[REPLICA_LINK_LOCATING] = "joining",
+                                         [REPLICA_LINK_WAIT_SNAPSHOT] = "joining",
+                                         [REPLICA_LINK_FULL_SYNC] = "copying",
+                                         [REPLICA_LINK_STREAMING] = "following"};
+    return link ? states[link->state] : "away";
 }
 
 /* Adds a member's log index and lag. Values that this node does not have are omitted. */
 static void add_progress(struct replication *replication, struct kv_fields *fields, uint64_t node)
 {
     const struct shard *shard = &replication->member.shard;
-    const struct feeder *feeder = feeders_of_node(&replication->feeders, node);
-    bool is_streaming =
-        replication->upstream && replication->upstream->state == UPSTREAM_FOLLOWS && replication->last_recv_ms;
+    const struct replica_link *link = senders_find_node(&replication->senders, node);
+    bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING &&
+                        replication->last_recv_ms;
     uint64_t end = member_leads(&replication->member) ? shard->tail.index : replication->primary_end, index = end;
     int64_t caught_up_ms = clock_now_ms();
     if (node == replication->member.file.node) {
         index = shard->tail.index;
         caught_up_ms = replication->caught_up_ms;
-    } else if (feeder) {
-        index = feeder->ack.matched;
-        caught_up_ms = feeder->level_ms;
+    } else if (link) {
+        index = link->ack.matched;
+        caught_up_ms = link->caught_up_ms;
     } else if (node != shard->config.primary || !is_streaming) {
         return;
     }
@@ -116,10 +116,10 @@ static void add_member(struct replication *replication, struct kv_fields *fields
                        bool in_sync)
 {
     const struct shard *shard = &replication->member.shard;
-    const struct feeder *feeder = feeders_of_node(&replication->feeders, node);
+    const struct replica_link *link = senders_find_node(&replication->senders, node);
     bool is_self = node == replication->member.file.node, is_primary = node == shard->config.primary;
-    bool is_streaming = replication->upstream && replication->upstream->state == UPSTREAM_FOLLOWS;
-    bool is_sub = is_self ? replication->member.file.is_sub : feeder && feeder->who.is_sub;
+    bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING;
+    bool is_sub = is_self ? replication->member.file.is_sub : link && link->replica.is_sub;
     int64_t now_ms = clock_now_ms();
     char slow[ERROR_TEXT_BYTES];
     fields_row(fields);
@@ -128,25 +128,25 @@ static void add_member(struct replication *replication, struct kv_fields *fields
     fields_text(fields, "role", "%s", is_primary ? "primary" : is_sub ? "sub-replica" : "replica");
     if (is_self)
         fields_text(fields, "state", "%s",
-                    member_serves(&replication->member, clock_now_ms()) ? "serving"
-                    : shard->role == ROLE_PRIMARY                       ? "waiting"
-                    : !replication->upstream                            ? "waiting"
-                    : replication->upstream->state == UPSTREAM_FOLLOWS  ? "following"
-                    : replication->upstream->state == UPSTREAM_SEEKS    ? "seeking"
-                                                                        : "copying");
+                    member_serves(&replication->member, clock_now_ms())           ? "serving"
+                    : shard->role == ROLE_PRIMARY                                 ? "waiting"
+                    : !replication->primary_link                                  ? "waiting"
+                    : replication->primary_link->state == PRIMARY_LINK_STREAMING  ? "following"
+                    : replication->primary_link->state == PRIMARY_LINK_CONNECTING ? "seeking"
+                                                                                  : "copying");
     else
         fields_text(fields, "state", "%s",
-                    member_leads(&replication->member) || feeder ? state_of(feeder)
-                    : is_primary && is_streaming                 ? "serving"
-                                                                 : "unknown");
+                    member_leads(&replication->member) || link ? state_of(link)
+                    : is_primary && is_streaming               ? "serving"
+                                                               : "unknown");
     fields_number(fields, "in_sync", in_sync);
     add_progress(replication, fields, node);
-    if (feeder && feeder->state == FEEDER_COPIES && feeder->copy_bytes)
-        fields_number(fields, "copied_percent", feeder->ack.received * 100 / feeder->copy_bytes);
-    fields_number(fields, "connected_s", feeder ? (uint64_t)(now_ms - feeder->since_ms) / 1000 : 0);
-    if (feeder && feeder->refusal[0])
-        fields_text(fields, "note", "it cannot take over: %s", feeder->refusal);
-    else if (feeder && replication_explain_slow(replication, feeder, slow))
+    if (link && link->state == REPLICA_LINK_FULL_SYNC && link->snapshot_bytes)
+        fields_number(fields, "copied_percent", link->ack.received * 100 / link->snapshot_bytes);
+    fields_number(fields, "connected_s", link ? (uint64_t)(now_ms - link->connected_ms) / 1000 : 0);
+    if (link && link->blocked_reason[0])
+        fields_text(fields, "note", "it cannot take over: %s", link->blocked_reason);
+    else if (link && replication_explain_slow(replication, link, slow))
         fields_text(fields, "note", "%s", slow);
 }
 
@@ -156,9 +156,9 @@ static void list_members(struct replication *replication, struct conn *conn, uin
     struct kv_fields fields = {.rows = &replication->rows, .text = &replication->text};
     struct kv_reply reply = {0};
     replication->rows.len = replication->text.len = 0;
-    if (replication->is_joining && replication->upstream) {
+    if (replication->is_joining && replication->primary_link) {
         replication_reject(conn, id, -EBUSY, "replicas: this node has not been accepted yet: %s",
-                           replication->upstream->why);
+                           replication->primary_link->last_error);
         return;
     }
     for (uint32_t i = 0; replication->member.in_shard && i < membership->config.count; i++)
@@ -166,9 +166,9 @@ static void list_members(struct replication *replication, struct conn *conn, uin
                    membership->config.members[i].in_sync);
     if (replication->member.in_shard && !shard_config_find(&membership->config, replication->member.file.node))
         add_member(replication, &fields, replication->member.file.node, "-", false);
-    for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
-        if (feeder->conn && !shard_config_find(&membership->config, feeder->who.node))
-            add_member(replication, &fields, feeder->who.node, feeder->who.address, false);
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next)
+        if (link->conn && !shard_config_find(&membership->config, link->replica.node))
+            add_member(replication, &fields, link->replica.node, link->replica.address, false);
     int rc = fields_finish_rows(&fields, &reply);
     if (rc < 0)
         replication_reject(conn, id, rc, "replicas: %s", error_text(rc));
@@ -317,7 +317,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
 void replication_poll_switchover(struct replication *replication)
 {
     void (*on_switched)(void *user) = replication->on_switched;
-    bool is_streaming = replication->upstream && replication->upstream->state == UPSTREAM_FOLLOWS;
+    bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING;
     if (!on_switched || replication->member.switchover.target ||
         (!is_streaming && clock_now_ms() < replication->reconnect_until_ms))
         return;
@@ -340,9 +340,9 @@ static bool start_switchover(struct replication *replication, struct bytes name)
 {
     if (!name.len)
         return member_switch_over(&replication->member, 0, clock_now_ms());
-    for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
-        if (feeder->conn && is_named(name, feeder->who.node, feeder->who.address) &&
-            member_switch_over(&replication->member, feeder->who.node, clock_now_ms()))
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next)
+        if (link->conn && is_named(name, link->replica.node, link->replica.address) &&
+            member_switch_over(&replication->member, link->replica.node, clock_now_ms()))
             return true;
     return false;
 }
@@ -363,11 +363,11 @@ static void reject_target(const struct replication *replication, struct conn *co
 {
     const struct membership *membership = &replication->member.file.membership;
     char members[ERROR_TEXT_BYTES] = "";
-    for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
-        if (feeder->conn && feeder->refusal[0] &&
-            (!name.len || is_named(name, feeder->who.node, feeder->who.address))) {
-            replication_reject(conn, id, -ENOENT, "failover: %s cannot take over: %s", feeder->who.address,
-                               feeder->refusal);
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next)
+        if (link->conn && link->blocked_reason[0] &&
+            (!name.len || is_named(name, link->replica.node, link->replica.address))) {
+            replication_reject(conn, id, -ENOENT, "failover: %s cannot take over: %s", link->replica.address,
+                               link->blocked_reason);
             return;
         }
     if (!name.len) {
@@ -421,7 +421,7 @@ static void forget(struct replication *replication, struct conn *conn, const str
     if (i == membership->config.count)
         replication_reject(conn, message->id, -ENOENT, "forget: there is no such member; `kv replicas` lists them");
     else if (membership->config.members[i].in_sync ||
-             feeders_of_node(&replication->feeders, membership->config.members[i].node))
+             senders_find_node(&replication->senders, membership->config.members[i].node))
         replication_reject(
             conn, message->id, -EBUSY,
             "forget: that member is still connected or in sync; run `kv replicaof none` there to make it leave");

@@ -35,15 +35,15 @@ void replication_complete_address(const struct conn *conn, char address[ROSTER_A
 
 static void on_follow(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    struct joining who;
+    struct sync_request replica;
     char own[ROSTER_ADDRESS_BYTES];
-    if (message->type != MESSAGE_REQUEST || joining_decode(message->request.value, &who) < 0) {
+    if (message->type != MESSAGE_REQUEST || sync_request_decode(message->request.value, &replica) < 0) {
         replication_reject(
             conn, message->id, -EPROTO,
             "this primary cannot decode the replica's request: upgrade the replicas first, then their primary");
         return;
     }
-    if (feeders_find(&replication->feeders, conn)) {
+    if (senders_find(&replication->senders, conn)) {
         conn_close(conn, -EPROTO);
         return;
     }
@@ -52,18 +52,19 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
                            "this node keeps no log (dir, persistence), so it cannot have replicas");
         return;
     }
-    if (who.node == replication_id(replication)) {
+    if (replica.node == replication_id(replication)) {
         replication_reject(
             conn, message->id, -EINVAL,
             "a node cannot replicate from itself: the address is its own, or that of a copy of its data directory");
         return;
     }
-    if (who.shard && (!replication->member.in_shard || who.shard != replication->member.file.membership.shard)) {
+    if (replica.shard &&
+        (!replication->member.in_shard || replica.shard != replication->member.file.membership.shard)) {
         replication_reject(conn, message->id, -EEXIST,
                            "the replica belongs to another shard; run `kv replicaof none` there to leave that shard");
         return;
     }
-    if (!who.shard && who.tail.index) {
+    if (!replica.shard && replica.tail.index) {
         replication_reject(
             conn, message->id, -EEXIST,
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
@@ -82,16 +83,16 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_finish_step(replication);
     if (rc == 0 && !was_in_shard)
         replication_lift_suspension(replication);
-    bool can_send = member_leads(&replication->member) || (who.is_sub && replication->primary_committed);
+    bool can_send = member_leads(&replication->member) || (replica.is_sub && replication->primary_committed);
     if (rc == 0 && !can_send) {
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
     }
-    replication_complete_address(conn, who.address);
+    replication_complete_address(conn, replica.address);
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
     conn->apart = true;
-    const char *reason = rc == 0 ? member_check_follower(&replication->member, &who, clock_now_ms()) : NULL;
+    const char *reason = rc == 0 ? member_check_follower(&replication->member, &replica, clock_now_ms()) : NULL;
     if (reason) {
         replication_reject(conn, message->id, -EEXIST, "%s", reason);
         replication_finish_step(replication);
@@ -100,7 +101,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_push(replication, false);
     const struct journal *journal = replication_journal(replication);
     if (rc == 0)
-        rc = feeders_add(&replication->feeders, conn, message->id, &who,
+        rc = senders_add(&replication->senders, conn, message->id, &replica,
                          journal ? aof_offset_index(journal->aof) : NULL, clock_now_ms());
     if (rc < 0)
         replication_reject(conn, message->id, rc, "cannot accept the replica: %s", error_text(rc));
@@ -108,19 +109,19 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
 
 static void on_ack(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    struct feeder *feeder = feeders_find(&replication->feeders, conn);
+    struct replica_link *link = senders_find(&replication->senders, conn);
     struct ack ack;
     int64_t now_ms = clock_now_ms();
-    if (!feeder || ack_decode(message->request.value, &ack) < 0) {
+    if (!link || ack_decode(message->request.value, &ack) < 0) {
         conn_close(conn, -EPROTO);
         return;
     }
-    feeders_acked(feeder, &ack, &replication->member.options.times, now_ms);
-    if (feeder->who.is_sub)
+    senders_handle_ack(link, &ack, &replication->member.options.times, now_ms);
+    if (link->replica.is_sub)
         return; /* commits do not wait for sub-replicas */
-    replication_check_reachable(replication, feeder, now_ms);
-    member_acknowledged(&replication->member, &feeder->who, &ack, now_ms);
-    replication_log_slow(replication, feeder);
+    replication_check_reachable(replication, link, now_ms);
+    member_acknowledged(&replication->member, &link->replica, &ack, now_ms);
+    replication_log_slow(replication, link);
     replication_finish_step(replication);
 }
 
@@ -180,13 +181,13 @@ void replication_on_message(struct service *service, struct conn *conn, const st
 void replication_on_conn_closed(struct service *service, struct conn *conn)
 {
     struct replication *replication = (struct replication *)service;
-    struct feeder *feeder = feeders_find(&replication->feeders, conn);
-    if (feeder) {
-        uint64_t node = feeder->who.node;
-        log_info("replica %s has disconnected", feeder->who.address);
-        feeders_gone(feeder);
-        if (!feeders_of_node(&replication->feeders, node))
-            shard_parted(&replication->member.shard, node, clock_now_ms());
+    struct replica_link *link = senders_find(&replication->senders, conn);
+    if (link) {
+        uint64_t node = link->replica.node;
+        log_info("replica %s has disconnected", link->replica.address);
+        senders_remove(link);
+        if (!senders_find_node(&replication->senders, node))
+            shard_handle_disconnect(&replication->member.shard, node, clock_now_ms());
     }
     replication_admin_conn_closed(replication, conn);
     if (replication->pending.conn == conn)

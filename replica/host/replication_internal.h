@@ -126,19 +126,19 @@ void replication_admin_conn_closed(struct replication *replication, const struct
 /* --- replication_reachability.c --- */
 
 /* If a check is due, checks that this replica is reachable at its address. The result goes to link->blocked_reason. */
-void replication_check_reachable(struct replication *replication, struct feeder *feeder, int64_t now_ms);
+void replication_check_reachable(struct replication *replication, struct replica_link *link, int64_t now_ms);
 /* Returns whether this replica is the target of a switchover and has not been reached since the switchover started. */
-bool replication_is_check_pending(const struct replication *replication, const struct feeder *feeder);
+bool replication_is_check_pending(const struct replication *replication, const struct replica_link *link);
 
 /* --- replication_progress.c --- */
 
 /* The liveness observer of the event loop's thread (kvcore/base/liveness.h). `user` is the struct replication. */
 void replication_on_progress(void *user);
 /* Returns whether this replica is too slow for the in-sync set. If so, `text` names the setting to raise. */
-bool replication_explain_slow(const struct replication *replication, const struct feeder *feeder,
+bool replication_explain_slow(const struct replication *replication, const struct replica_link *link,
                               char text[ERROR_TEXT_BYTES]);
 /* Logs that message once each time the replica becomes too slow. */
-void replication_log_slow(const struct replication *replication, struct feeder *feeder);
+void replication_log_slow(const struct replication *replication, struct replica_link *link);
 
 /* --- replication_info.c --- */
 

@@ -12,21 +12,21 @@ void replication_on_progress(void *user)
     struct member_heartbeats heartbeats;
     if (!member_progress(&replication->member, clock_now_ms(), &heartbeats))
         return;
-    feeders_send_heartbeat(&replication->feeders, heartbeats.to_replicas_ms, engine_time_ns(replication->engine));
+    senders_send_heartbeat(&replication->senders, heartbeats.to_replicas_ms, engine_time_ns(replication->engine));
     if (heartbeats.to_primary_ms)
-        upstream_report_progress(replication->upstream, heartbeats.to_primary_ms);
+        primary_link_report_progress(replication->primary_link, heartbeats.to_primary_ms);
 }
 
-bool replication_explain_slow(const struct replication *replication, const struct feeder *feeder,
+bool replication_explain_slow(const struct replication *replication, const struct replica_link *link,
                               char text[ERROR_TEXT_BYTES])
 {
     const struct shard_times *times = &replication->member.shard.times;
     int64_t round_trip_ms,
-        required_ms = shard_required_ms(&replication->member.shard, feeder->who.node, &round_trip_ms);
+        required_ms = shard_required_ms(&replication->member.shard, link->replica.node, &round_trip_ms);
     if (!required_ms)
         return false;
     int64_t advised_ms = (required_ms * 5 / 4 + 99) / 100 * 100; /* with a margin for jitter */
-    bool sets_lease = times->lease_ms != times->silent_ms || feeder->ack.lease_ms != times->lease_ms;
+    bool sets_lease = times->lease_ms != times->timeout_ms || link->ack.lease_ms != times->lease_ms;
     snprintf(text, ERROR_TEXT_BYTES,
              "too slow for the in-sync set: a heartbeat took %lld ms to return; to admit this replica, raise "
              "replica-timeout%s to %lldms on every member",
@@ -35,11 +35,11 @@ bool replication_explain_slow(const struct replication *replication, const struc
     return true;
 }
 
-void replication_log_slow(const struct replication *replication, struct feeder *feeder)
+void replication_log_slow(const struct replication *replication, struct replica_link *link)
 {
     char text[ERROR_TEXT_BYTES];
-    bool is_slow = replication_explain_slow(replication, feeder, text);
-    if (is_slow && !feeder->is_logged_slow)
-        log_warning("%s is %s", feeder->who.address, text);
-    feeder->is_logged_slow = is_slow;
+    bool is_slow = replication_explain_slow(replication, link, text);
+    if (is_slow && !link->is_logged_slow)
+        log_warning("%s is %s", link->replica.address, text);
+    link->is_logged_slow = is_slow;
 }

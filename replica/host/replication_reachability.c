@@ -30,7 +30,7 @@ struct reachability_check {
 
 /* Writes the reason why the replica cannot become the primary, or "" if it can. A TLS or authentication error on this
  * node's side is not counted against the replica, because a switchover is the way to repair it. */
-static void describe_failure(const struct feeder *feeder, const struct kv_reply *reply, char text[ERROR_TEXT_BYTES])
+static void describe_failure(const struct replica_link *link, const struct kv_reply *reply, char text[ERROR_TEXT_BYTES])
 {
     static const char advice[] = "check its `listen` and `announce`";
     struct member_status status;
@@ -41,66 +41,67 @@ static void describe_failure(const struct feeder *feeder, const struct kv_reply 
              reply->error == -EPROTO)
         snprintf(text, ERROR_TEXT_BYTES, "it is unreachable at that address (%.160s); %s", reply->text, advice);
     else if (reply->error == -ENOTSUP || (!reply->error && (member_status_decode(kv_reply_bytes(reply), &status) < 0 ||
-                                                            status.node != feeder->who.node)))
+                                                            status.node != link->replica.node)))
         snprintf(text, ERROR_TEXT_BYTES, "another node replies at that address; %s", advice);
 }
 
-static void record_result(struct feeder *feeder, const struct reachability_check *call, const struct kv_reply *reply)
+static void record_result(struct replica_link *link, const struct reachability_check *call,
+                          const struct kv_reply *reply)
 {
     char failure[ERROR_TEXT_BYTES];
     int64_t now_ms = clock_now_ms();
-    bool is_closed = reply->error == -ECONNRESET && !feeder->call_back_was_reset;
-    bool is_stalled = reply->error == -ETIMEDOUT && now_ms - feeder->heard_ms >= TIMEOUT_MS / 2;
-    feeder->call_back_was_reset = reply->error == -ECONNRESET;
+    bool is_closed = reply->error == -ECONNRESET && !link->check_was_reset;
+    bool is_stalled = reply->error == -ETIMEDOUT && now_ms - link->last_recv_ms >= TIMEOUT_MS / 2;
+    link->check_was_reset = reply->error == -ECONNRESET;
     /* a stale connection or a stopped process does not show that the address is wrong */
     if (is_closed || is_stalled) {
-        feeder->call_back_ms = now_ms;
+        link->next_check_ms = now_ms;
         return;
     }
-    describe_failure(feeder, reply, failure);
-    if (failure[0] && !feeder->refusal[0])
-        log_warning("%s cannot take over: %s", feeder->who.address, failure);
-    else if (!failure[0] && strstr(feeder->refusal, ERROR_REFUSES_SERVER_TEXT))
-        log_info("the certificate of %s is accepted again", feeder->who.address);
-    else if (!failure[0] && feeder->refusal[0])
-        log_info("%s is reachable again", feeder->who.address);
-    memcpy(feeder->refusal, failure, sizeof failure);
+    describe_failure(link, reply, failure);
+    if (failure[0] && !link->blocked_reason[0])
+        log_warning("%s cannot take over: %s", link->replica.address, failure);
+    else if (!failure[0] && strstr(link->blocked_reason, ERROR_REFUSES_SERVER_TEXT))
+        log_info("the certificate of %s is accepted again", link->replica.address);
+    else if (!failure[0] && link->blocked_reason[0])
+        log_info("%s is reachable again", link->replica.address);
+    memcpy(link->blocked_reason, failure, sizeof failure);
     if (failure[0])
-        feeder->call_back_ms = now_ms + RETRY_MS;
+        link->next_check_ms = now_ms + RETRY_MS;
     else
-        feeder->reached_ms = call->sent_ms;
+        link->reached_ms = call->sent_ms;
 }
 
 static void on_reply(void *user, const struct kv_reply *reply)
 {
     struct reachability_check *call = user;
-    struct feeder *feeder =
-        reply->error == -ECANCELED ? NULL : feeders_of_node(&call->replication->feeders, call->node);
-    if (feeder && call->sent_ms >= feeder->since_ms) /* an earlier connection may have had another address */
-        record_result(feeder, call, reply);
-    if (feeder && call->replication->member.switchover.target == call->node)
+    struct replica_link *link =
+        reply->error == -ECANCELED ? NULL : senders_find_node(&call->replication->senders, call->node);
+    if (link && call->sent_ms >= link->connected_ms) /* an earlier connection may have had another address */
+        record_result(link, call, reply);
+    if (link && call->replication->member.switchover.target == call->node)
         /* the acknowledgement advances the switchover before the next tick */
         replication_push(call->replication, true);
     free(call);
 }
 
-bool replication_is_check_pending(const struct replication *replication, const struct feeder *feeder)
+bool replication_is_check_pending(const struct replication *replication, const struct replica_link *link)
 {
     const struct member_switchover *switchover = &replication->member.switchover;
-    return switchover->target == feeder->who.node && feeder->reached_ms < switchover->start_ms;
+    return switchover->target == link->replica.node && link->reached_ms < switchover->start_ms;
 }
 
-void replication_check_reachable(struct replication *replication, struct feeder *feeder, int64_t now_ms)
+void replication_check_reachable(struct replication *replication, struct replica_link *link, int64_t now_ms)
 {
-    bool is_urgent = replication_is_check_pending(replication, feeder) &&
-                     feeder->called_ms < replication->member.switchover.start_ms;
+    bool is_urgent =
+        replication_is_check_pending(replication, link) && link->checked_ms < replication->member.switchover.start_ms;
     uint32_t timeout_ms = (uint32_t)shard_scale_ms(&replication->options.times, TIMEOUT_MS);
-    struct reachability_check *call = is_urgent || now_ms >= feeder->call_back_ms ? malloc(sizeof *call) : NULL;
+    struct reachability_check *call = is_urgent || now_ms >= link->next_check_ms ? malloc(sizeof *call) : NULL;
     if (!call)
         return;
-    *call = (struct reachability_check){replication, feeder->who.node, now_ms};
-    feeder->called_ms = now_ms;
-    feeder->call_back_ms = now_ms + (replication->options.login.tls ? TLS_PERIOD_MS : PERIOD_MS);
-    if (replication_probe(replication, feeder->who.address, false, timeout_ms, on_reply, call) < 0)
+    *call = (struct reachability_check){replication, link->replica.node, now_ms};
+    link->checked_ms = now_ms;
+    link->next_check_ms = now_ms + (replication->options.login.tls ? TLS_PERIOD_MS : PERIOD_MS);
+    if (replication_probe(replication, link->replica.address, false, timeout_ms, on_reply, call) < 0)
         free(call);
 }

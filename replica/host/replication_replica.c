@@ -11,22 +11,22 @@
 
 #define NOT_ACCEPTED_TEXT "this node has not been accepted by"
 
-static void on_link_closed(struct upstream *upstream)
+static void on_link_closed(struct primary_link *link)
 {
-    struct replication *replication = upstream->owner;
-    free(upstream);
+    struct replication *replication = link->owner;
+    free(link);
     replication_on_part_closed(replication);
 }
 
 void replication_close_link(struct replication *replication)
 {
-    struct upstream *upstream = replication->upstream;
-    replication->upstream = NULL;
+    struct primary_link *link = replication->primary_link;
+    replication->primary_link = NULL;
     replication->link_incarnation = 0;
-    if (!upstream)
+    if (!link)
         return;
     replication->closing++;
-    upstream_close(upstream, on_link_closed);
+    primary_link_close(link, on_link_closed);
 }
 
 void replication_announced_address(const struct replication *replication, const struct conn *conn,
@@ -40,25 +40,25 @@ void replication_announced_address(const struct replication *replication, const 
         listen_address_choose(&replication->options.listens, has_source ? &source : NULL, address);
 }
 
-static void fill_sync_request(struct upstream *upstream, struct joining *ret_joining)
+static void fill_sync_request(struct primary_link *link, struct sync_request *ret_request)
 {
-    struct replication *replication = upstream->owner;
-    *ret_joining =
-        (struct joining){.shard = replication->member.in_shard ? replication->member.file.membership.shard : 0,
-                         .node = replication_id(replication),
-                         .incarnation = replication->member.file.incarnation,
-                         .promised = replication->member.shard.promised,
-                         .tail = replication_tail(replication),
-                         .is_sub = replication->member.file.is_sub,
-                         .priority = replication->options.priority,
-                         .committed = replication->member.file.committed};
-    replication->link_incarnation = ret_joining->incarnation;
-    replication_announced_address(replication, primary_conn_socket(&upstream->uplink), ret_joining->address);
+    struct replication *replication = link->owner;
+    *ret_request =
+        (struct sync_request){.shard = replication->member.in_shard ? replication->member.file.membership.shard : 0,
+                              .node = replication_id(replication),
+                              .incarnation = replication->member.file.incarnation,
+                              .promised = replication->member.shard.promised,
+                              .tail = replication_tail(replication),
+                              .is_sub = replication->member.file.is_sub,
+                              .priority = replication->options.priority,
+                              .committed = replication->member.file.committed};
+    replication->link_incarnation = ret_request->incarnation;
+    replication_announced_address(replication, primary_conn_socket(&link->primary), ret_request->address);
 }
 
-static const char *on_sync_reply(struct upstream *upstream, const struct welcome *welcome)
+static const char *on_sync_reply(struct primary_link *link, const struct sync_reply *sync_reply)
 {
-    struct replication *replication = upstream->owner;
+    struct replication *replication = link->owner;
     if (!replication->member.in_shard) {
         if (engine_log_end(replication->engine).index && !replication->member.file.is_foreign) {
             log_error("cannot join the shard: this node wrote data of its own while it was waiting to join. It stays "
@@ -68,77 +68,78 @@ static const char *on_sync_reply(struct upstream *upstream, const struct welcome
             return "it has data of its own";
         }
         const struct member_log log = replication_log(replication);
-        if (member_join(&replication->member, &welcome->membership, &log, clock_now_ms()) < 0)
+        if (member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
         engine_follow(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.server);
         replication->is_joining = false;
         replication_end_suspension(replication);
-    } else if (welcome->membership.shard != replication->member.file.membership.shard) {
+    } else if (sync_reply->membership.shard != replication->member.file.membership.shard) {
         return "the primary belongs to another shard now";
     }
-    const char *reason = member_accept_primary(&replication->member, welcome, clock_now_ms());
+    const char *reason = member_accept_primary(&replication->member, sync_reply, clock_now_ms());
     replication_finish_step(replication);
-    replication->link_primary = welcome->membership.config.primary;
+    replication->link_primary = sync_reply->membership.config.primary;
     return reason;
 }
 
-static void append_records(struct replication *replication, const struct fed *fed)
+static void append_records(struct replication *replication, const struct append *append)
 {
     struct log_end end = engine_log_end(replication->engine);
-    int rc = fed->records.len ? engine_append(replication->engine, fed->records) : 0;
-    if (fed->part.len)
-        rc = engine_append_part(replication->engine, fed->part_offset, fed->part);
+    int rc = append->records.len ? engine_append(replication->engine, append->records) : 0;
+    if (append->part.len)
+        rc = engine_append_part(replication->engine, append->part_offset, append->part);
     if (rc < 0) {
-        upstream_give_up(replication->upstream, rc, "cannot write the primary's records to the log");
+        primary_link_abort(replication->primary_link, rc, "cannot write the primary's records to the log");
         return;
     }
     end = engine_log_end(replication->engine);
-    shard_followed(&replication->member.shard, (struct log_position){end.epoch, end.index},
+    shard_set_tail(&replication->member.shard, (struct log_position){end.epoch, end.index},
                    engine_log_synced(replication->engine));
-    replication->primary_committed = fed->committed ? fed->committed : replication->primary_committed;
-    replication->primary_end = fed->end;
+    replication->primary_committed = append->committed ? append->committed : replication->primary_committed;
+    replication->primary_end = append->end;
     replication->last_recv_ms = clock_now_ms();
-    if (fed->to_sync > engine_log_synced(replication->engine))
+    if (append->to_sync > engine_log_synced(replication->engine))
         engine_sync(replication->engine);
-    if (end.index >= fed->end)
+    if (end.index >= append->end)
         replication->caught_up_ms = replication->last_recv_ms;
-    rc = engine_apply(replication->engine, fed->committed < end.index ? fed->committed : end.index);
-    if (replication->feeders.first)
+    rc = engine_apply(replication->engine, append->committed < end.index ? append->committed : end.index);
+    if (replication->senders.first)
         replication_push(replication, false);
     if (rc < 0) /* the replica reconnects and requests a full sync */
-        upstream_give_up(replication->upstream, rc, "cannot apply a record to this replica's store");
+        primary_link_abort(replication->primary_link, rc, "cannot apply a record to this replica's store");
 }
 
-static void on_append(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack)
+static void on_append(struct primary_link *link, const struct append *append, struct ack *ret_ack)
 {
-    struct replication *replication = upstream->owner;
+    struct replication *replication = link->owner;
     struct membership membership;
-    struct decode decode = {fed->membership.data, fed->membership.data + fed->membership.len, false};
-    if (!member_accept_feed(&replication->member, fed, clock_now_ms(), ret_ack))
+    struct decode decode = {append->membership.data, append->membership.data + append->membership.len, false};
+    if (!member_accept_feed(&replication->member, append, clock_now_ms(), ret_ack))
         return;
-    engine_heed_time(replication->engine, fed->time_ns);
-    if (upstream->state == UPSTREAM_FOLLOWS)
-        append_records(replication, fed);
-    if (replication->upstream != upstream || !primary_conn_is_up(&upstream->uplink))
+    engine_heed_time(replication->engine, append->time_ns);
+    if (link->state == PRIMARY_LINK_STREAMING)
+        append_records(replication, append);
+    if (replication->primary_link != link || !primary_conn_is_up(&link->primary))
         return;
-    ret_ack->matched = upstream->state == UPSTREAM_FOLLOWS ? replication->member.shard.tail.index : 0;
+    ret_ack->matched = link->state == PRIMARY_LINK_STREAMING ? replication->member.shard.tail.index : 0;
     ret_ack->synced = replication->member.shard.synced;
-    ret_ack->beat_ms = fed->beat_ms;
-    if (fed->membership.len)
+    ret_ack->heartbeat_ms = append->heartbeat_ms;
+    if (append->membership.len)
         membership_decode(&decode, &membership);
-    if (fed->membership.len && !decode.bad)
+    if (append->membership.len && !decode.bad)
         member_adopt(&replication->member, &membership, clock_now_ms());
-    if (upstream->state == UPSTREAM_FOLLOWS)
-        member_followed(&replication->member, fed);
+    if (link->state == PRIMARY_LINK_STREAMING)
+        member_followed(&replication->member, append);
     replication_finish_step(replication);
 }
 
-static void on_reload(struct upstream *upstream, bool loaded, bool is_full_sync)
+static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
 {
-    struct replication *replication = upstream->owner;
+    struct replication *replication = link->owner;
     replication->link_incarnation = 0;
-    feeders_part(&replication->feeders, true); /* sub-replicas may have received records that are now discarded */
+    /* sub-replicas may have received records that are now discarded */
+    senders_disconnect_all(&replication->senders, true);
     if (loaded) {
         replication->member.file.is_foreign &= !is_full_sync;
         const struct member_log log = replication_log(replication);
@@ -149,24 +150,26 @@ static void on_reload(struct upstream *upstream, bool loaded, bool is_full_sync)
     }
 }
 
-static const struct upstream_events link_events = {
-    .introduce = fill_sync_request, .on_welcome = on_sync_reply, .on_fed = on_append, .on_reload = on_reload};
+static const struct primary_link_events link_events = {.fill_sync_request = fill_sync_request,
+                                                       .on_sync_reply = on_sync_reply,
+                                                       .on_append = on_append,
+                                                       .on_reload = on_reload};
 
 static int connect_to_primary(struct replication *replication, const char *addresses, struct errmsg *errmsg)
 {
-    struct upstream *upstream = calloc(1, sizeof *upstream);
-    int rc = upstream ? upstream_open(upstream, replication->loop, replication->engine, addresses,
+    struct primary_link *link = calloc(1, sizeof *link);
+    int rc = link ? primary_link_open(link, replication->loop, replication->engine, addresses,
                                       replication->member.file.is_sub, &replication->options.login, &link_events,
                                       replication, errmsg)
-                      : -ENOMEM;
+                  : -ENOMEM;
     if (rc < 0) {
-        free(upstream);
+        free(link);
         return rc;
     }
-    upstream->uplink.server =
+    link->primary.server =
         (struct identity){.in_shard = replication->member.in_shard, .shard = replication->member.file.membership.shard};
     replication_close_link(replication);
-    replication->upstream = upstream;
+    replication->primary_link = link;
     snprintf(replication->link_addresses, sizeof replication->link_addresses, "%s", addresses);
     return 0;
 }
@@ -180,10 +183,11 @@ void replication_find_primary(struct replication *replication)
     struct errmsg errmsg = {0};
     size_t len = strlen(addresses);
     bool has_new_primary = !replication->member.file.is_sub && membership->config.primary != replication->link_primary;
-    enum upstream_state state = replication->upstream ? replication->upstream->state : UPSTREAM_SEEKS;
+    enum primary_link_state state =
+        replication->primary_link ? replication->primary_link->state : PRIMARY_LINK_CONNECTING;
     if (replication->on_closed || replication->member.shard.role != ROLE_REPLICA ||
-        membership->config.primary == replication->member.file.node || state == UPSTREAM_LOADS ||
-        (state != UPSTREAM_SEEKS && !has_new_primary))
+        membership->config.primary == replication->member.file.node || state == PRIMARY_LINK_LOADING ||
+        (state != PRIMARY_LINK_CONNECTING && !has_new_primary))
         return;
     if (replication->member.file.is_sub)
         len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s", replication->member.file.source);
@@ -191,7 +195,7 @@ void replication_find_primary(struct replication *replication)
         if (membership->config.members[i].node != replication->member.file.node && membership->addresses[i][0])
             len += (size_t)snprintf(addresses + len, sizeof addresses - len, "%s%s",
                                     addresses[len - 1] == '/' ? "" : ",", membership->addresses[i]);
-    if (replication->upstream && !has_new_primary && strcmp(addresses, replication->link_addresses) == 0)
+    if (replication->primary_link && !has_new_primary && strcmp(addresses, replication->link_addresses) == 0)
         return;
     replication->link_primary = membership->config.primary;
     if (connect_to_primary(replication, addresses, &errmsg) < 0)
@@ -222,9 +226,9 @@ int replication_join(struct replication *replication, const char *address, bool 
 void replication_update_join_status(struct replication *replication)
 {
     struct store *store = &replication->engine->store;
-    if (!replication->is_joining || !store->follows || !replication->upstream)
+    if (!replication->is_joining || !store->follows || !replication->primary_link)
         return;
-    const char *reason = replication->upstream->why;
+    const char *reason = replication->primary_link->last_error;
     if (strstr(reason, NOT_ACCEPTED_TEXT)) /* this node was redirected to itself, or to another empty node */
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.200s",

@@ -123,7 +123,7 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
         seed = replication->polling_primary;
     }
     if (action == JOIN_FOLLOW) {
-        if (!replication->upstream || strcmp(seed, replication->member.file.source) != 0)
+        if (!replication->primary_link || strcmp(seed, replication->member.file.source) != 0)
             (void)replication_join(replication, seed, false, false, &errmsg);
         replication->is_joining = replication->joins_by_seeds = true; /* after an error, the next tick retries */
     } else if (action == JOIN_WAIT) {

@@ -56,9 +56,9 @@ void replication_start_suspension(struct replication *replication, bool has_shar
  * address of this node's replica too. */
 static bool lists_a_replica(const struct replication *replication, const struct membership *membership)
 {
-    for (const struct feeder *feeder = replication->feeders.first; feeder; feeder = feeder->next)
+    for (const struct replica_link *link = replication->senders.first; link; link = link->next)
         for (uint32_t i = 0; i < membership->config.count; i++)
-            if (strcmp(feeder->who.address, membership->addresses[i]) == 0)
+            if (strcmp(link->replica.address, membership->addresses[i]) == 0)
                 return true;
     return false;
 }

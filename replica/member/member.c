@@ -78,8 +78,8 @@ uint32_t member_count_in_sync(const struct member *member)
     uint32_t count = 0;
     for (uint32_t i = 0; i < shard->config.count; i++) {
         const struct shard_member *now = &shard->config.members[i],
-                                  *wanted = shard_config_find(&shard->wanted, now->node);
-        count += now->in_sync && (!shard->wanted.version || (wanted && wanted->in_sync));
+                                  *wanted = shard_config_find(&shard->proposed, now->node);
+        count += now->in_sync && (!shard->proposed.version || (wanted && wanted->in_sync));
     }
     return count;
 }
@@ -89,13 +89,13 @@ bool member_may_read(const struct member *member, int64_t now_ms)
 {
     uint32_t least = member_is_watched(member) ? 0 : member->options.min_in_sync;
     uint32_t members = member->file.membership.config.count;
-    return shard_may_read(&member->shard, now_ms) &&
+    return shard_can_read(&member->shard, now_ms) &&
            member_count_in_sync(member) >= (least < members ? least : members);
 }
 
 bool member_serves(const struct member *member, int64_t now_ms)
 {
-    return member_leads(member) && member->shard.begun && member_may_read(member, now_ms);
+    return member_leads(member) && member->shard.first_index && member_may_read(member, now_ms);
 }
 
 /* With fewer than min_in_sync members in sync, only minor records count as committed, and only once writes are
@@ -206,8 +206,8 @@ void member_register_reply(struct member *member, const struct register_reply *r
     switchover_advance(member);
     promotion_advance(member);
     if (!had_majority && register_client_has_majority(client, &member->file.membership) &&
-        member->shard.wanted.version && member->shard.wanted.version == client->alone_version)
-        member_act(member, &(struct shard_todo){.propose = true});
+        member->shard.proposed.version && member->shard.proposed.version == client->alone_version)
+        member_act(member, &(struct shard_actions){.propose = true});
 }
 
 /* Reads the register when that is due, and reports if the shard is blocked because the register is unreachable. */
@@ -265,7 +265,7 @@ static void build_roster(const struct member *member, struct membership *ret_mem
 {
     struct member_replica replica;
     *ret_membership = member->file.membership;
-    membership_set_config(ret_membership, &member->shard.wanted);
+    membership_set_config(ret_membership, &member->shard.proposed);
     set_own_address(member, ret_membership);
     identity_propose(member, &ret_membership->config);
     for (uint32_t i = ret_membership->config.count; i-- > 0;) {
@@ -302,7 +302,7 @@ static void log_home(struct member *member)
 }
 
 /* Passes a new roster on to the host and the shard. */
-static void publish(struct member *member, const struct membership *before, struct shard_todo *next)
+static void publish(struct member *member, const struct membership *before, struct shard_actions *next)
 {
     const struct membership *membership = &member->file.membership;
     member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
@@ -320,11 +320,11 @@ static void publish(struct member *member, const struct membership *before, stru
                        now->in_sync ? "in sync" : "not in sync any more");
     }
     if (!member->host->is_loading(member->host) && !member->identity.is_unverified) /* otherwise member_resume does */
-        shard_configured(&member->shard, &membership->config, member->now_ms, next);
+        shard_set_config(&member->shard, &membership->config, member->now_ms, next);
 }
 
 /* Without a register, the configuration has changed once the primary has saved it. The caller retries an error. */
-static void establish(struct member *member, const struct membership *membership, struct shard_todo *next)
+static void establish(struct member *member, const struct membership *membership, struct shard_actions *next)
 {
     const struct membership before = member->file.membership;
     member->file.membership = *membership;
@@ -338,7 +338,7 @@ static void establish(struct member *member, const struct membership *membership
 
 void member_take_roster(struct member *member, const struct membership *membership, bool lost)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     if (membership->shard != member->file.membership.shard ||
         !shard_config_is_newer(&membership->config, &member->file.membership.config))
         return;
@@ -353,8 +353,8 @@ void member_take_roster(struct member *member, const struct membership *membersh
     identity_take_roster(member, membership);
     member->file.membership = *membership;
     (void)member_save(member);
-    publish(member, &before, &todo);
-    member_act(member, &todo);
+    publish(member, &before, &actions);
+    member_act(member, &actions);
 }
 
 void member_adopt(struct member *member, const struct membership *membership, int64_t now_ms)
@@ -366,12 +366,12 @@ void member_adopt(struct member *member, const struct membership *membership, in
 void member_confirm(struct member *member)
 {
     const struct shard_config *config = &member->file.membership.config;
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     if (member->host->is_loading(member->host) || member->identity.is_unverified)
         return;
     member->poll.cleared = config->version + 1;
-    shard_configured(&member->shard, config, member->now_ms, &todo);
-    member_act(member, &todo);
+    shard_set_config(&member->shard, config, member->now_ms, &actions);
+    member_act(member, &actions);
 }
 
 /* --- the shard's actions ------------------------------------------------------------------------------------------ */
@@ -390,7 +390,7 @@ static void step_down(struct member *member)
 }
 
 /* After a failure the next tick retries. */
-static void lead(struct member *member, struct shard_todo *next)
+static void lead(struct member *member, struct shard_actions *next)
 {
     struct shard *shard = &member->shard;
     uint64_t index = 0;
@@ -413,7 +413,7 @@ static void lead(struct member *member, struct shard_todo *next)
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",
                (unsigned long long)shard->epoch, (unsigned long long)index, cause_of(&shard->config));
     member->identity.has_taken_over = true;
-    shard_begun(shard, index, member->now_ms, next);
+    shard_set_first_index(shard, index, member->now_ms, next);
     member->poll.due_ms = 0;
     if (member_is_watched(member))
         member_read_register(member); /* finds a responsive sentinel before the first compare-and-swap */
@@ -422,7 +422,7 @@ static void lead(struct member *member, struct shard_todo *next)
 /* Does the proposal remove a member from the in-sync set, or change the epoch without a switchover? */
 static bool needs_poll(const struct shard *shard)
 {
-    const struct shard_config *now = &shard->config, *wanted = &shard->wanted;
+    const struct shard_config *now = &shard->config, *wanted = &shard->proposed;
     for (uint32_t i = 0; i < now->count; i++) {
         const struct shard_member *entry = shard_config_find(wanted, now->members[i].node);
         if (now->members[i].in_sync && !(entry && entry->in_sync))
@@ -432,7 +432,7 @@ static bool needs_poll(const struct shard *shard)
 }
 
 /* If the configuration does not change, shard_tick proposes it again. */
-static void propose(struct member *member, struct shard_todo *next)
+static void propose(struct member *member, struct shard_actions *next)
 {
     struct membership membership;
     build_roster(member, &membership);
@@ -461,24 +461,24 @@ static void check_shortage(struct member *member)
         member->short_ms && member->now_ms - member->short_ms >= shard_scale_ms(&member->options.times, SHORTAGE_MS);
 }
 
-void member_act(struct member *member, const struct shard_todo *first)
+void member_act(struct member *member, const struct shard_actions *first)
 {
-    struct shard_todo todo = *first;
+    struct shard_actions actions = *first;
     bool has_proposed = false;
-    while (todo.save || todo.sync || todo.step_down || todo.lead || todo.propose) {
-        struct shard_todo next = {0};
-        if (todo.save)
+    while (actions.save || actions.sync || actions.step_down || actions.become_primary || actions.propose) {
+        struct shard_actions next = {0};
+        if (actions.save)
             (void)member_save(member);
-        if (todo.sync)
+        if (actions.sync)
             member->host->sync(member->host);
-        if (todo.step_down)
+        if (actions.step_down)
             step_down(member);
-        if (todo.lead)
+        if (actions.become_primary)
             lead(member, &next);
-        if (todo.propose)
+        if (actions.propose)
             propose(member, &next);
-        has_proposed |= todo.propose;
-        todo = next;
+        has_proposed |= actions.propose;
+        actions = next;
     }
     check_shortage(member);
     identity_note_commit(member);
@@ -488,10 +488,10 @@ void member_act(struct member *member, const struct shard_todo *first)
 
 bool member_promise(struct member *member, uint64_t epoch)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     bool granted =
-        !member->host->is_loading(member->host) && shard_promise(&member->shard, epoch, member->now_ms, &todo);
-    member_act(member, &todo);
+        !member->host->is_loading(member->host) && shard_promise(&member->shard, epoch, member->now_ms, &actions);
+    member_act(member, &actions);
     return granted && !member->unsaved;
 }
 
@@ -519,15 +519,15 @@ void member_reset_shard(struct member *member)
 void member_resume(struct member *member)
 {
     struct shard_file *file = &member->file;
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     if (member->identity.is_unverified)
         return;
     set_own_address(member, &file->membership);
     member->host->roster_changed(member->host);
     if (file->membership.config.primary == file->node || member->host->is_loading(member->host))
         return; /* the register or a poll must first confirm that it is still the primary */
-    shard_configured(&member->shard, &file->membership.config, member->now_ms, &todo);
-    member_act(member, &todo);
+    shard_set_config(&member->shard, &file->membership.config, member->now_ms, &actions);
+    member_act(member, &actions);
 }
 
 /* At a start, and when the end of the log has moved. */
@@ -570,7 +570,7 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
 {
     struct shard_file *file = &member->file;
     struct shard_config *config = &file->membership.config;
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     member->now_ms = now_ms;
     *file = (struct shard_file){.node = node,
                                 .incarnation = member_next_incarnation(member, file->incarnation, now_ms),
@@ -586,8 +586,8 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
     if (rc < 0)
         return rc;
     restart_shard(member, log);
-    shard_configured(&member->shard, config, now_ms, &todo);
-    member_act(member, &todo);
+    shard_set_config(&member->shard, config, now_ms, &actions);
+    member_act(member, &actions);
     return 0;
 }
 
@@ -616,59 +616,60 @@ void member_leave(struct member *member)
 
 void member_log_grew(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     member->now_ms = now_ms;
-    if (!member_leads(member) || !member->shard.begun)
+    if (!member_leads(member) || !member->shard.first_index)
         return;
-    todo.sync = shard_commits_synced(&member->shard) && synced < index;
-    shard_written(&member->shard, index, synced, now_ms, &todo);
-    member_act(member, &todo);
+    actions.sync = shard_commits_synced(&member->shard) && synced < index;
+    shard_advance_log(&member->shard, index, synced, now_ms, &actions);
+    member_act(member, &actions);
 }
 
-bool member_accept_feed(struct member *member, const struct fed *fed, int64_t now_ms, struct ack *ret_ack)
+bool member_accept_feed(struct member *member, const struct append *append, int64_t now_ms, struct ack *ret_ack)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     member->now_ms = now_ms;
-    bool accepts = shard_heeds(&member->shard, fed->epoch, fed->beat_ms, now_ms, &todo);
-    ret_ack->epoch = fed->epoch;
+    bool accepts = shard_accept_append(&member->shard, append->epoch, append->heartbeat_ms, now_ms, &actions);
+    ret_ack->epoch = append->epoch;
     ret_ack->promised = member->shard.promised;
     ret_ack->lease_ms = member->shard.times.lease_ms;
     if (!accepts)
         return false;
-    member_act(member, &todo);
+    member_act(member, &actions);
     return !member->unsaved || member_save(member) == 0;
 }
 
-void member_acknowledged(struct member *member, const struct joining *who, const struct ack *ack, int64_t now_ms)
+void member_acknowledged(struct member *member, const struct sync_request *replica, const struct ack *ack,
+                         int64_t now_ms)
 {
-    const struct shard_peer peer = {.node = who->node,
-                                    .incarnation = who->incarnation,
+    const struct shard_peer peer = {.node = replica->node,
+                                    .incarnation = replica->incarnation,
                                     .matched = ack->matched,
-                                    .beat_ms = ack->beat_ms,
+                                    .heartbeat_ms = ack->heartbeat_ms,
                                     .lease_ms = ack->lease_ms,
                                     .partial_bytes = ack->partial_bytes};
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     member->now_ms = now_ms;
     if (ack->promised > ack->epoch && member_is_watched(member)) {
-        shard_refused(&member->shard, ack->epoch, ack->promised, now_ms, &todo);
+        shard_handle_rejection(&member->shard, ack->epoch, ack->promised, now_ms, &actions);
     } else if (ack->promised > ack->epoch && ack->epoch == member->shard.epoch) {
         member->poll.refused = ack->promised;
         poll_start(member, POLL_REMOVAL, 0);
     } else {
-        shard_acknowledged(&member->shard, ack->epoch, &peer, now_ms, &todo);
+        shard_handle_ack(&member->shard, ack->epoch, &peer, now_ms, &actions);
     }
-    member_act(member, &todo);
+    member_act(member, &actions);
     switchover_advance(member);
 }
 
 /* A sentinel has sent a status request. With offer->since it invites a primary without sentinels to enroll. */
 static void consider_offer(struct member *member, const struct sentinel_group *invitation)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     if (invitation->registers_id && invitation->registers_id == member->file.membership.group.registers_id)
         member->register_client.probed_ms = member->now_ms;
     if (!invitation->since || !invitation->registers_id || member_is_watched(member) ||
-        !member_serves(member, member->now_ms) || member->shard.wanted.version || member->switchover.target ||
+        !member_serves(member, member->now_ms) || member->shard.proposed.version || member->switchover.target ||
         member->unsaved)
         return;
     struct membership membership = member->file.membership;
@@ -676,8 +677,8 @@ static void consider_offer(struct member *member, const struct sentinel_group *i
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;
     membership.group.since = membership.config.version;
-    establish(member, &membership, &todo);
-    member_act(member, &todo);
+    establish(member, &membership, &actions);
+    member_act(member, &actions);
 }
 
 void member_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
@@ -700,7 +701,7 @@ void member_status_request(struct member *member, const struct status_request *r
 
 void member_tick(struct member *member, bool log_fails, int64_t now_ms)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     member->now_ms = now_ms;
     member->ticks++;
     if (!member->in_shard || member->host->is_loading(member->host))
@@ -716,12 +717,12 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     }
     if (member->unsaved)
         (void)member_save(member);
-    todo.lead = member->lead_failed && member_leads(member);
-    shard_tick(&member->shard, now_ms, &todo);
+    actions.become_primary = member->lead_failed && member_leads(member);
+    shard_tick(&member->shard, now_ms, &actions);
     if ((member->file.next_incarnation && !member->unsaved) ||
         (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))
-        shard_renew(&member->shard, now_ms, &todo);
-    member_act(member, &todo);
+        shard_renew(&member->shard, now_ms, &actions);
+    member_act(member, &actions);
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)
         member->host->heartbeat(member->host);
     switchover_check_log(member, log_fails);

@@ -127,7 +127,7 @@ struct member_promotion {
     bool forced;
     bool releases; /* the shard also leaves its sentinels */
     int64_t deadline_ms;
-    struct convened result;
+    struct election_result result;
     uint64_t expected; /* the version that `result` replaces */
 };
 
@@ -229,16 +229,17 @@ void member_log_reloaded(struct member *member, const struct member_log *log, in
 void member_adopt(struct member *member, const struct membership *membership, int64_t now_ms);
 
 /* A node of this shard asks to follow. Returns why it is rejected; NULL: it is not. */
-const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms);
+const char *member_check_follower(struct member *member, const struct sync_request *replica, int64_t now_ms);
 /* The primary's reply to this member's `follow`. Returns why the member does not follow; NULL: it does. If that changes
  * member->file.incarnation, the owner sends `follow` again. */
-const char *member_accept_primary(struct member *member, const struct welcome *welcome, int64_t now_ms);
+const char *member_accept_primary(struct member *member, const struct sync_reply *sync_reply, int64_t now_ms);
 /* A message from a primary. Sets the epoch and the promise in *ret_ack. False: ignore the rest of the message. */
-bool member_accept_feed(struct member *member, const struct fed *fed, int64_t now_ms, struct ack *ret_ack);
-/* The records of that message are written, shard_followed was called, and its roster is adopted. */
-void member_followed(struct member *member, const struct fed *fed);
+bool member_accept_feed(struct member *member, const struct append *append, int64_t now_ms, struct ack *ret_ack);
+/* The records of that message are written, shard_set_tail was called, and its roster is adopted. */
+void member_followed(struct member *member, const struct append *append);
 /* An acknowledgement from a replica that is not a sub-replica. */
-void member_acknowledged(struct member *member, const struct joining *who, const struct ack *ack, int64_t now_ms);
+void member_acknowledged(struct member *member, const struct sync_request *replica, const struct ack *ack,
+                         int64_t now_ms);
 /* A status request from a member or a sentinel. */
 void member_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
                            struct member_status *ret_status);

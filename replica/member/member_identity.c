@@ -245,11 +245,12 @@ static void note_committed(struct member *member, struct log_position committed)
 }
 
 /* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. */
-void member_followed(struct member *member, const struct fed *fed)
+void member_followed(struct member *member, const struct append *append)
 {
     struct log_position tail = member->shard.tail;
-    if (fed->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
-        note_committed(member, tail.index < fed->committed ? tail : (struct log_position){fed->epoch, fed->committed});
+    if (append->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
+        note_committed(member,
+                       tail.index < append->committed ? tail : (struct log_position){append->epoch, append->committed});
 }
 
 /* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
@@ -274,21 +275,21 @@ int identity_lead(struct member *member)
 static uint64_t find_fork(const struct member *member, struct log_position record)
 {
     const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
-    if (!member_leads(member) || !member->shard.begun || record.epoch < member->file.forced_epoch)
+    if (!member_leads(member) || !member->shard.first_index || record.epoch < member->file.forced_epoch)
         return 0;
     if (gap)
         return gap->epoch;
     return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
 }
 
-const char *member_check_follower(struct member *member, const struct joining *who, int64_t now_ms)
+const char *member_check_follower(struct member *member, const struct sync_request *replica, int64_t now_ms)
 {
     struct member_replica present;
     member->now_ms = now_ms;
-    if (member->host->find_replica(member->host, who->node, &present) && strcmp(present.address, who->address) != 0 &&
-        now_ms - present.ack_ms < member->options.times.silent_ms)
+    if (member->host->find_replica(member->host, replica->node, &present) &&
+        strcmp(present.address, replica->address) != 0 && now_ms - present.ack_ms < member->options.times.timeout_ms)
         return "a node with the same id is following already; one of the two runs on a copy of the other's disk";
-    uint64_t fork_epoch = find_fork(member, who->committed);
+    uint64_t fork_epoch = find_fork(member, replica->committed);
     if (!fork_epoch)
         return NULL;
     if (member->file.committed.epoch >= fork_epoch)
@@ -296,7 +297,7 @@ const char *member_check_follower(struct member *member, const struct joining *w
     member_log(member, LOG_LEVEL_WARNING,
                "%s has committed records that this node lacks, up to index %llu: this data directory is outdated, and "
                "another member must become the primary",
-               who->address, (unsigned long long)who->committed.index);
+               replica->address, (unsigned long long)replica->committed.index);
     become_outdated(member);
     member_resume(member);
     return "the primary's data directory is outdated, and it has stepped down";
@@ -315,21 +316,21 @@ static void renew_as_replica(struct member *member)
     (void)member_save(member);
 }
 
-const char *member_accept_primary(struct member *member, const struct welcome *welcome, int64_t now_ms)
+const char *member_accept_primary(struct member *member, const struct sync_reply *sync_reply, int64_t now_ms)
 {
     struct shard_file *file = &member->file;
     member->now_ms = now_ms;
-    member_take_roster(member, &welcome->membership, false);
+    member_take_roster(member, &sync_reply->membership, false);
     if (member->identity.is_unverified)
         return "this data directory is a copy of another node's";
-    bool is_news = welcome->forced_epoch > file->forced_epoch;
-    file->forced_epoch = is_news ? welcome->forced_epoch : file->forced_epoch;
-    bool loses = welcome->start == WELCOME_CUTS &&
-                 (welcome->common.epoch < file->committed.epoch || welcome->common.index < file->committed.index);
-    if (loses && welcome->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
+    bool is_news = sync_reply->forced_epoch > file->forced_epoch;
+    file->forced_epoch = is_news ? sync_reply->forced_epoch : file->forced_epoch;
+    bool loses = sync_reply->mode == SYNC_TRUNCATE &&
+                 (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
+    if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return MEMBER_DIVERGED_TEXT;
-    is_news |= !lineage_equal(&file->lineage, &welcome->lineage);
-    file->lineage = welcome->lineage;
+    is_news |= !lineage_equal(&file->lineage, &sync_reply->lineage);
+    file->lineage = sync_reply->lineage;
     if (is_news)
         (void)member_save(member);
     renew_as_replica(member);

@@ -16,7 +16,7 @@ void member_set_blocked(struct member *member, const char *text);
 void member_reset_shard(struct member *member);
 void member_resume(struct member *member);
 /* Carries out the shard's actions, and those that follow from them. */
-void member_act(struct member *member, const struct shard_todo *todo);
+void member_act(struct member *member, const struct shard_actions *actions);
 /* As member_adopt. `lost`: acknowledged writes may be missing in the roster's epoch. */
 void member_take_roster(struct member *member, const struct membership *membership, bool lost);
 /* The register, or all members that matter, know no later configuration than this node. */

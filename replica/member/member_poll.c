@@ -1,11 +1,11 @@
 /* Polls: a member requests the status of all others, and acts on the replies.
  *
- *   START       the configuration names this restarted node as the primary: convene_start decides
+ *   START       the configuration names this restarted node as the primary: election_after_restart decides
  *   ROSTER      a primary sends the roster to disconnected members, and learns of a later one. So does a replica that
  *               finds no primary, because the elected node may not know of its election
  *   REMOVAL     a primary wants to remove a member from the in-sync set, or a replica has rejected its epoch: has
  *               another node been promoted?
- *   PROMOTION   an operator's command: convene_promotion decides ...
+ *   PROMOTION   an operator's command: election_promote decides ...
  *   PROMISES    ... and the other members promise the new epoch
  *
  * With sentinels, their register replaces START and REMOVAL, and makes the final decision on a promotion.
@@ -71,12 +71,12 @@ static void retry_promotion(struct member *member, const char *text)
 }
 
 /* While this holds, the primary may serve reads. */
-static bool is_bound_by_lease(const struct member *member) { return member->now_ms < member->shard.guard_ms; }
+static bool is_bound_by_lease(const struct member *member) { return member->now_ms < member->shard.lease_until_ms; }
 
 /* The roster is now the proposed one, or another one came first. */
 static void finish_promotion(struct member *member)
 {
-    const struct convened *result = &member->promotion.result;
+    const struct election_result *result = &member->promotion.result;
     const struct shard_config *config = &member->file.membership.config;
     if (config->epoch < result->membership.config.epoch || config->primary != member->file.node) {
         fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows who leads it");
@@ -91,7 +91,7 @@ static void finish_promotion(struct member *member)
 
 static void promote_without_register(struct member *member)
 {
-    member_take_roster(member, &member->promotion.result.membership, member->promotion.result.lost);
+    member_take_roster(member, &member->promotion.result.membership, member->promotion.result.may_lose_writes);
     finish_promotion(member);
 }
 
@@ -128,23 +128,23 @@ static void promote_with_register(struct member *member)
     promotion_advance(member);
 }
 
-static void decide_promotion(struct member *member, struct convened *ret_result)
+static void decide_promotion(struct member *member, struct election_result *ret_result)
 {
     const struct member_promotion *promotion = &member->promotion;
     const struct member_poll *poll = &member->poll;
     if (promotion->releases)
-        convene_release(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
+        election_unmonitor(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
     else
-        convene_promotion(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
-                          member_random(member), ret_result);
+        election_promote(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
+                         member_random(member), ret_result);
 }
 
 static void on_promotion(struct member *member)
 {
-    struct convened *result = &member->promotion.result;
+    struct election_result *result = &member->promotion.result;
     member->promotion.expected = member->file.membership.config.version;
     decide_promotion(member, result);
-    if (result->what == CONVENED_WAITS)
+    if (result->outcome == ELECTION_BLOCKED)
         fail_promotion(member, result->errmsg.text);
     else if (member_serves(member, member->now_ms)) /* it stays the primary, so no promises are needed */
         promote_without_register(member);
@@ -166,13 +166,13 @@ static void on_promises(struct member *member)
         retry_promotion(member, text);
         return;
     }
-    struct convened again; /* the members may have acknowledged more records between the two polls */
+    struct election_result again; /* the members may have acknowledged more records between the two polls */
     decide_promotion(member, &again);
-    if (again.what == CONVENED_NAMES && !again.membership.group.registers_id) {
+    if (again.outcome == ELECTION_ELECTED && !again.membership.group.registers_id) {
         again.membership.config.epoch = member->promotion.result.membership.config.epoch;
         member->promotion.result = again; /* for its in-sync set */
     }
-    if (again.what == CONVENED_WAITS)
+    if (again.outcome == ELECTION_BLOCKED)
         retry_promotion(member, again.errmsg.text);
     else if (member->shard.promised > member->promotion.result.membership.config.epoch)
         fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
@@ -192,7 +192,7 @@ static bool awaits_promotion(struct member *member)
     struct member_poll *poll = &member->poll;
     for (size_t i = 0; i < poll->reply_count; i++) {
         uint64_t promised = poll->replies[i].promised;
-        if (promised >= member->file.membership.config.epoch + CONVENE_PROMOTION_EPOCHS &&
+        if (promised >= member->file.membership.config.epoch + ELECTION_PROMOTION_EPOCHS &&
             promised > poll->promise_seen) {
             poll->promise_seen = promised;
             poll->promise_seen_ms = member->now_ms;
@@ -204,22 +204,22 @@ static bool awaits_promotion(struct member *member)
 static void on_start(struct member *member)
 {
     struct member_poll *poll = &member->poll;
-    struct convened result;
-    convene_start(poll->replies, poll->reply_count, member_random(member), &result);
-    if (result.what == CONVENED_WAITS) {
+    struct election_result result;
+    election_after_restart(poll->replies, poll->reply_count, member_random(member), &result);
+    if (result.outcome == ELECTION_BLOCKED) {
         if (strncmp(poll->awaited, result.errmsg.text, sizeof poll->awaited - 1) != 0)
             member_log(member, LOG_LEVEL_WARNING, "waiting for members: %s", result.errmsg.text);
         errmsg_copy(&result.errmsg, poll->awaited, sizeof poll->awaited);
         return;
     }
-    if (result.what == CONVENED_NAMES && awaits_promotion(member))
+    if (result.outcome == ELECTION_ELECTED && awaits_promotion(member))
         return;
     poll->awaited[0] = '\0';
-    member_take_roster(member, &result.membership, result.lost);
+    member_take_roster(member, &result.membership, result.may_lose_writes);
     /* If this disk is an old image, a silent member may have records of the next epoch. */
-    if (result.what == CONVENED_FOLLOWS && result.membership.config.primary == member->file.node &&
+    if (result.outcome == ELECTION_UNCHANGED && result.membership.config.primary == member->file.node &&
         poll->reply_count < result.membership.config.count)
-        member->shard.promised += 1 + member_random(member) % CONVENE_RESTART_EPOCHS;
+        member->shard.promised += 1 + member_random(member) % ELECTION_RESTART_EPOCHS;
     member_confirm(member);
     poll->due_ms = 0; /* if another member was elected, it is notified at once */
 }
@@ -227,15 +227,15 @@ static void on_start(struct member *member)
 /* No member knows a later configuration. So if a replica rejects this epoch, its promise led to no election. */
 static void on_removal(struct member *member)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     if (!member_leads(member))
         return;
     member->poll.cleared = member->shard.config.version + 1;
     if (member->poll.refused && !awaits_promotion(member))
-        shard_refused(&member->shard, member->shard.epoch, member->poll.refused, member->now_ms, &todo);
+        shard_handle_rejection(&member->shard, member->shard.epoch, member->poll.refused, member->now_ms, &actions);
     member->poll.refused = 0;
-    todo.propose |= member->shard.wanted.version != 0;
-    member_act(member, &todo);
+    actions.propose |= member->shard.proposed.version != 0;
+    member_act(member, &actions);
 }
 
 /* --- requests and replies ----------------------------------------------------------------------------------------- */

@@ -12,7 +12,7 @@ bool member_progress(struct member *member, int64_t now_ms, struct member_heartb
     member->progress_ms = now_ms;
     bool may_promise = !member->unsaved && member->host->has_primary(member->host);
     *ret_heartbeats = (struct member_heartbeats){
-        .to_replicas_ms = member_leads(member) ? shard_busy(shard, now_ms) : now_ms,
+        .to_replicas_ms = member_leads(member) ? shard_mark_busy(shard, now_ms) : now_ms,
         .to_primary_ms = may_promise ? shard_extend_promise(shard, now_ms) : 0,
     };
     return true;

@@ -86,17 +86,18 @@ static void step_down_if_drained(struct member *member, const struct member_repl
 {
     struct member_switchover *switchover = &member->switchover;
     struct shard *shard = &member->shard;
-    struct shard_todo todo = {0};
+    struct shard_actions actions = {0};
     bool was_drained = switchover->is_drained;
-    switchover->is_drained = shard->committed == shard->tail.index && target->ack.beat_ms >= switchover->start_ms &&
-                             !target->is_unconfirmed &&
+    switchover->is_drained = shard->committed == shard->tail.index &&
+                             target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed &&
                              (!member_is_watched(member) || member->register_client.reply_ms >= switchover->start_ms);
-    if (!switchover->is_drained || !was_drained || !shard_hand_over(shard, switchover->target, member->now_ms, &todo))
+    if (!switchover->is_drained || !was_drained ||
+        !shard_switch_over(shard, switchover->target, member->now_ms, &actions))
         return;
     member_log(member, LOG_LEVEL_INFO, "handing over to %s",
                membership_address(&member->file.membership, switchover->target));
     switchover->stepped_down = shard->config.version;
-    member_act(member, &todo);
+    member_act(member, &actions);
     member->host->pause_clients(member->host, false);
 }
 

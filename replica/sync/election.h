@@ -1,12 +1,14 @@
-/* Members without a primary agree on one: after the primary was started again, and where a person promotes a replica.
- * Pure. It is needed where no register keeps the configuration: then the primary does, and each member knows the last
- * that it was told of.
+/* Elects a primary from the status replies of a shard's members: after the primary has restarted, and when an operator
+ * promotes a replica. No I/O. Without sentinels there is no register: the primary owns the configuration, and each
+ * member has only the last version that it received.
  *
- * A member KEPT its log if it still has the incarnation that the configuration names. A member in sync that kept its
- * log has every acknowledged change. Each of those changes is with at least `min_in_sync` members. So if fewer than
- * that are missing, one of the others has it, and whoever is furthest on has all that the others have.
+ * A member's log is intact if the member still has the incarnation that the configuration lists. An in-sync member with
+ * an intact log has every acknowledged write. Each such write is on at least `min_in_sync` members. So if fewer than
+ * that many members are missing, one of the rest has the write, and the most up-to-date of them has everything that the
+ * others have.
  *
- * With sentinels a person's choice becomes true by a compare-and-swap on the latest roster, so its set can be trusted.
+ * With sentinels, a promotion takes effect through a compare-and-swap on the newest membership, so the in-sync set of
+ * that membership can be trusted.
  */
 #ifndef KV_REPLICA_SYNC_ELECTION_H
 #define KV_REPLICA_SYNC_ELECTION_H
@@ -15,33 +17,36 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/topology/member_status.h"
 
-/* A start skips up to this many epochs. An operator's promotion skips more, and so prevails over a concurrent start. */
-enum { CONVENE_RESTART_EPOCHS = 1 << 12, CONVENE_PROMOTION_EPOCHS = 1 << 16 };
+/* A restart skips up to ELECTION_RESTART_EPOCHS epochs. A promotion skips at least ELECTION_PROMOTION_EPOCHS, and so
+ * wins against a concurrent restart. */
+enum { ELECTION_RESTART_EPOCHS = 1 << 12, ELECTION_PROMOTION_EPOCHS = 1 << 16 };
 
-enum convened_what {
-    CONVENED_WAITS,   /* `errmsg` says what for; or why a person's wish is refused */
-    CONVENED_FOLLOWS, /* the configuration stands, whoever it names */
-    CONVENED_NAMES,   /* this is a new configuration, which the others have to be told */
+enum election_outcome {
+    ELECTION_BLOCKED,   /* `errmsg` explains what the election waits for, or why the promotion is rejected */
+    ELECTION_UNCHANGED, /* the existing configuration stays in effect, whichever primary it lists */
+    ELECTION_ELECTED,   /* there is a new configuration, which must be sent to the other members */
 };
 
-struct convened {
-    enum convened_what what;
+struct election_result {
+    enum election_outcome outcome;
     struct membership membership;
-    bool lost; /* changes may be missing that were acknowledged */
+    bool may_lose_writes; /* acknowledged writes may be missing in the new epoch */
     struct errmsg errmsg;
 };
 
-/* The process of `members[0]` has started. `members`: all who have answered. `chance`: a random number, which makes the
- * epoch another one than that of whoever else acts in the same moment. */
-void convene_start(const struct member_status *members, size_t count, uint64_t chance, struct convened *ret_convened);
+/* Decides what to do after `members[0]` has restarted. `members` are all members that replied. `random` varies the new
+ * epoch, so that concurrent elections are unlikely to choose the same one. */
+void election_after_restart(const struct member_status *members, size_t count, uint64_t random,
+                            struct election_result *ret_result);
 
-/* A person wants `members[0]` to be the primary. `forced`: even if changes are lost by it. */
-void convene_promotion(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
-                       uint64_t chance, struct convened *ret_convened);
+/* Decides an operator's request to promote `members[0]`. With `forced`, the loss of acknowledged writes is accepted. */
+void election_promote(const struct member_status *members, size_t count, uint32_t min_in_sync, bool forced,
+                      uint64_t random, struct election_result *ret_result);
 
-/* The same, and the shard is to be without sentinels; `members[0]` may be serving. Nobody asks the register, so all
- * members in sync have to answer, unless `forced`. `errmsg` is set in any case. */
-void convene_release(const struct member_status *members, size_t count, bool forced, uint64_t chance,
-                     struct convened *ret_convened);
+/* Like election_promote, but also detaches the shard from its sentinels; `members[0]` may already be serving. The
+ * register is not consulted, so all in-sync members must have replied, unless `forced`. Sets `errmsg` on success too.
+ */
+void election_unmonitor(const struct member_status *members, size_t count, bool forced, uint64_t random,
+                        struct election_result *ret_result);
 
 #endif

@@ -15,9 +15,10 @@ void lineage_add(struct lineage *lineage, struct takeover takeover)
 
 const struct takeover *lineage_find_gap(const struct lineage *lineage, struct log_position record)
 {
-    for (const struct takeover *one = lineage->takeovers; one < lineage->takeovers + lineage->count; one++)
-        if (log_position_is_after(record, one->last) && record.epoch < one->epoch)
-            return one;
+    for (const struct takeover *takeover = lineage->takeovers; takeover < lineage->takeovers + lineage->count;
+         takeover++)
+        if (log_position_is_after(record, takeover->last) && record.epoch < takeover->epoch)
+            return takeover;
     return NULL;
 }
 
@@ -29,8 +30,9 @@ bool lineage_equal(const struct lineage *a, const struct lineage *b)
 int lineage_encode(struct buf *out, const struct lineage *lineage)
 {
     int rc = PEER_CODEC_PUT(out, lineage->count);
-    for (const struct takeover *one = lineage->takeovers; rc == 0 && one < lineage->takeovers + lineage->count; one++)
-        rc = PEER_CODEC_PUT(out, one->last.epoch, one->last.index, one->epoch);
+    for (const struct takeover *takeover = lineage->takeovers;
+         rc == 0 && takeover < lineage->takeovers + lineage->count; takeover++)
+        rc = PEER_CODEC_PUT(out, takeover->last.epoch, takeover->last.index, takeover->epoch);
     return rc;
 }
 

@@ -11,181 +11,183 @@
 enum {
     FOLLOW_ID = 1,
     PROGRESS_MS = 2000,
-    FOLLOW_TIMEOUT_MS = 1000, /* a primary that is followed sends heartbeats */
-    SYNC_TIMEOUT_MS = 30000,  /* it may have to make a snapshot first */
+    FOLLOW_TIMEOUT_MS = 1000, /* a streaming primary sends heartbeats */
+    SYNC_TIMEOUT_MS = 30000,  /* the primary may have to write a snapshot first */
 };
 
-static struct upstream *upstream_of(struct primary_conn *uplink) { return uplink->owner; }
+static struct primary_link *upstream_of(struct primary_conn *primary) { return primary->owner; }
 
-/* Breaks the connection, unless the owner has closed it meanwhile. */
-__attribute__((format(printf, 3, 4))) static void part(struct upstream *upstream, int code, const char *format, ...)
+/* Breaks the connection, unless the link is already closing. */
+__attribute__((format(printf, 3, 4))) static void disconnect(struct primary_link *link, int code, const char *format,
+                                                             ...)
 {
-    char why[ERROR_TEXT_BYTES];
+    char reason[ERROR_TEXT_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(why, sizeof why, format, args);
+    vsnprintf(reason, sizeof reason, format, args);
     va_end(args);
-    if (!upstream->closing && primary_conn_is_up(&upstream->uplink))
-        primary_conn_break(&upstream->uplink, code, "%s", why);
+    if (!link->closing && primary_conn_is_up(&link->primary))
+        primary_conn_break(&link->primary, code, "%s", reason);
 }
 
-/* Keeps the reason for `kv replicas`, and logs it once. */
-__attribute__((format(printf, 2, 3))) static void explain(struct upstream *upstream, const char *format, ...)
+/* Stores the reason for `kv replicas`, and logs it if it is new. */
+__attribute__((format(printf, 2, 3))) static void set_error(struct primary_link *link, const char *format, ...)
 {
-    char why[sizeof upstream->why];
+    char reason[sizeof link->last_error];
     va_list args;
     va_start(args, format);
-    vsnprintf(why, sizeof why, format, args);
+    vsnprintf(reason, sizeof reason, format, args);
     va_end(args);
-    if (strcmp(why, upstream->why) == 0)
+    if (strcmp(reason, link->last_error) == 0)
         return;
-    memcpy(upstream->why, why, sizeof why);
-    if (why[0])
-        log_warning("this replica does not follow: %s", why);
+    memcpy(link->last_error, reason, sizeof reason);
+    if (reason[0])
+        log_warning("this replica does not follow: %s", reason);
 }
 
-void upstream_give_up(struct upstream *upstream, int code, const char *why)
+void primary_link_abort(struct primary_link *link, int code, const char *reason)
 {
-    explain(upstream, "%s: %s", why, error_text(code));
-    part(upstream, code, "%s", why);
+    set_error(link, "%s: %s", reason, error_text(code));
+    disconnect(link, code, "%s", reason);
 }
 
-static void finish_close(struct upstream *upstream)
+static void finish_close(struct primary_link *link)
 {
-    if (!upstream->closing || upstream->open || upstream->state == UPSTREAM_LOADS)
+    if (!link->closing || link->is_open || link->state == PRIMARY_LINK_LOADING)
         return;
-    copy_drop(upstream->copy);
-    upstream->copy = NULL;
-    upstream->on_closed(upstream);
+    copy_drop(link->copy);
+    link->copy = NULL;
+    link->on_closed(link);
 }
 
-/* --- loading anew ------------------------------------------------------------------------------------------------- */
+/* --- reloading the store --- */
 
-static int prepare_cut(void *user, struct disk *disk, struct errmsg *errmsg)
+static int prepare_truncation(void *user, struct disk *disk, struct errmsg *errmsg)
 {
-    struct upstream *upstream = user;
-    int rc = log_cut(disk, upstream->cut, errmsg);
-    upstream->needs_copy = rc == -ENODATA;
-    return upstream->needs_copy ? 0 : rc;
+    struct primary_link *link = user;
+    int rc = log_cut(disk, link->truncate_at, errmsg);
+    link->needs_full_sync = rc == -ENODATA;
+    return link->needs_full_sync ? 0 : rc;
 }
 
-static int prepare_copy(void *user, struct disk *disk, struct errmsg *errmsg)
+static int prepare_full_sync(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     (void)user;
     return copy_install(disk, errmsg);
 }
 
-static void on_reloaded(void *user, int rc, const char *why, bool copied)
+static void on_reloaded(void *user, int rc, const char *reason, bool is_full_sync)
 {
-    struct upstream *upstream = user;
-    upstream->state = UPSTREAM_SEEKS;
+    struct primary_link *link = user;
+    link->state = PRIMARY_LINK_CONNECTING;
     if (rc < 0)
-        log_error("the store could not be loaded again: %s", why);
+        log_error("cannot reload the store: %s", reason);
     else
-        upstream->events->on_reload(upstream, true, copied);
-    part(upstream, -ECANCELED, "the store was loaded again");
-    finish_close(upstream); /* last: the owner may free it */
+        link->events->on_reload(link, true, is_full_sync);
+    disconnect(link, -ECANCELED, "the store was reloaded");
+    finish_close(link); /* must be last, because on_closed may free the link */
 }
 
-static void on_cut(void *user, int rc, const char *why) { on_reloaded(user, rc, why, false); }
-static void on_copied(void *user, int rc, const char *why) { on_reloaded(user, rc, why, true); }
+static void on_truncated(void *user, int rc, const char *reason) { on_reloaded(user, rc, reason, false); }
+static void on_full_sync_loaded(void *user, int rc, const char *reason) { on_reloaded(user, rc, reason, true); }
 
-static void reload(struct upstream *upstream, bool copied)
+static void reload(struct primary_link *link, bool is_full_sync)
 {
-    upstream->needs_copy = false;
-    upstream->state = UPSTREAM_LOADS;
-    upstream->events->on_reload(upstream, false, copied);
-    engine_reload(upstream->engine, copied ? prepare_copy : prepare_cut, copied ? on_copied : on_cut, upstream);
+    link->needs_full_sync = false;
+    link->state = PRIMARY_LINK_LOADING;
+    link->events->on_reload(link, false, is_full_sync);
+    engine_reload(link->engine, is_full_sync ? prepare_full_sync : prepare_truncation,
+                  is_full_sync ? on_full_sync_loaded : on_truncated, link);
 }
 
-/* --- what the primary says ---------------------------------------------------------------------------------------- */
+/* --- messages from the primary --- */
 
-static void on_welcome(struct upstream *upstream, const struct message *message)
+static void on_sync_reply(struct primary_link *link, const struct message *message)
 {
     struct kv_reply reply;
-    struct welcome welcome;
+    struct sync_reply sync_reply;
     int rc = message->type == MESSAGE_RESPONSE && message->id == FOLLOW_ID
-                 ? decode_result(upstream->uplink.group.decoder, KV_OP_FOLLOW, 0, &reply)
+                 ? decode_result(link->primary.group.decoder, KV_OP_FOLLOW, 0, &reply)
                  : -EPROTO;
     if (rc == 0 && reply.error) {
-        explain(upstream, "%s", reply.text);
-        part(upstream, reply.error, "%s", reply.text);
+        set_error(link, "%s", reply.text);
+        disconnect(link, reply.error, "%s", reply.text);
         return;
     }
     if (rc == 0)
-        rc = welcome_decode(kv_reply_bytes(&reply), &welcome);
+        rc = sync_reply_decode(kv_reply_bytes(&reply), &sync_reply);
     if (rc < 0) {
-        explain(upstream, "the primary's answer is of another version; replicas are upgraded before their primary");
-        part(upstream, rc, "its answer to `follow` is not valid");
+        set_error(link, "cannot decode the primary's reply: upgrade the replicas first, then their primary");
+        disconnect(link, rc, "invalid reply to `follow`");
         return;
     }
-    const char *refusal = upstream->events->on_welcome(upstream, &welcome);
-    if (upstream->closing)
+    const char *rejection = link->events->on_sync_reply(link, &sync_reply);
+    if (link->closing)
         return;
-    if (refusal) {
-        explain(upstream, "%s", refusal);
-        part(upstream, -ECANCELED, "it is not to be followed");
-        return;
-    }
-    upstream->received = upstream->copied = 0;
-    upstream->ack = (struct ack){0};
-    upstream->skipped = false;
-    if (welcome.start == WELCOME_CUTS) {
-        upstream->cut = (struct log_end){welcome.common.epoch, welcome.common.index};
-        reload(upstream, false);
+    if (rejection) {
+        set_error(link, "%s", rejection);
+        disconnect(link, -ECANCELED, "this replica rejects that primary");
         return;
     }
-    upstream->state = UPSTREAM_FOLLOWS;
-    if (welcome.start == WELCOME_GOES_ON)
+    link->received = link->copied = 0;
+    link->ack = (struct ack){0};
+    link->skipped = false;
+    if (sync_reply.mode == SYNC_TRUNCATE) {
+        link->truncate_at = (struct log_end){sync_reply.common.epoch, sync_reply.common.index};
+        reload(link, false);
         return;
-    upstream->state = UPSTREAM_COPIES;
-    upstream->copy_bytes = welcome.copy_bytes;
-    upstream->told_ms = clock_now_ms();
-    rc = copy_begin(upstream->engine->disk, welcome.common.index, welcome.copy_bytes, &upstream->copy);
+    }
+    link->state = PRIMARY_LINK_STREAMING;
+    if (sync_reply.mode == SYNC_CONTINUE)
+        return;
+    link->state = PRIMARY_LINK_FULL_SYNC;
+    link->snapshot_bytes = sync_reply.snapshot_bytes;
+    link->logged_ms = clock_now_ms();
+    rc = copy_begin(link->engine->disk, sync_reply.common.index, sync_reply.snapshot_bytes, &link->copy);
     if (rc < 0) {
-        explain(upstream, "there is no room for a copy of the store (%llu bytes): %s",
-                (unsigned long long)welcome.copy_bytes, error_text(rc));
-        part(upstream, rc, "no room for a copy");
+        set_error(link, "cannot allocate space for a full sync (%llu bytes): %s",
+                  (unsigned long long)sync_reply.snapshot_bytes, error_text(rc));
+        disconnect(link, rc, "no space for a full sync");
     }
 }
 
-/* Says in the log how much of the copy is there, at most every PROGRESS_MS. */
-static void tell_progress(struct upstream *upstream)
+/* Logs the progress of a full sync, at most every PROGRESS_MS. */
+static void log_progress(struct primary_link *link)
 {
     int64_t now_ms = clock_now_ms();
-    if (now_ms - upstream->told_ms < PROGRESS_MS)
+    if (now_ms - link->logged_ms < PROGRESS_MS)
         return;
-    upstream->told_ms = now_ms;
-    log_info("copied %llu %% of %llu bytes", (unsigned long long)(upstream->copied * 100 / upstream->copy_bytes),
-             (unsigned long long)upstream->copy_bytes);
+    link->logged_ms = now_ms;
+    log_info("full sync: copied %llu %% of %llu bytes", (unsigned long long)(link->copied * 100 / link->snapshot_bytes),
+             (unsigned long long)link->snapshot_bytes);
 }
 
-static void take_copy(struct upstream *upstream, const struct fed *fed)
+static void write_snapshot_chunk(struct primary_link *link, const struct append *append)
 {
-    int rc = upstream->state == UPSTREAM_COPIES && fed->copy_offset == upstream->copied
-                 ? copy_write(upstream->copy, fed->copy)
+    int rc = link->state == PRIMARY_LINK_FULL_SYNC && append->snapshot_offset == link->copied
+                 ? copy_write(link->copy, append->snapshot)
                  : -EPROTO;
-    upstream->copied += fed->copy.len;
-    tell_progress(upstream);
-    if (rc == 0 && upstream->copied < upstream->copy_bytes)
+    link->copied += append->snapshot.len;
+    log_progress(link);
+    if (rc == 0 && link->copied < link->snapshot_bytes)
         return;
     if (rc == 0)
-        rc = copy_end(upstream->copy);
+        rc = copy_end(link->copy);
     else
-        copy_drop(upstream->copy);
-    upstream->copy = NULL;
+        copy_drop(link->copy);
+    link->copy = NULL;
     if (rc == 0) {
-        reload(upstream, true);
+        reload(link, true);
         return;
     }
-    explain(upstream, "the copy of the store could not be kept: %s", error_text(rc));
-    part(upstream, rc, "the copy could not be kept");
+    set_error(link, "cannot save the snapshot of the full sync: %s", error_text(rc));
+    disconnect(link, rc, "cannot save the snapshot");
 }
 
-static void acknowledge(struct upstream *upstream, const struct ack *ack)
+static void acknowledge(struct primary_link *link, const struct ack *ack)
 {
     struct buf bytes = {0};
-    struct conn *conn = primary_conn_socket(&upstream->uplink);
+    struct conn *conn = primary_conn_socket(&link->primary);
     struct kv_request request = {.op = KV_OP_FEED};
     int rc = ack_encode(&bytes, ack);
     request.value = buf_bytes(&bytes);
@@ -193,29 +195,29 @@ static void acknowledge(struct upstream *upstream, const struct ack *ack)
         rc = encode_notification(&conn->out, &request);
     buf_close(&bytes);
     if (rc < 0)
-        part(upstream, rc, "out of memory");
+        disconnect(link, rc, "out of memory");
     else
         conn_flush_soon(conn);
 }
 
-void upstream_synced(struct upstream *upstream, uint64_t synced)
+void primary_link_report_synced(struct primary_link *link, uint64_t synced)
 {
-    if (upstream->state != UPSTREAM_FOLLOWS || !primary_conn_is_up(&upstream->uplink) ||
-        synced <= upstream->ack.synced || upstream->to_sync <= upstream->ack.synced)
+    if (link->state != PRIMARY_LINK_STREAMING || !primary_conn_is_up(&link->primary) || synced <= link->ack.synced ||
+        link->to_sync <= link->ack.synced)
         return;
-    upstream->ack.synced = synced;
-    acknowledge(upstream, &upstream->ack);
+    link->ack.synced = synced;
+    acknowledge(link, &link->ack);
 }
 
-void upstream_report_progress(struct upstream *upstream, int64_t beat_ms)
+void primary_link_report_progress(struct primary_link *link, int64_t heartbeat_ms)
 {
     struct buf bytes = {0};
-    if (upstream->state != UPSTREAM_FOLLOWS || !primary_conn_is_up(&upstream->uplink) || !beat_ms)
+    if (link->state != PRIMARY_LINK_STREAMING || !primary_conn_is_up(&link->primary) || !heartbeat_ms)
         return;
-    struct conn *conn = primary_conn_socket(&upstream->uplink);
-    upstream->ack.partial_bytes++;
-    struct ack ack = upstream->ack;
-    ack.beat_ms = beat_ms;
+    struct conn *conn = primary_conn_socket(&link->primary);
+    link->ack.partial_bytes++;
+    struct ack ack = link->ack;
+    ack.heartbeat_ms = heartbeat_ms;
     /* Errors are ignored: the caller is in the middle of an operation, and the next acknowledgement will fail too. */
     if (ack.epoch && ack_encode(&bytes, &ack) == 0 &&
         encode_notification(&conn->out, &(struct kv_request){.op = KV_OP_FEED, .value = buf_bytes(&bytes)}) == 0)
@@ -223,134 +225,137 @@ void upstream_report_progress(struct upstream *upstream, int64_t beat_ms)
     buf_close(&bytes);
 }
 
-void upstream_tick(struct upstream *upstream, const struct shard_times *times)
+void primary_link_tick(struct primary_link *link, const struct shard_times *times)
 {
     int64_t timeout_ms =
-        shard_scale_ms(times, upstream->state == UPSTREAM_FOLLOWS ? FOLLOW_TIMEOUT_MS : SYNC_TIMEOUT_MS);
-    if (upstream->state == UPSTREAM_LOADS || !primary_conn_is_up(&upstream->uplink))
+        shard_scale_ms(times, link->state == PRIMARY_LINK_STREAMING ? FOLLOW_TIMEOUT_MS : SYNC_TIMEOUT_MS);
+    if (link->state == PRIMARY_LINK_LOADING || !primary_conn_is_up(&link->primary))
         return;
-    uint64_t bytes_in = primary_conn_socket(&upstream->uplink)->bytes_in;
-    if (bytes_in != upstream->bytes_in)
-        upstream->silent_ticks = 0;
-    upstream->bytes_in = bytes_in;
-    if (++upstream->silent_ticks > timeout_ms / SHARD_TICK_MS)
-        part(upstream, -ETIMEDOUT, "it is silent");
+    uint64_t bytes_in = primary_conn_socket(&link->primary)->bytes_in;
+    if (bytes_in != link->bytes_in)
+        link->idle_ticks = 0;
+    link->bytes_in = bytes_in;
+    if (++link->idle_ticks > timeout_ms / SHARD_TICK_MS)
+        disconnect(link, -ETIMEDOUT, "the primary timed out");
 }
 
-static void on_message(struct primary_conn *uplink, const struct message *message)
+static void on_message(struct primary_conn *primary, const struct message *message)
 {
-    struct upstream *upstream = upstream_of(uplink);
-    struct fed fed;
+    struct primary_link *link = upstream_of(primary);
+    struct append append;
     struct ack ack = {0};
-    if (upstream->state == UPSTREAM_LOADS)
+    if (link->state == PRIMARY_LINK_LOADING)
         return;
-    if (upstream->state == UPSTREAM_SEEKS) {
-        on_welcome(upstream, message);
+    if (link->state == PRIMARY_LINK_CONNECTING) {
+        on_sync_reply(link, message);
         return;
     }
     if (message->type != MESSAGE_NOTIFICATION || message->error || message->request.op != KV_OP_FEED ||
-        fed_decode(message->request.value, &fed) < 0) {
-        primary_conn_break(uplink, -EPROTO, "it sent what is no record");
+        append_decode(message->request.value, &append) < 0) {
+        primary_conn_break(primary, -EPROTO, "invalid replication message");
         return;
     }
-    if (upstream->skipped && fed.epoch >= upstream->ack.promised) {
-        part(upstream, -ECANCELED,
-             "it has a new epoch, and is asked again for the records of the one that was refused");
+    if (link->skipped && append.epoch >= link->ack.promised) {
+        disconnect(link, -ECANCELED, "the primary has a new epoch; requesting the records of the rejected epoch again");
         return;
     }
-    upstream->received += fed.records.len + fed.part.len + fed.copy.len;
-    upstream->events->on_fed(upstream, &fed, &ack);
-    upstream->skipped |= (fed.records.len || fed.part.len) && ack.promised > fed.epoch;
-    ack.received = upstream->received;
-    ack.partial_bytes = ack.matched == upstream->ack.matched ? upstream->ack.partial_bytes + fed.part.len : 0;
-    bool keeps_up = fed.records.len || fed.copy.len || ack.matched >= fed.end; /* a heartbeat alone shows nothing */
-    upstream->ack = ack;
-    upstream->to_sync = fed.to_sync;
-    if (primary_conn_is_up(uplink)) {
+    link->received += append.records.len + append.part.len + append.snapshot.len;
+    link->events->on_append(link, &append, &ack);
+    link->skipped |= (append.records.len || append.part.len) && ack.promised > append.epoch;
+    ack.received = link->received;
+    ack.partial_bytes = ack.matched == link->ack.matched ? link->ack.partial_bytes + append.part.len : 0;
+    /* a heartbeat alone does not show progress */
+    bool keeps_up = append.records.len || append.snapshot.len || ack.matched >= append.end;
+    link->ack = ack;
+    link->to_sync = append.to_sync;
+    if (primary_conn_is_up(primary)) {
         if (keeps_up) { /* a replica that cannot write records must back off */
-            primary_conn_reset_backoff(uplink);
-            upstream->why[0] = '\0';
+            primary_conn_reset_backoff(primary);
+            link->last_error[0] = '\0';
         }
-        acknowledge(upstream, &ack);
+        acknowledge(link, &ack);
     }
-    if (primary_conn_is_up(uplink) && fed.copy.len)
-        take_copy(upstream, &fed);
+    if (primary_conn_is_up(primary) && append.snapshot.len)
+        write_snapshot_chunk(link, &append);
 }
 
 /* --- the connection ----------------------------------------------------------------------------------------------- */
 
-static void on_up(struct primary_conn *uplink)
+static void on_up(struct primary_conn *primary)
 {
-    struct upstream *upstream = upstream_of(uplink);
-    struct joining joining = {0};
+    struct primary_link *link = upstream_of(primary);
+    struct sync_request sync_request = {0};
     struct buf bytes = {0};
     struct kv_request request = {.op = KV_OP_FOLLOW};
-    upstream->silent_ticks = 0;
-    if (upstream->state == UPSTREAM_LOADS)
+    link->idle_ticks = 0;
+    if (link->state == PRIMARY_LINK_LOADING)
         return;
-    upstream->events->introduce(upstream, &joining);
-    joining.accepts_parts = true;
-    if (upstream->needs_copy || engine_is_spoilt(upstream->engine))
-        joining.tail = (struct log_position){0}; /* a copy is for those without a record */
-    int rc = joining_encode(&bytes, &joining);
+    link->events->fill_sync_request(link, &sync_request);
+    sync_request.accepts_parts = true;
+    if (link->needs_full_sync || engine_is_spoilt(link->engine))
+        sync_request.tail = (struct log_position){0}; /* an empty log forces a full sync */
+    int rc = sync_request_encode(&bytes, &sync_request);
     request.value = buf_bytes(&bytes);
     if (rc == 0)
-        rc = encode_request(&primary_conn_socket(uplink)->out, FOLLOW_ID, &request);
+        rc = encode_request(&primary_conn_socket(primary)->out, FOLLOW_ID, &request);
     buf_close(&bytes);
     if (rc < 0)
-        primary_conn_break(uplink, rc, "out of memory");
+        primary_conn_break(primary, rc, "out of memory");
     else
-        conn_flush_soon(primary_conn_socket(uplink));
+        conn_flush_soon(primary_conn_socket(primary));
 }
 
-static void on_down(struct primary_conn *uplink, int code, bool was_up, bool refused)
+static void on_down(struct primary_conn *primary, int code, bool was_up, bool is_rejected)
 {
-    struct upstream *upstream = upstream_of(uplink);
+    struct primary_link *link = upstream_of(primary);
     (void)code;
-    (void)refused;
-    if (!was_up && upstream->state == UPSTREAM_SEEKS)
-        explain(upstream, "%s", uplink->last_error);
-    if (upstream->state != UPSTREAM_LOADS)
-        upstream->state = UPSTREAM_SEEKS;
-    copy_drop(upstream->copy);
-    upstream->copy = NULL;
+    (void)is_rejected;
+    if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
+        set_error(link, "%s", primary->last_error);
+    if (link->state != PRIMARY_LINK_LOADING)
+        link->state = PRIMARY_LINK_CONNECTING;
+    copy_drop(link->copy);
+    link->copy = NULL;
 }
 
-static void on_uplink_closed(struct primary_conn *uplink)
+static void on_conn_closed(struct primary_conn *primary)
 {
-    struct upstream *upstream = upstream_of(uplink);
-    upstream->open = false;
-    finish_close(upstream);
+    struct primary_link *link = upstream_of(primary);
+    link->is_open = false;
+    finish_close(link);
 }
 
-static const struct primary_conn_events uplink_events = {
-    .on_up = on_up, .on_message = on_message, .on_down = on_down, .on_closed = on_uplink_closed};
+static const struct primary_conn_events conn_callbacks = {
+    .on_up = on_up, .on_message = on_message, .on_down = on_down, .on_closed = on_conn_closed};
 
-int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
-                  const struct login *login, const struct upstream_events *events, void *owner, struct errmsg *errmsg)
+int primary_link_open(struct primary_link *link, uv_loop_t *loop, struct engine *engine, const char *addresses,
+                      bool accepts_any, const struct login *login, const struct primary_link_events *events,
+                      void *owner, struct errmsg *errmsg)
 {
     struct address address;
-    *upstream = (struct upstream){.engine = engine, .events = events, .owner = owner};
+    *link = (struct primary_link){.engine = engine, .events = events, .owner = owner};
     int rc = address_parse(addresses, &address, errmsg);
     address.login = *login;
     if (rc == 0 && login->tls)
         address_make_secure(&address);
     if (rc == 0)
-        rc = primary_conn_start(&upstream->uplink, loop, &address, "kvcored", &uplink_events, upstream);
-    upstream->open = rc == 0;
-    upstream->uplink.checks_store = address.other_count > 0; /* a member, whose shard the primary checks */
-    upstream->uplink.while_waiting = true;                   /* it may wait for this very replica */
-    if (rc == 0 && any)
-        upstream->uplink.mode = CONNECT_ANY_NODE;
+        rc = primary_conn_start(&link->primary, loop, &address, "kvcored", &conn_callbacks, link);
+    link->is_open = rc == 0;
+    /* several addresses mean a member; the primary checks its shard id */
+    link->primary.checks_store = address.other_count > 0;
+    /* a primary that is not serving yet may be waiting for this replica */
+    link->primary.while_waiting = true;
+    if (rc == 0 && accepts_any)
+        link->primary.mode = CONNECT_ANY_NODE;
     return rc;
 }
 
-void upstream_close(struct upstream *upstream, void (*on_closed)(struct upstream *upstream))
+void primary_link_close(struct primary_link *link, void (*on_closed)(struct primary_link *link))
 {
-    upstream->closing = true;
-    upstream->on_closed = on_closed;
-    if (upstream->open)
-        primary_conn_close(&upstream->uplink);
+    link->closing = true;
+    link->on_closed = on_closed;
+    if (link->is_open)
+        primary_conn_close(&link->primary);
     else
-        finish_close(upstream);
+        finish_close(link);
 }

@@ -1,8 +1,9 @@
-/* This node's connection to its primary: asks to follow, and receives records or a whole copy.
+/* The receiving side of replication: a replica's connection to its primary. It sends a sync request (the operation
+ * `follow`), and then receives records or a snapshot.
  *
- *   up ──> follow ──> welcome: GOES_ON ──> on_fed, on_fed ...
- *                              CUTS    ──> log_cut, load again ──> follow
- *                              COPIES  ──> the snapshot beside the own store, then instead of it, load it ──> follow
+ *    connected ──> sync request ──> CONTINUE ──> on_append, on_append ...
+ *                                   TRUNCATE ──> truncate the log, reload the store ──> sync request
+ *                                   FULL     ──> receive a snapshot, replace the store with it ──> sync request
  */
 #ifndef KV_REPLICA_SYNC_PRIMARY_LINK_H
 #define KV_REPLICA_SYNC_PRIMARY_LINK_H
@@ -15,68 +16,70 @@
 #include "replica/sync/shard.h"
 #include "replica/sync/sync_codec.h"
 
-struct upstream;
+struct primary_link;
 
-struct upstream_events {
-    /* Fills in who this node is now. */
-    void (*introduce)(struct upstream *upstream, struct joining *ret_joining);
-    /* The primary has welcomed this node. Returns why the node does not follow it; NULL: it does, unless the owner has
-     * closed the upstream. */
-    const char *(*on_welcome)(struct upstream *upstream, const struct welcome *welcome);
-    /* Records, a new roster or a heartbeat. Fills the acknowledgement, but for the byte counts. */
-    void (*on_fed)(struct upstream *upstream, const struct fed *fed, struct ack *ret_ack);
-    /* The store was loaded anew: its log ends elsewhere. `copied`: it is a copy, and what this node has acknowledged
-     * before may be missing. Called before that happens, too, with `loaded` false. */
-    void (*on_reload)(struct upstream *upstream, bool loaded, bool copied);
+struct primary_link_events {
+    /* Fills in this node's current identity and log position. */
+    void (*fill_sync_request)(struct primary_link *link, struct sync_request *ret_request);
+    /* The primary has accepted this node. Returns the reason for rejecting that primary, or NULL to proceed. The
+     * callback may also close the link. */
+    const char *(*on_sync_reply)(struct primary_link *link, const struct sync_reply *sync_reply);
+    /* Records, a new membership or a heartbeat have arrived. Fills in the acknowledgement, except for the byte
+     * counts. */
+    void (*on_append)(struct primary_link *link, const struct append *append, struct ack *ret_ack);
+    /* Called before the store is reloaded, with `loaded` false, and again afterwards, when the log has a new end. After
+     * a full sync, records that this node acknowledged earlier may be missing. */
+    void (*on_reload)(struct primary_link *link, bool loaded, bool is_full_sync);
 };
 
-enum upstream_state {
-    UPSTREAM_SEEKS,   /* there is no connection, or no answer */
-    UPSTREAM_COPIES,  /* a copy is on its way */
-    UPSTREAM_LOADS,   /* the copy is loaded, or what is left after a cut */
-    UPSTREAM_FOLLOWS, /* records come */
+enum primary_link_state {
+    PRIMARY_LINK_CONNECTING, /* not connected, or waiting for the sync reply */
+    PRIMARY_LINK_FULL_SYNC,  /* receiving a snapshot */
+    PRIMARY_LINK_LOADING,    /* reloading the store after a full sync or a truncation */
+    PRIMARY_LINK_STREAMING,  /* receiving records */
 };
 
-struct upstream {
-    struct primary_conn uplink;
+struct primary_link {
+    struct primary_conn primary;
     struct engine *engine;
-    const struct upstream_events *events;
+    const struct primary_link_events *events;
     void *owner;
-    enum upstream_state state;
-    char why[ERROR_TEXT_BYTES]; /* why it does not follow; "": it does, or was not told yet */
-    uint64_t copy_bytes, copied;
-    int64_t told_ms; /* when the log said how much is there */
-    bool open;       /* the uplink is */
+    enum primary_link_state state;
+    char last_error[ERROR_TEXT_BYTES]; /* why replication is not working; "" if it works or no reason is known yet */
+    uint64_t snapshot_bytes, copied;
+    int64_t logged_ms; /* when the progress of the full sync was last logged */
+    bool is_open;      /* `primary` has been started and is not closed yet */
     /* The fields below are private. */
     uint64_t received;
-    struct ack ack;   /* the last */
-    uint64_t to_sync; /* the primary waits until this much is synced */
-    bool skipped;     /* records have come in an epoch that this node refuses */
-    struct log_end cut;
-    bool needs_copy; /* the log could not be cut there */
+    struct ack ack;   /* the last acknowledgement sent */
+    uint64_t to_sync; /* the primary is waiting for the log to be synced up to this index */
+    bool skipped;     /* records of an epoch that this node rejects were dropped */
+    struct log_end truncate_at;
+    bool needs_full_sync; /* the log could not be truncated at truncate_at */
     struct copy_target *copy;
-    unsigned silent_ticks; /* since the last byte from the primary */
-    uint64_t bytes_in;     /* of the connection at the last tick */
+    unsigned idle_ticks; /* ticks since the last byte from the primary */
+    uint64_t bytes_in;   /* the connection's byte count at the last tick */
     bool closing;
-    void (*on_closed)(struct upstream *upstream);
+    void (*on_closed)(struct primary_link *link);
 };
 
-/* Begins to look for the primary at these addresses: "kv://a,b"; with `any` whoever answers there will do. -ENOMEM, or
- * -EINVAL with a sentence in `errmsg`. */
-int upstream_open(struct upstream *upstream, uv_loop_t *loop, struct engine *engine, const char *addresses, bool any,
-                  const struct login *login, const struct upstream_events *events, void *owner, struct errmsg *errmsg);
-/* The log is synced up to this index: tells the primary if it waits for that. */
-void upstream_synced(struct upstream *upstream, uint64_t synced);
-/* The owner cannot take what the primary has sent: breaks the connection, and tries again later. */
-void upstream_give_up(struct upstream *upstream, int code, const char *why);
-/* To be called every SHARD_TICK_MS. Looks for the primary anew if the connection stands and nothing comes: its machine
- * may be gone, or its process stopped, and another one named. Counts ticks, since this process may have been stopped,
- * too. */
-void upstream_tick(struct upstream *upstream, const struct shard_times *times);
-/* Tells the primary at once that this replica is busy with a long operation. `beat_ms`: from shard_extend_promise. Safe
- * to call from a liveness observer (kvcore/base/liveness.h). */
-void upstream_report_progress(struct upstream *upstream, int64_t beat_ms);
-/* on_closed fires when the loop no longer uses it, which can take as long as a store takes to load. */
-void upstream_close(struct upstream *upstream, void (*on_closed)(struct upstream *upstream));
+/* Starts to look for the primary at `addresses`, such as "kv://a,b". With `accepts_any`, any node that replies is used,
+ * even a replica. Returns -ENOMEM, or -EINVAL and sets `errmsg`. */
+int primary_link_open(struct primary_link *link, uv_loop_t *loop, struct engine *engine, const char *addresses,
+                      bool accepts_any, const struct login *login, const struct primary_link_events *events,
+                      void *owner, struct errmsg *errmsg);
+/* Reports that the log is synced up to this index, and notifies the primary if it is waiting for that. */
+void primary_link_report_synced(struct primary_link *link, uint64_t synced);
+/* Breaks the connection because the caller cannot process what the primary sent. The link reconnects later. */
+void primary_link_abort(struct primary_link *link, int code, const char *reason);
+/* Call this every SHARD_TICK_MS. Reconnects if nothing arrives on an open connection: the primary's host may be down or
+ * its process stopped, and another primary elected. The timeout counts ticks rather than time, because this process may
+ * have been stopped too. */
+void primary_link_tick(struct primary_link *link, const struct shard_times *times);
+/* Notifies the primary immediately that this replica is busy with a long operation. `heartbeat_ms` comes from
+ * shard_extend_promise. Safe to call from a liveness observer (kvcore/base/liveness.h). */
+void primary_link_report_progress(struct primary_link *link, int64_t heartbeat_ms);
+/* on_closed fires when the loop no longer uses the link, which can take as long as loading a store. */
+void primary_link_close(struct primary_link *link, void (*on_closed)(struct primary_link *link));
 
 #endif

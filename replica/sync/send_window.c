@@ -2,8 +2,8 @@
 
 #include "replica/sync/shard.h"
 
-/* Of the window, per round trip. The growth falls linearly with the queuing delay. It ends before the target, because
- * each sample shows the window of one round trip earlier. */
+/* Change of the window per round trip. Growth falls linearly with the queuing delay. It reaches zero before the target,
+ * because each sample reflects the window of one round trip earlier. */
 enum { GROWTH_PERCENT = 100, SHRINK_PERCENT = 50 };
 
 static int64_t clamp(int64_t value, int64_t min, int64_t max) { return value < min ? min : value > max ? max : value; }

@@ -7,438 +7,439 @@
 #include <stdlib.h>
 
 enum {
-    LOOK_AGAIN_MS = 100,  /* for the snapshot that was asked for */
-    FRESH_RECORDS = 8192, /* so many are read in the loop: they were written just now, and lie in the page cache */
+    SNAPSHOT_POLL_MS = 100, /* interval between checks for a requested snapshot */
+    /* a backlog up to this size is still in the page cache, so it is read in the loop's thread */
+    FRESH_RECORDS = 8192,
 };
 
-/* --- what is sent ------------------------------------------------------------------------------------------------- */
+/* --- sending --- */
 
-static void send_fed(struct feeder *feeder, const struct fed *fed)
+static void send_append(struct replica_link *link, const struct append *append)
 {
-    struct feeders *feeders = feeder->feeders;
+    struct senders *senders = link->senders;
     struct kv_request request = {.op = KV_OP_FEED};
-    feeders->scratch.len = 0;
-    int rc = fed_encode(&feeders->scratch, fed);
-    request.value = buf_bytes(&feeders->scratch);
+    senders->scratch.len = 0;
+    int rc = append_encode(&senders->scratch, append);
+    request.value = buf_bytes(&senders->scratch);
     if (rc == 0)
-        rc = encode_notification(&feeder->conn->out, &request);
+        rc = encode_notification(&link->conn->out, &request);
     if (rc < 0) {
-        conn_close(feeder->conn, rc);
+        conn_close(link->conn, rc);
         return;
     }
-    feeder->sent += fed->records.len + fed->part.len + fed->copy.len;
-    conn_flush(feeder->conn);
+    link->sent += append->records.len + append->part.len + append->snapshot.len;
+    conn_flush(link->conn);
 }
 
-/* The head, with the roster if the replica does not know it. */
-static struct fed head_of(struct feeder *feeder, struct buf *membership)
+/* Returns the common header, plus the membership if the replica does not have the current one. */
+static struct append build_header(struct replica_link *link, struct buf *membership)
 {
-    struct fed fed = feeder->feeders->head;
-    if (!feeder->told && membership_encode(membership, feeder->feeders->membership) == 0) {
-        fed.membership = buf_bytes(membership);
-        feeder->told = true;
+    struct append append = link->senders->header;
+    if (!link->has_membership && membership_encode(membership, link->senders->membership) == 0) {
+        append.membership = buf_bytes(membership);
+        link->has_membership = true;
     }
-    return fed;
+    return append;
 }
 
-/* A heartbeat alone. */
-static void beat(struct feeder *feeder)
+static void send_heartbeat(struct replica_link *link)
 {
     struct buf membership = {0};
-    struct fed fed = head_of(feeder, &membership);
-    send_fed(feeder, &fed);
+    struct append append = build_header(link, &membership);
+    send_append(link, &append);
     buf_close(&membership);
 }
 
-/* What was read last. */
-static void send_chunk(struct feeder *feeder)
+/* Sends the chunk that was read last. */
+static void send_chunk(struct replica_link *link)
 {
     struct buf membership = {0};
-    struct fed fed = head_of(feeder, &membership);
-    if (feeder->state == FEEDER_COPIES) {
-        fed.copy = buf_bytes(&feeder->chunk);
-        fed.copy_offset = feeder->copied;
-        feeder->copied += feeder->chunk.len;
-    } else if (feeder->chunk_offset != FEED_WHOLE) {
-        fed.part = buf_bytes(&feeder->chunk);
-        fed.part_offset = (uint64_t)feeder->chunk_offset;
+    struct append append = build_header(link, &membership);
+    if (link->state == REPLICA_LINK_FULL_SYNC) {
+        append.snapshot = buf_bytes(&link->chunk);
+        append.snapshot_offset = link->copied;
+        link->copied += link->chunk.len;
+    } else if (link->chunk_offset != FEED_WHOLE) {
+        append.part = buf_bytes(&link->chunk);
+        append.part_offset = (uint64_t)link->chunk_offset;
     } else {
-        fed.records = buf_bytes(&feeder->chunk);
+        append.records = buf_bytes(&link->chunk);
     }
-    send_fed(feeder, &fed);
-    feeder->chunk.len = 0;
+    send_append(link, &append);
+    link->chunk.len = 0;
     buf_close(&membership);
 }
 
-/* What the socket does not take stays on the disk: the acknowledgement of what it has taken calls for more. The socket
- * is not filled, because output that libuv has queued would block heartbeats while the loop is busy. */
-static bool has_room(const struct feeder *feeder)
+/* Returns whether the window and the socket can take another chunk. Unsent data stays on disk until an acknowledgement
+ * triggers the next read. The socket is never filled, because output queued in libuv would block heartbeats while the
+ * loop is busy. */
+static bool can_send(const struct replica_link *link)
 {
-    uint64_t flight_bytes = feeder->sent - feeder->ack.received;
-    return flight_bytes < feeder->window.bytes && !feeder->conn->writing && !feeder->conn->closing &&
-           (flight_bytes < SEND_WINDOW_PIECE_BYTES_MAX || conn_is_writable(feeder->conn));
+    uint64_t flight_bytes = link->sent - link->ack.received;
+    return flight_bytes < link->window.bytes && !link->conn->writing && !link->conn->closing &&
+           (flight_bytes < SEND_WINDOW_PIECE_BYTES_MAX || conn_is_writable(link->conn));
 }
 
-/* --- libuv's pool ------------------------------------------------------------------------------------------------- */
+/* --- thread-pool jobs --- */
 
-static void free_feeder(struct feeder *feeder)
+static void free_link(struct replica_link *link)
 {
-    struct feeders *feeders = feeder->feeders;
-    *feeder->link = feeder->next;
-    if (feeder->next)
-        feeder->next->link = feeder->link;
-    feed_close(feeder->feed);
-    copy_source_close(&feeder->copy);
-    buf_close(&feeder->chunk);
-    free(feeder);
-    if (feeders->on_closed && !feeders->first)
-        feeders->on_closed(feeders->user);
+    struct senders *senders = link->senders;
+    *link->pprev = link->next;
+    if (link->next)
+        link->next->pprev = link->pprev;
+    feed_close(link->feed);
+    copy_source_close(&link->copy);
+    buf_close(&link->chunk);
+    free(link);
+    if (senders->on_closed && !senders->first)
+        senders->on_closed(senders->user);
 }
 
-static void work_look(uv_work_t *work)
+static void work_locate(uv_work_t *work)
 {
-    struct feeder *feeder = work->data;
-    struct log_end theirs = {feeder->who.tail.epoch, feeder->who.tail.index};
-    feeder->rc = feed_open(feeder->feeders->disk, theirs, feeder->ours, &feeder->hint, &feeder->feed, &feeder->start,
-                           &feeder->common);
+    struct replica_link *link = work->data;
+    struct log_end theirs = {link->replica.tail.epoch, link->replica.tail.index};
+    link->rc =
+        feed_open(link->senders->disk, theirs, link->ours, &link->hint, &link->feed, &link->start, &link->common);
 }
 
 /* Reads the next piece of the log into `chunk`. */
-static int read_log(struct feeder *feeder, uint64_t until)
+static int read_log(struct replica_link *link, uint64_t until)
 {
     uint64_t index;
-    if (feeder->who.accepts_parts)
-        return feed_read_parts(feeder->feed, until, feeder->piece_bytes, &feeder->chunk, &feeder->chunk_offset);
-    feeder->chunk_offset = FEED_WHOLE;
-    return feed_read(feeder->feed, until, feeder->piece_bytes, &feeder->chunk, &index);
+    if (link->replica.accepts_parts)
+        return feed_read_parts(link->feed, until, link->piece_bytes, &link->chunk, &link->chunk_offset);
+    link->chunk_offset = FEED_WHOLE;
+    return feed_read(link->feed, until, link->piece_bytes, &link->chunk, &index);
 }
 
 static void work_read(uv_work_t *work)
 {
-    struct feeder *feeder = work->data;
-    if (feeder->state == FEEDER_FEEDS) {
-        feeder->rc = read_log(feeder, feeder->until);
+    struct replica_link *link = work->data;
+    if (link->state == REPLICA_LINK_STREAMING) {
+        link->rc = read_log(link, link->until);
         return;
     }
-    feeder->rc = buf_reserve(&feeder->chunk, feeder->piece_bytes);
-    int64_t len = feeder->rc < 0
-                      ? feeder->rc
-                      : copy_source_read(&feeder->copy, feeder->copied, feeder->chunk.data, feeder->piece_bytes);
-    feeder->rc = len < 0 ? (int)len : 0;
-    feeder->chunk.len = len < 0 ? 0 : (size_t)len;
+    link->rc = buf_reserve(&link->chunk, link->piece_bytes);
+    int64_t len =
+        link->rc < 0 ? link->rc : copy_source_read(&link->copy, link->copied, link->chunk.data, link->piece_bytes);
+    link->rc = len < 0 ? (int)len : 0;
+    link->chunk.len = len < 0 ? 0 : (size_t)len;
 }
 
-static void on_looked(uv_work_t *work, int status);
+static void on_located(uv_work_t *work, int status);
 static void on_read(uv_work_t *work, int status);
 
-static void begin(struct feeder *feeder, uv_work_cb job, uv_after_work_cb after)
+static void queue_work(struct replica_link *link, uv_work_cb job, uv_after_work_cb after)
 {
-    CHECK(!feeder->working);
-    feeder->until = feeder->feeders->head.end;
-    feeder->ours = (struct log_end){feeder->feeders->log_epoch, feeder->until};
-    feeder->working = true;
-    CHECK(uv_queue_work(feeder->feeders->loop, &feeder->work, job, after) == 0);
+    CHECK(!link->is_working);
+    link->until = link->senders->header.end;
+    link->ours = (struct log_end){link->senders->log_epoch, link->until};
+    link->is_working = true;
+    CHECK(uv_queue_work(link->senders->loop, &link->work, job, after) == 0);
 }
 
-static void push(struct feeder *feeder, bool beats)
+static void push(struct replica_link *link, bool with_heartbeat)
 {
-    uint64_t end = feeder->feeders->head.end;
-    bool copies = feeder->state == FEEDER_COPIES && feeder->copied < feeder->copy_bytes;
-    bool feeds = feeder->state == FEEDER_FEEDS && !feeder->working && feed_index(feeder->feed) < end;
-    bool is_near = feeds && end - feed_index(feeder->feed) <= FRESH_RECORDS;
-    if (!feeder->working)
-        feeder->piece_bytes = send_window_piece_bytes(&feeder->window);
-    if (is_near && has_room(feeder)) {
+    uint64_t end = link->senders->header.end;
+    bool is_full_sync = link->state == REPLICA_LINK_FULL_SYNC && link->copied < link->snapshot_bytes;
+    bool has_backlog = link->state == REPLICA_LINK_STREAMING && !link->is_working && feed_index(link->feed) < end;
+    bool is_near = has_backlog && end - feed_index(link->feed) <= FRESH_RECORDS;
+    if (!link->is_working)
+        link->piece_bytes = send_window_piece_bytes(&link->window);
+    if (is_near && can_send(link)) {
         int rc;
-        while ((rc = read_log(feeder, end)) == 0 && feeder->chunk.len) {
-            send_chunk(feeder);
-            if (feed_index(feeder->feed) >= end || !has_room(feeder))
+        while ((rc = read_log(link, end)) == 0 && link->chunk.len) {
+            send_chunk(link);
+            if (feed_index(link->feed) >= end || !can_send(link))
                 break;
         }
         if (rc < 0)
-            conn_close(feeder->conn, rc);
+            conn_close(link->conn, rc);
         return;
     }
-    if (beats)
-        beat(feeder);
-    if (!feeder->working && !is_near && (copies || feeds) && has_room(feeder))
-        begin(feeder, work_read, on_read);
+    if (with_heartbeat)
+        send_heartbeat(link);
+    if (!link->is_working && !is_near && (is_full_sync || has_backlog) && can_send(link))
+        queue_work(link, work_read, on_read);
 }
 
 static void on_read(uv_work_t *work, int status)
 {
-    struct feeder *feeder = work->data;
+    struct replica_link *link = work->data;
     (void)status;
-    feeder->working = false;
-    if (!feeder->conn) {
-        free_feeder(feeder);
+    link->is_working = false;
+    if (!link->conn) {
+        free_link(link);
         return;
     }
-    if (feeder->rc < 0) { /* the segment or the snapshot is gone: the replica asks again */
-        conn_close(feeder->conn, feeder->rc);
+    if (link->rc < 0) { /* the segment or snapshot was removed; the replica will reconnect */
+        conn_close(link->conn, link->rc);
         return;
     }
-    send_chunk(feeder);
-    push(feeder, false);
+    send_chunk(link);
+    push(link, false);
 }
 
-/* --- the answer to `follow` --------------------------------------------------------------------------------------- */
+/* --- the reply to `follow` --- */
 
-static void welcome(struct feeder *feeder)
+static void send_sync_reply(struct replica_link *link)
 {
-    struct feeders *feeders = feeder->feeders;
-    static const enum welcome_start starts[] = {
-        [FEED_GOES_ON] = WELCOME_GOES_ON, [FEED_CUTS] = WELCOME_CUTS, [FEED_COPIES] = WELCOME_COPIES};
-    struct welcome welcome = {.start = starts[feeder->start],
-                              .common = {feeder->common.epoch, feeder->common.index},
-                              .copy_bytes = feeder->copy_bytes,
-                              .epoch = feeders->head.epoch,
-                              .membership = *feeders->membership,
-                              .forced_epoch = feeders->forced_epoch,
-                              .lineage = feeders->lineage ? *feeders->lineage : (struct lineage){0}};
+    struct senders *senders = link->senders;
+    static const enum sync_mode starts[] = {
+        [FEED_GOES_ON] = SYNC_CONTINUE, [FEED_CUTS] = SYNC_TRUNCATE, [FEED_COPIES] = SYNC_FULL};
+    struct sync_reply sync_reply = {.mode = starts[link->start],
+                                    .common = {link->common.epoch, link->common.index},
+                                    .snapshot_bytes = link->snapshot_bytes,
+                                    .epoch = senders->header.epoch,
+                                    .membership = *senders->membership,
+                                    .forced_epoch = senders->forced_epoch,
+                                    .lineage = senders->lineage ? *senders->lineage : (struct lineage){0}};
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .count = 1};
     struct bytes bytes;
-    feeders->scratch.len = 0;
-    int rc = welcome_encode(&feeders->scratch, &welcome);
-    bytes = buf_bytes(&feeders->scratch);
+    senders->scratch.len = 0;
+    int rc = sync_reply_encode(&senders->scratch, &sync_reply);
+    bytes = buf_bytes(&senders->scratch);
     reply.pieces = &bytes;
     reply.bytes = bytes.len;
     if (rc == 0)
-        rc = encode_reply(&feeder->conn->out, feeder->id, &reply);
+        rc = encode_reply(&link->conn->out, link->id, &reply);
     if (rc < 0) {
-        conn_close(feeder->conn, rc);
+        conn_close(link->conn, rc);
         return;
     }
-    conn_flush(feeder->conn);
-    if (feeder->start == FEED_GOES_ON) {
-        feeder->state = FEEDER_FEEDS;
-        log_info("%s follows from index %llu on", feeder->who.address, (unsigned long long)feeder->who.tail.index);
+    conn_flush(link->conn);
+    if (link->start == FEED_GOES_ON) {
+        link->state = REPLICA_LINK_STREAMING;
+        log_info("%s follows from index %llu on", link->replica.address, (unsigned long long)link->replica.tail.index);
     }
-    if (feeder->start != FEED_CUTS)
-        push(feeder, true);
+    if (link->start != FEED_CUTS)
+        push(link, true);
 }
 
 static void work_open(uv_work_t *work)
 {
-    struct feeder *feeder = work->data;
-    feeder->rc = copy_source_open(feeder->feeders->disk, &feeder->copy);
+    struct replica_link *link = work->data;
+    link->rc = copy_source_open(link->senders->disk, &link->copy);
 }
 
-/* Does the replica have more than the snapshot? It would lose what readers have seen there, and the log behind the
- * snapshot may be damaged: else it would not need a copy. */
-static bool is_too_old(const struct feeder *feeder)
+/* Returns whether the snapshot is older than the replica's log. Sending it would roll back data that the replica's
+ * readers have seen. The log after the snapshot may also be corrupt, since otherwise no full sync would be needed. */
+static bool is_too_old(const struct replica_link *link)
 {
-    uint64_t end = feeder->feeders->head.end, theirs = feeder->who.shard ? feeder->who.tail.index : 0;
-    return feeder->copy.end.index < (theirs < end ? theirs : end);
+    uint64_t end = link->senders->header.end, theirs = link->replica.shard ? link->replica.tail.index : 0;
+    return link->copy.end.index < (theirs < end ? theirs : end);
 }
 
-/* The newest snapshot is open, or there is none yet. */
+/* Called once the newest snapshot is open, or none was found. */
 static void on_opened(uv_work_t *work, int status)
 {
-    struct feeder *feeder = work->data;
+    struct replica_link *link = work->data;
     (void)status;
-    feeder->working = false;
-    if (!feeder->conn) {
-        free_feeder(feeder);
-    } else if (feeder->rc == -ENOENT || (feeder->rc == 0 && is_too_old(feeder))) {
-        copy_source_close(&feeder->copy);
-        feeder->copy = (struct copy_source){0};
-        if (feeder->state != FEEDER_WAITS)
-            feeder->feeders->on_want_snapshot(feeder->feeders->user);
-        feeder->state = FEEDER_WAITS;
-        feeder->looked_ms = feeder->feeders->head.beat_ms;
-    } else if (feeder->rc < 0) {
-        conn_close(feeder->conn, feeder->rc);
+    link->is_working = false;
+    if (!link->conn) {
+        free_link(link);
+    } else if (link->rc == -ENOENT || (link->rc == 0 && is_too_old(link))) {
+        copy_source_close(&link->copy);
+        link->copy = (struct copy_source){0};
+        if (link->state != REPLICA_LINK_WAIT_SNAPSHOT)
+            link->senders->on_snapshot_needed(link->senders->user);
+        link->state = REPLICA_LINK_WAIT_SNAPSHOT;
+        link->snapshot_poll_ms = link->senders->header.heartbeat_ms;
+    } else if (link->rc < 0) {
+        conn_close(link->conn, link->rc);
     } else {
-        feeder->state = FEEDER_COPIES;
-        feeder->common = feeder->copy.end;
-        feeder->copy_bytes = feeder->copy.bytes;
-        log_info("%s gets a copy of the whole store: the snapshot of index %llu, %llu bytes", feeder->who.address,
-                 (unsigned long long)feeder->copy.end.index, (unsigned long long)feeder->copy.bytes);
-        welcome(feeder);
+        link->state = REPLICA_LINK_FULL_SYNC;
+        link->common = link->copy.end;
+        link->snapshot_bytes = link->copy.bytes;
+        log_info("starting a full sync of %s: the snapshot of index %llu, %llu bytes", link->replica.address,
+                 (unsigned long long)link->copy.end.index, (unsigned long long)link->copy.bytes);
+        send_sync_reply(link);
     }
 }
 
-static void on_looked(uv_work_t *work, int status)
+static void on_located(uv_work_t *work, int status)
 {
-    struct feeder *feeder = work->data;
+    struct replica_link *link = work->data;
     (void)status;
-    feeder->working = false;
-    if (!feeder->conn)
-        free_feeder(feeder);
-    else if (feeder->rc < 0)
-        conn_close(feeder->conn, feeder->rc);
-    else if (feeder->start == FEED_COPIES)
-        begin(feeder, work_open, on_opened);
+    link->is_working = false;
+    if (!link->conn)
+        free_link(link);
+    else if (link->rc < 0)
+        conn_close(link->conn, link->rc);
+    else if (link->start == FEED_COPIES)
+        queue_work(link, work_open, on_opened);
     else
-        welcome(feeder);
+        send_sync_reply(link);
 }
 
-int feeders_add(struct feeders *feeders, struct conn *conn, uint32_t id, const struct joining *who,
+int senders_add(struct senders *senders, struct conn *conn, uint32_t id, const struct sync_request *replica,
                 const struct offset_index *hints, int64_t now_ms)
 {
-    struct feeder *feeder = calloc(1, sizeof *feeder);
-    if (!feeder)
+    struct replica_link *link = calloc(1, sizeof *link);
+    if (!link)
         return -ENOMEM;
-    *feeder = (struct feeder){.feeders = feeders,
-                              .conn = conn,
-                              .who = *who,
-                              .id = id,
-                              .told = true, /* by the welcome */
-                              .since_ms = now_ms,
-                              .heard_ms = now_ms,
-                              .level_ms = now_ms,
-                              .next = feeders->first,
-                              .link = &feeders->first};
-    feeder->work.data = feeder;
-    send_window_init(&feeder->window);
-    if (feeder->next)
-        feeder->next->link = &feeder->next;
-    feeders->first = feeder;
-    feeder->hint = offset_index_find(hints, (struct log_end){who->tail.epoch, who->tail.index},
-                                     (struct log_end){feeders->log_epoch, feeders->head.end});
-    begin(feeder, work_look, on_looked);
+    *link = (struct replica_link){.senders = senders,
+                                  .conn = conn,
+                                  .replica = *replica,
+                                  .id = id,
+                                  .has_membership = true, /* the sync reply includes it */
+                                  .connected_ms = now_ms,
+                                  .last_recv_ms = now_ms,
+                                  .caught_up_ms = now_ms,
+                                  .next = senders->first,
+                                  .pprev = &senders->first};
+    link->work.data = link;
+    send_window_init(&link->window);
+    if (link->next)
+        link->next->pprev = &link->next;
+    senders->first = link;
+    link->hint = offset_index_find(hints, (struct log_end){replica->tail.epoch, replica->tail.index},
+                                   (struct log_end){senders->log_epoch, senders->header.end});
+    queue_work(link, work_locate, on_located);
     return 0;
 }
 
-/* --- the log that is kept ----------------------------------------------------------------------------------------- */
+/* --- log retention --- */
 
-static void keep(struct feeders *feeders, uint64_t node, uint64_t index, int64_t now_ms)
+static void retain(struct senders *senders, uint64_t node, uint64_t index, int64_t now_ms)
 {
-    struct feeders_kept *oldest = &feeders->kept[0];
+    struct retained_log *oldest = &senders->retained[0];
     for (size_t i = 0; i < SHARD_MEMBERS_MAX; i++) {
-        struct feeders_kept *kept = &feeders->kept[i];
-        if (kept->node == node) {
-            oldest = kept;
+        struct retained_log *entry = &senders->retained[i];
+        if (entry->node == node) {
+            oldest = entry;
             break;
         }
-        if (kept->seen_ms < oldest->seen_ms)
-            oldest = kept;
+        if (entry->seen_ms < oldest->seen_ms)
+            oldest = entry;
     }
-    *oldest = (struct feeders_kept){node, index, now_ms};
+    *oldest = (struct retained_log){node, index, now_ms};
 }
 
-void feeders_expect(struct feeders *feeders, uint64_t node, uint64_t index, int64_t now_ms)
+void senders_retain_log(struct senders *senders, uint64_t node, uint64_t index, int64_t now_ms)
 {
-    keep(feeders, node, index, now_ms);
+    retain(senders, node, index, now_ms);
 }
 
-uint64_t feeders_needed_from(const struct feeders *feeders, int64_t now_ms)
+uint64_t senders_oldest_needed(const struct senders *senders, int64_t now_ms)
 {
     uint64_t from = UINT64_MAX;
     for (size_t i = 0; i < SHARD_MEMBERS_MAX; i++) {
-        const struct feeders_kept *kept = &feeders->kept[i];
-        if (kept->node && now_ms - kept->seen_ms < FEEDERS_KEEP_MS && kept->index < from)
-            from = kept->index + 1;
+        const struct retained_log *entry = &senders->retained[i];
+        if (entry->node && now_ms - entry->seen_ms < SENDERS_RETAIN_MS && entry->index < from)
+            from = entry->index + 1;
     }
     return from;
 }
 
-/* --- the rest ----------------------------------------------------------------------------------------------------- */
+/* --- acknowledgements, heartbeats and lifecycle --- */
 
-/* The shortest of the primary's lease, its timeout and the replica's promise. */
+/* Returns the shortest of the primary's lease, the primary's timeout, and the lease that the replica promises. */
 static int64_t heartbeat_timeout_ms(const struct shard_times *times, const struct ack *ack)
 {
-    int64_t own_ms = times->lease_ms < times->silent_ms ? times->lease_ms : times->silent_ms;
+    int64_t own_ms = times->lease_ms < times->timeout_ms ? times->lease_ms : times->timeout_ms;
     return ack->lease_ms > 0 && ack->lease_ms < own_ms ? ack->lease_ms : own_ms;
 }
 
-void feeders_acked(struct feeder *feeder, const struct ack *ack, const struct shard_times *times, int64_t now_ms)
+void senders_handle_ack(struct replica_link *link, const struct ack *ack, const struct shard_times *times,
+                        int64_t now_ms)
 {
-    struct feeders *feeders = feeder->feeders;
-    bool copies = feeder->state == FEEDER_COPIES;
-    if (ack->beat_ms && ack->beat_ms <= now_ms && ack->received >= feeder->ack.received) {
-        const struct send_window_sample sample = {.flight_bytes = feeder->sent - feeder->ack.received,
-                                                  .acked_bytes = ack->received - feeder->ack.received,
-                                                  .round_trip_ms = now_ms - ack->beat_ms};
-        send_window_update(&feeder->window, &sample, heartbeat_timeout_ms(times, ack), now_ms);
+    struct senders *senders = link->senders;
+    bool is_full_sync = link->state == REPLICA_LINK_FULL_SYNC;
+    if (ack->heartbeat_ms && ack->heartbeat_ms <= now_ms && ack->received >= link->ack.received) {
+        const struct send_window_sample sample = {.flight_bytes = link->sent - link->ack.received,
+                                                  .acked_bytes = ack->received - link->ack.received,
+                                                  .round_trip_ms = now_ms - ack->heartbeat_ms};
+        send_window_update(&link->window, &sample, heartbeat_timeout_ms(times, ack), now_ms);
     }
-    feeder->ack = *ack;
-    feeder->heard_ms = now_ms;
-    if (ack->matched >= feeders->head.end)
-        feeder->level_ms = now_ms;
-    keep(feeders, feeder->who.node, copies ? feeder->common.index : ack->matched, now_ms);
-    if (feeders->head.beat_ms) /* the age of an old heartbeat would look like a queue to the window */
-        feeders->head.beat_ms = now_ms;
-    if (!feeder->working)
-        push(feeder, false);
+    link->ack = *ack;
+    link->last_recv_ms = now_ms;
+    if (ack->matched >= senders->header.end)
+        link->caught_up_ms = now_ms;
+    retain(senders, link->replica.node, is_full_sync ? link->common.index : ack->matched, now_ms);
+    if (senders->header.heartbeat_ms) /* a stale heartbeat time would look like queuing delay to the send window */
+        senders->header.heartbeat_ms = now_ms;
+    if (!link->is_working)
+        push(link, false);
 }
 
-struct feeder *feeders_find(const struct feeders *feeders, const struct conn *conn)
+struct replica_link *senders_find(const struct senders *senders, const struct conn *conn)
 {
-    struct feeder *feeder = feeders->first;
-    while (feeder && feeder->conn != conn)
-        feeder = feeder->next;
-    return feeder;
+    struct replica_link *link = senders->first;
+    while (link && link->conn != conn)
+        link = link->next;
+    return link;
 }
 
-struct feeder *feeders_of_node(const struct feeders *feeders, uint64_t node)
+struct replica_link *senders_find_node(const struct senders *senders, uint64_t node)
 {
-    struct feeder *feeder = feeders->first;
-    while (feeder && (!feeder->conn || feeder->who.node != node))
-        feeder = feeder->next;
-    return feeder;
+    struct replica_link *link = senders->first;
+    while (link && (!link->conn || link->replica.node != node))
+        link = link->next;
+    return link;
 }
 
-void feeders_gone(struct feeder *feeder)
+void senders_remove(struct replica_link *link)
 {
-    feeder->conn = NULL;
-    if (!feeder->working)
-        free_feeder(feeder);
+    link->conn = NULL;
+    if (!link->is_working)
+        free_link(link);
 }
 
-void feeders_part(struct feeders *feeders, bool subs)
+void senders_disconnect_all(struct senders *senders, bool with_sub_replicas)
 {
-    for (struct feeder *feeder = feeders->first; feeder; feeder = feeder->next)
-        if (feeder->conn && (subs || !feeder->who.is_sub))
-            conn_close(feeder->conn, 0);
+    for (struct replica_link *link = senders->first; link; link = link->next)
+        if (link->conn && (with_sub_replicas || !link->replica.is_sub))
+            conn_close(link->conn, 0);
 }
 
-void feeders_push(struct feeders *feeders, const struct fed *head, bool beats)
+void senders_push(struct senders *senders, const struct append *header, bool with_heartbeat)
 {
-    beats |= head->to_sync > feeders->head.to_sync;
-    feeders->head = *head;
-    for (struct feeder *feeder = feeders->first, *next; feeder; feeder = next) {
-        next = feeder->next;
-        if (feeder->conn && feeder->state == FEEDER_WAITS && !feeder->working &&
-            head->beat_ms - feeder->looked_ms >= LOOK_AGAIN_MS)
-            begin(feeder, work_open, on_opened);
-        else if (feeder->conn && (feeder->state == FEEDER_COPIES || feeder->state == FEEDER_FEEDS))
-            push(feeder, beats);
+    with_heartbeat |= header->to_sync > senders->header.to_sync;
+    senders->header = *header;
+    for (struct replica_link *link = senders->first, *next; link; link = next) {
+        next = link->next;
+        if (link->conn && link->state == REPLICA_LINK_WAIT_SNAPSHOT && !link->is_working &&
+            header->heartbeat_ms - link->snapshot_poll_ms >= SNAPSHOT_POLL_MS)
+            queue_work(link, work_open, on_opened);
+        else if (link->conn && (link->state == REPLICA_LINK_FULL_SYNC || link->state == REPLICA_LINK_STREAMING))
+            push(link, with_heartbeat);
     }
 }
 
-void feeders_send_heartbeat(struct feeders *feeders, int64_t beat_ms, int64_t time_ns)
+void senders_send_heartbeat(struct senders *senders, int64_t heartbeat_ms, int64_t time_ns)
 {
-    struct fed fed = feeders->head;
+    struct append append = senders->header;
     struct buf bytes = {0}; /* the interrupted operation may be using `scratch` */
-    fed.beat_ms = beat_ms;
-    fed.time_ns = time_ns;
-    int rc = fed_encode(&bytes, &fed);
+    append.heartbeat_ms = heartbeat_ms;
+    append.time_ns = time_ns;
+    int rc = append_encode(&bytes, &append);
     const struct kv_request request = {.op = KV_OP_FEED, .value = buf_bytes(&bytes)};
-    for (struct feeder *feeder = feeders->first; rc == 0 && feeder; feeder = feeder->next)
-        if (feeder->conn && (feeder->state == FEEDER_COPIES || feeder->state == FEEDER_FEEDS))
-            conn_notify_if_idle(feeder->conn, &request);
+    for (struct replica_link *link = senders->first; rc == 0 && link; link = link->next)
+        if (link->conn && (link->state == REPLICA_LINK_FULL_SYNC || link->state == REPLICA_LINK_STREAMING))
+            conn_notify_if_idle(link->conn, &request);
     buf_close(&bytes);
 }
 
-void feeders_tell(struct feeders *feeders)
+void senders_resend_membership(struct senders *senders)
 {
-    for (struct feeder *feeder = feeders->first; feeder; feeder = feeder->next)
-        feeder->told = false;
+    for (struct replica_link *link = senders->first; link; link = link->next)
+        link->has_membership = false;
 }
 
-void feeders_open(struct feeders *feeders, uv_loop_t *loop, struct disk *disk, const struct membership *membership,
-                  void (*on_want_snapshot)(void *user), void *user)
+void senders_open(struct senders *senders, uv_loop_t *loop, struct disk *disk, const struct membership *membership,
+                  void (*on_snapshot_needed)(void *user), void *user)
 {
-    *feeders = (struct feeders){
-        .loop = loop, .disk = disk, .membership = membership, .on_want_snapshot = on_want_snapshot, .user = user};
+    *senders = (struct senders){
+        .loop = loop, .disk = disk, .membership = membership, .on_snapshot_needed = on_snapshot_needed, .user = user};
 }
 
-void feeders_close(struct feeders *feeders, void (*on_closed)(void *user))
+void senders_close(struct senders *senders, void (*on_closed)(void *user))
 {
-    feeders->on_closed = on_closed;
-    buf_close(&feeders->scratch);
-    if (!feeders->first)
-        on_closed(feeders->user);
+    senders->on_closed = on_closed;
+    buf_close(&senders->scratch);
+    if (!senders->first)
+        on_closed(senders->user);
 }

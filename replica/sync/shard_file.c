@@ -7,13 +7,13 @@
 #include <string.h>
 
 enum {
-    VERSION = 2, /* of a shard with sentinels, which an older kvfs must not take for one without */
-    VERSION_UNWATCHED = 1,
+    VERSION = 2, /* for a monitored shard, which an older kvfs must not mistake for an unmonitored one */
+    VERSION_UNMONITORED = 1,
     HALF_BYTES = 8192,
     AT_VERSION = 8,
     AT_LENGTH = 12,
     AT_SAVES = 16,
-    HEAD_BYTES = 24,
+    HEADER_BYTES = 24,
     CRC_BYTES = 4,
     SECTOR_BYTES = 512,
     AT_COMMITTED = HALF_BYTES - SECTOR_BYTES, /* in the second half: saves, epoch, index, CRC */
@@ -25,19 +25,19 @@ enum {
     NUMBERS_MAX = 24 + 2 * SHARD_MEMBERS_MAX + UNLISTED_MAX + 3 * LINEAGE_MAX, /* and one flag for each member */
 };
 
-static_assert(HEAD_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX + CRC_BYTES <=
+static_assert(HEADER_BYTES + TEXTS_BYTES_MAX + NUMBERS_MAX * VARINT_BYTES_MAX + SHARD_MEMBERS_MAX + CRC_BYTES <=
                   AT_COMMITTED,
-              "the longest fits");
+              "the largest state must fit into one half");
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'H', 'A', 'R', 'D'};
 
 static int encode(const struct shard_file *file, struct buf *out)
 {
     char crc[CRC_BYTES];
-    int rc = buf_reserve(out, HEAD_BYTES + 6 * VARINT_BYTES_MAX);
+    int rc = buf_reserve(out, HEADER_BYTES + 6 * VARINT_BYTES_MAX);
     if (rc < 0)
         return rc;
-    char *at = out->data + HEAD_BYTES;
+    char *at = out->data + HEADER_BYTES;
     at = put_varint(at, file->node);
     at = put_varint(at, file->incarnation);
     at = put_varint(at, file->promised);
@@ -59,23 +59,23 @@ static int encode(const struct shard_file *file, struct buf *out)
     if (rc < 0)
         return rc;
     memcpy(out->data, magic, sizeof magic);
-    put_u32(out->data + AT_VERSION, file->membership.group.registers_id ? VERSION : VERSION_UNWATCHED);
+    put_u32(out->data + AT_VERSION, file->membership.group.registers_id ? VERSION : VERSION_UNMONITORED);
     put_u32(out->data + AT_LENGTH, (uint32_t)out->len + CRC_BYTES);
     put_u64(out->data + AT_SAVES, file->saves);
     put_u32(crc, crc32c(0, out->data, out->len));
     return buf_append(out, crc, sizeof crc);
 }
 
-/* `half`: HALF_BYTES long. */
+/* `half` must be HALF_BYTES long. */
 static int decode(const char *half, struct shard_file *ret_file)
 {
     uint32_t len = get_u32(half + AT_LENGTH);
-    if (memcmp(half, magic, sizeof magic) != 0 || len < HEAD_BYTES + CRC_BYTES || len > HALF_BYTES ||
+    if (memcmp(half, magic, sizeof magic) != 0 || len < HEADER_BYTES + CRC_BYTES || len > HALF_BYTES ||
         crc32c(0, half, len - CRC_BYTES) != get_u32(half + len - CRC_BYTES))
         return -EBADMSG;
     if (get_u32(half + AT_VERSION) > VERSION)
         return KV_VERSION;
-    struct decode in = {half + HEAD_BYTES, half + len - CRC_BYTES, false};
+    struct decode in = {half + HEADER_BYTES, half + len - CRC_BYTES, false};
     ret_file->saves = get_u64(half + AT_SAVES);
     ret_file->node = decode_varint(&in);
     ret_file->incarnation = decode_varint(&in);
@@ -102,11 +102,11 @@ static int decode(const char *half, struct shard_file *ret_file)
     return in.bad || !ret_file->node || !ret_file->incarnation ? -EBADMSG : 0;
 }
 
-/* The first save fills both halves, so an empty one says that it was not finished. */
+/* The first save fills both halves, so an empty half means that it did not complete. */
 static bool is_empty(const char *half)
 {
-    static const char nothing[HEAD_BYTES];
-    return memcmp(half, nothing, sizeof nothing) == 0;
+    static const char zeros[HEADER_BYTES];
+    return memcmp(half, zeros, sizeof zeros) == 0;
 }
 
 int shard_file_load(struct disk *disk, struct shard_file *ret_file)
@@ -149,13 +149,13 @@ int shard_file_save_committed(struct disk *disk, const struct shard_file *file)
     return rc;
 }
 
-/* Makes the file, with room for both halves. */
-static int make(struct disk *disk, struct disk_file **ret_file)
+/* Creates the file, and allocates both halves. */
+static int create_file(struct disk *disk, struct disk_file **ret_file)
 {
-    static const char nothing[2 * HALF_BYTES];
+    static const char zeros[2 * HALF_BYTES];
     int rc = disk_open(disk, SHARD_FILE_NAME, DISK_WRITE | DISK_CREATE, ret_file);
     if (rc == 0)
-        rc = disk_write(*ret_file, 0, nothing, sizeof nothing);
+        rc = disk_write(*ret_file, 0, zeros, sizeof zeros);
     return rc == 0 ? disk_sync_names(disk) : rc;
 }
 
@@ -177,7 +177,7 @@ int shard_file_save(struct disk *disk, struct shard_file *file)
     struct shard_file before;
     struct disk_file *on_disk = NULL;
     bool is_first = shard_file_load(disk, &before) == -ENOENT;
-    int rc = is_first ? make(disk, &on_disk) : disk_open(disk, SHARD_FILE_NAME, DISK_WRITE, &on_disk);
+    int rc = is_first ? create_file(disk, &on_disk) : disk_open(disk, SHARD_FILE_NAME, DISK_WRITE, &on_disk);
     if (rc == 0)
         rc = write_half(on_disk, file);
     if (rc == 0 && is_first)

@@ -6,108 +6,110 @@
 
 enum { FIELDS_MAX = 13 };
 
-int joining_encode(struct buf *out, const struct joining *joining)
+int sync_request_encode(struct buf *out, const struct sync_request *sync_request)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, joining->shard, joining->node, joining->incarnation,
-                            joining->promised, joining->tail.epoch, joining->tail.index, joining->is_sub);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, sync_request->shard, sync_request->node, sync_request->incarnation,
+                            sync_request->promised, sync_request->tail.epoch, sync_request->tail.index,
+                            sync_request->is_sub);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, bytes_of(joining->address));
+        rc = peer_codec_put_bytes(out, bytes_of(sync_request->address));
     return rc < 0 ? rc
-                  : PEER_CODEC_PUT(out, joining->priority, joining->accepts_parts, joining->committed.epoch,
-                                   joining->committed.index);
+                  : PEER_CODEC_PUT(out, sync_request->priority, sync_request->accepts_parts,
+                                   sync_request->committed.epoch, sync_request->committed.index);
 }
 
-int joining_decode(struct bytes bytes, struct joining *ret_joining)
+int sync_request_decode(struct bytes bytes, struct sync_request *ret_request)
 {
     struct decode decode = peer_codec_begin(bytes);
-    memset(ret_joining, 0, sizeof *ret_joining);
-    ret_joining->shard = decode_varint(&decode);
-    ret_joining->node = decode_varint(&decode);
-    ret_joining->incarnation = decode_varint(&decode);
-    ret_joining->promised = decode_varint(&decode);
-    ret_joining->tail = log_position_decode(&decode);
-    ret_joining->is_sub = decode_varint_to(&decode, 1);
-    peer_codec_get_text(&decode, ret_joining->address, sizeof ret_joining->address);
-    member_address_normalize(ret_joining->address);
-    ret_joining->priority =
+    memset(ret_request, 0, sizeof *ret_request);
+    ret_request->shard = decode_varint(&decode);
+    ret_request->node = decode_varint(&decode);
+    ret_request->incarnation = decode_varint(&decode);
+    ret_request->promised = decode_varint(&decode);
+    ret_request->tail = log_position_decode(&decode);
+    ret_request->is_sub = decode_varint_to(&decode, 1);
+    peer_codec_get_text(&decode, ret_request->address, sizeof ret_request->address);
+    member_address_normalize(ret_request->address);
+    ret_request->priority =
         peer_codec_has_more(&decode) ? (uint32_t)decode_varint_to(&decode, UINT32_MAX) : SHARD_PRIORITY_DEFAULT;
-    ret_joining->accepts_parts = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
+    ret_request->accepts_parts = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     if (peer_codec_has_more(&decode))
-        ret_joining->committed = log_position_decode(&decode);
-    decode.bad |= !ret_joining->node || !ret_joining->incarnation;
+        ret_request->committed = log_position_decode(&decode);
+    decode.bad |= !ret_request->node || !ret_request->incarnation;
     return peer_codec_end(&decode);
 }
 
-int welcome_encode(struct buf *out, const struct welcome *welcome)
+int sync_reply_encode(struct buf *out, const struct sync_reply *sync_reply)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, welcome->start, welcome->common.epoch, welcome->common.index,
-                            welcome->copy_bytes, welcome->epoch);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, sync_reply->mode, sync_reply->common.epoch,
+                            sync_reply->common.index, sync_reply->snapshot_bytes, sync_reply->epoch);
     if (rc == 0)
-        rc = membership_encode(out, &welcome->membership);
+        rc = membership_encode(out, &sync_reply->membership);
     if (rc == 0)
-        rc = PEER_CODEC_PUT(out, welcome->forced_epoch);
-    return rc < 0 ? rc : lineage_encode(out, &welcome->lineage);
+        rc = PEER_CODEC_PUT(out, sync_reply->forced_epoch);
+    return rc < 0 ? rc : lineage_encode(out, &sync_reply->lineage);
 }
 
-int welcome_decode(struct bytes bytes, struct welcome *ret_welcome)
+int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
 {
     struct decode decode = peer_codec_begin(bytes);
-    ret_welcome->start = (enum welcome_start)decode_varint_to(&decode, WELCOME_COPIES);
-    ret_welcome->common = log_position_decode(&decode);
-    ret_welcome->copy_bytes = decode_varint(&decode);
-    ret_welcome->epoch = decode_varint(&decode);
-    membership_decode(&decode, &ret_welcome->membership);
-    ret_welcome->has_forced_epoch = peer_codec_has_more(&decode);
-    ret_welcome->forced_epoch = ret_welcome->has_forced_epoch ? decode_varint(&decode) : 0;
-    ret_welcome->lineage.count = 0;
-    if (ret_welcome->has_forced_epoch)
-        lineage_decode(&decode, &ret_welcome->lineage);
+    ret_reply->mode = (enum sync_mode)decode_varint_to(&decode, SYNC_FULL);
+    ret_reply->common = log_position_decode(&decode);
+    ret_reply->snapshot_bytes = decode_varint(&decode);
+    ret_reply->epoch = decode_varint(&decode);
+    membership_decode(&decode, &ret_reply->membership);
+    ret_reply->has_forced_epoch = peer_codec_has_more(&decode);
+    ret_reply->forced_epoch = ret_reply->has_forced_epoch ? decode_varint(&decode) : 0;
+    ret_reply->lineage.count = 0;
+    if (ret_reply->has_forced_epoch)
+        lineage_decode(&decode, &ret_reply->lineage);
     return peer_codec_end(&decode);
 }
 
-int fed_encode(struct buf *out, const struct fed *fed)
+int append_encode(struct buf *out, const struct append *append)
 {
-    int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + fed->records.len + fed->copy.len + fed->membership.len +
-                                  fed->part.len);
+    int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + append->records.len + append->snapshot.len +
+                                  append->membership.len + append->part.len);
     if (rc == 0)
-        rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, fed->epoch, (uint64_t)fed->beat_ms, (uint64_t)fed->time_ns,
-                            fed->committed, fed->end, fed->to_sync, fed->copy_offset);
+        rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, append->epoch, (uint64_t)append->heartbeat_ms,
+                            (uint64_t)append->time_ns, append->committed, append->end, append->to_sync,
+                            append->snapshot_offset);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, fed->membership);
+        rc = peer_codec_put_bytes(out, append->membership);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, fed->copy);
+        rc = peer_codec_put_bytes(out, append->snapshot);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, fed->records);
-    if (rc < 0 || !fed->part.len)
+        rc = peer_codec_put_bytes(out, append->records);
+    if (rc < 0 || !append->part.len)
         return rc;
-    rc = PEER_CODEC_PUT(out, fed->part_offset);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, fed->part);
+    rc = PEER_CODEC_PUT(out, append->part_offset);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, append->part);
 }
 
-int fed_decode(struct bytes bytes, struct fed *ret_fed)
+int append_decode(struct bytes bytes, struct append *ret_append)
 {
     struct decode decode = peer_codec_begin(bytes);
-    ret_fed->epoch = decode_varint(&decode);
-    ret_fed->beat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
-    ret_fed->time_ns = (int64_t)decode_varint_to(&decode, INT64_MAX);
-    ret_fed->committed = decode_varint(&decode);
-    ret_fed->end = decode_varint(&decode);
-    ret_fed->to_sync = decode_varint(&decode);
-    ret_fed->copy_offset = decode_varint(&decode);
-    ret_fed->membership = decode_bytes(&decode);
-    ret_fed->copy = decode_bytes(&decode);
-    ret_fed->records = decode_bytes(&decode);
+    ret_append->epoch = decode_varint(&decode);
+    ret_append->heartbeat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    ret_append->time_ns = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    ret_append->committed = decode_varint(&decode);
+    ret_append->end = decode_varint(&decode);
+    ret_append->to_sync = decode_varint(&decode);
+    ret_append->snapshot_offset = decode_varint(&decode);
+    ret_append->membership = decode_bytes(&decode);
+    ret_append->snapshot = decode_bytes(&decode);
+    ret_append->records = decode_bytes(&decode);
     bool has_part = peer_codec_has_more(&decode);
-    ret_fed->part_offset = has_part ? decode_varint(&decode) : 0;
-    ret_fed->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
-    decode.bad |= ret_fed->part.len && ret_fed->records.len;
+    ret_append->part_offset = has_part ? decode_varint(&decode) : 0;
+    ret_append->part = has_part ? decode_bytes(&decode) : (struct bytes){0};
+    decode.bad |= ret_append->part.len && ret_append->records.len;
     return peer_codec_end(&decode);
 }
 
 int ack_encode(struct buf *out, const struct ack *ack)
 {
     return PEER_CODEC_PUT(out, PEER_CODEC_VERSION, ack->epoch, ack->promised, ack->matched, ack->synced, ack->received,
-                          (uint64_t)ack->beat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes);
+                          (uint64_t)ack->heartbeat_ms, (uint64_t)ack->lease_ms, ack->partial_bytes);
 }
 
 int ack_decode(struct bytes bytes, struct ack *ret_ack)
@@ -118,7 +120,7 @@ int ack_decode(struct bytes bytes, struct ack *ret_ack)
     ret_ack->matched = decode_varint(&decode);
     ret_ack->synced = decode_varint(&decode);
     ret_ack->received = decode_varint(&decode);
-    ret_ack->beat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    ret_ack->heartbeat_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
     ret_ack->lease_ms = peer_codec_has_more(&decode) ? (int64_t)decode_varint_to(&decode, INT32_MAX) : SHARD_LEASE_MS;
     ret_ack->partial_bytes = peer_codec_has_more(&decode) ? decode_varint(&decode) : 0;
     return peer_codec_end(&decode);

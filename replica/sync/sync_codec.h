@@ -1,9 +1,9 @@
-/* What a primary and its replicas say to each other, as bytes (kvcore/topology/peer_codec.h): the arguments and answers
- * of the operations `follow` and `feed` (kvcore/rpc/op_list.h). Pure.
+/* The replication messages between a primary and its replicas, and their encoding (kvcore/topology/peer_codec.h). They
+ * are the arguments and replies of the operations `follow` and `feed` (kvcore/rpc/op_list.h).
  *
- *   replica ──follow(joining)──> primary            the answer is a welcome
- *   replica <──feed(fed)──────── primary            records, a copy's bytes, or a new roster, each a heartbeat, too
- *   replica ──feed(ack)────────> primary
+ *    replica ──follow(sync_request)──> primary    like Redis's PSYNC; the primary returns a sync_reply
+ *    replica <──feed(append)────────── primary    records, snapshot bytes or a new membership; also a heartbeat
+ *    replica ──feed(ack)─────────────> primary
  */
 #ifndef KV_REPLICA_SYNC_SYNC_CODEC_H
 #define KV_REPLICA_SYNC_SYNC_CODEC_H
@@ -11,72 +11,72 @@
 #include "kvcore/topology/member_status.h"
 #include "replica/sync/lineage.h"
 
-/* Who wants to follow. */
-struct joining {
-    uint64_t shard; /* 0: it belongs to none yet */
+/* Identifies a replica and its log position. */
+struct sync_request {
+    uint64_t shard; /* 0 if the replica is not in a shard yet */
     uint64_t node, incarnation;
     uint64_t promised;
-    struct log_position tail; /* the end of its log; 0: it has none, or one that it gives up */
-    bool is_sub;              /* a sub-replica: never in sync, never a primary, and any member may feed it */
+    struct log_position tail; /* the end of its log; 0 if the log is empty or will be discarded */
+    bool is_sub;              /* a sub-replica: never in sync, never elected, and may replicate from any member */
     char address[ROSTER_ADDRESS_BYTES];
-    uint32_t priority;             /* as in struct member_status */
-    bool accepts_parts;            /* it can assemble a large record from parts; older versions cannot */
-    struct log_position committed; /* as in struct shard_file */
+    uint32_t priority;             /* see struct member_status */
+    bool accepts_parts;            /* the replica can assemble a large record from parts; older versions cannot */
+    struct log_position committed; /* see struct shard_file */
 };
 
-enum welcome_start {
-    WELCOME_GOES_ON, /* records follow behind the replica's last */
-    WELCOME_CUTS,    /* the replica gives up what it has behind `common`, and asks again */
-    WELCOME_COPIES,  /* the whole store follows, as the snapshot of `common` */
+enum sync_mode {
+    SYNC_CONTINUE, /* the primary sends the records after the replica's last one */
+    SYNC_TRUNCATE, /* the replica discards its records after `common`, and sends a new request */
+    SYNC_FULL,     /* the primary sends the snapshot taken at `common` */
 };
 
-struct welcome {
-    enum welcome_start start;
+struct sync_reply {
+    enum sync_mode mode;
     struct log_position common;
-    uint64_t copy_bytes;
-    uint64_t epoch; /* of the primary */
+    uint64_t snapshot_bytes;
+    uint64_t epoch; /* the primary's epoch */
     struct membership membership;
-    uint64_t forced_epoch; /* as in struct shard_file */
-    bool has_forced_epoch; /* set by welcome_decode: older versions do not send it */
+    uint64_t forced_epoch; /* see struct shard_file */
+    bool has_forced_epoch; /* set by sync_reply_decode: older versions do not send it */
     struct lineage lineage;
 };
 
-/* Every message of a primary to a replica. */
-struct fed {
+/* Every message from a primary to a replica after the sync reply, like Raft's AppendEntries. */
+struct append {
     uint64_t epoch;
-    int64_t beat_ms;      /* the primary's clock, which comes back in the acknowledgement; 0: it wants no lease */
-    int64_t time_ns;      /* the time by which keys expire there (engine_time_ns) */
-    uint64_t committed;   /* in this epoch; 0: nothing yet */
-    uint64_t end;         /* the last index of the primary's log */
-    uint64_t to_sync;     /* somebody waits until the log is synced up to here */
-    uint64_t copy_offset; /* `copy` begins here */
-    /* Each may be empty. Borrowed from the message. */
-    struct bytes records, copy, membership;
+    int64_t heartbeat_ms;     /* the primary's clock, echoed in the acknowledgement; 0 if no lease is requested */
+    int64_t time_ns;          /* the primary's expiry clock (engine_time_ns) */
+    uint64_t committed;       /* the commit index in this epoch; 0 if nothing is committed yet */
+    uint64_t end;             /* the last index of the primary's log */
+    uint64_t to_sync;         /* a client is waiting for the log to be synced up to this index */
+    uint64_t snapshot_offset; /* offset of `snapshot` in the snapshot file */
+    /* Each of these may be empty. They borrow from the encoded message. */
+    struct bytes records, snapshot, membership;
     struct bytes part; /* instead of `records`: the bytes of one large record from part_offset on */
     uint64_t part_offset;
 };
 
 struct ack {
     uint64_t epoch;
-    uint64_t promised; /* above `epoch`: the replica refuses that epoch */
-    uint64_t matched;  /* it has all up to this index */
-    uint64_t synced;   /* that much is on its disk */
-    uint64_t received; /* bytes of records and of the copy so far */
-    int64_t beat_ms;
-    int64_t lease_ms;       /* the lease that its promise covers */
-    uint64_t partial_bytes; /* as in struct shard_peer */
+    uint64_t promised; /* if above `epoch`, the replica rejects that epoch */
+    uint64_t matched;  /* the replica has all records up to this index */
+    uint64_t synced;   /* the replica's log is durable up to this index */
+    uint64_t received; /* bytes of records and snapshot received so far */
+    int64_t heartbeat_ms;
+    int64_t lease_ms;       /* the lease that the replica promises */
+    uint64_t partial_bytes; /* see struct shard_peer */
 };
 
-/* Each appends to `out`. -ENOMEM. */
-int joining_encode(struct buf *out, const struct joining *joining);
-int welcome_encode(struct buf *out, const struct welcome *welcome);
-int fed_encode(struct buf *out, const struct fed *fed);
+/* Each function appends to `out`, and returns -ENOMEM on failure. */
+int sync_request_encode(struct buf *out, const struct sync_request *sync_request);
+int sync_reply_encode(struct buf *out, const struct sync_reply *sync_reply);
+int append_encode(struct buf *out, const struct append *append);
 int ack_encode(struct buf *out, const struct ack *ack);
 
-/* Each returns 0 or -EPROTO: another version of kvfs, or no member of a shard, has sent this. */
-int joining_decode(struct bytes bytes, struct joining *ret_joining);
-int welcome_decode(struct bytes bytes, struct welcome *ret_welcome);
-int fed_decode(struct bytes bytes, struct fed *ret_fed);
+/* Each function returns 0, or -EPROTO if the bytes come from an incompatible version or from another program. */
+int sync_request_decode(struct bytes bytes, struct sync_request *ret_request);
+int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply);
+int append_decode(struct bytes bytes, struct append *ret_append);
 int ack_decode(struct bytes bytes, struct ack *ret_ack);
 
 #endif

@@ -48,7 +48,7 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
     static const struct membership roster;
     struct disk *disk = disk_sim_new(1);
-    struct feeders feeders;
+    struct senders feeders;
     struct conn_hub hub;
     struct conn conn = {0};
     uv_loop_t loop;
@@ -61,27 +61,27 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     assert_int_equal(conn_init(&conn, &hub, true, &handler, NULL), 0);
     assert_int_equal(uv_pipe_open(&conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&conn), 0);
-    feeders_open(&feeders, &loop, disk, &roster, on_nothing, NULL);
-    assert_int_equal(feeders_add(&feeders, &conn, 1, &(struct joining){.node = 2}, NULL, 0), 0);
+    senders_open(&feeders, &loop, disk, &roster, on_nothing, NULL);
+    assert_int_equal(senders_add(&feeders, &conn, 1, &(struct sync_request){.node = 2}, NULL, 0), 0);
 
-    struct feeder *feeder = feeders.first;
+    struct replica_link *feeder = feeders.first;
     while (!feeder->sent) {
         assert_false(conn.closing);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_true(feeder->copy_bytes > TURN_BYTES);
+    assert_true(feeder->snapshot_bytes > TURN_BYTES);
     assert_in_range(feeder->sent, 1, TURN_BYTES);
-    while (feeder->sent < feeder->copy_bytes) {
+    while (feeder->sent < feeder->snapshot_bytes) {
         assert_false(conn.closing);
         drain(pair[1]);
-        feeders_acked(feeder, &(struct ack){.received = feeder->sent},
-                      &(struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS}, 0);
+        senders_handle_ack(feeder, &(struct ack){.received = feeder->sent},
+                           &(struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS}, 0);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_int_equal(feeder->sent, feeder->copy_bytes);
+    assert_int_equal(feeder->sent, feeder->snapshot_bytes);
 
-    feeders_gone(feeder);
-    feeders_close(&feeders, on_nothing);
+    senders_remove(feeder);
+    senders_close(&feeders, on_nothing);
     close(pair[1]);
     conn_close(&conn, 0);
     uv_run(&loop, UV_RUN_DEFAULT);

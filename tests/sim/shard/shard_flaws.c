@@ -5,10 +5,10 @@
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
 
 WRAPPED(shard_promise);
-WRAPPED(shard_acknowledged);
-WRAPPED(shard_hand_over);
+WRAPPED(shard_handle_ack);
+WRAPPED(shard_switch_over);
 WRAPPED(shard_tick);
-WRAPPED(shard_configured);
+WRAPPED(shard_set_config);
 WRAPPED(register_client_swap);
 
 void sim_flaws_on_start(struct member *member)
@@ -18,20 +18,20 @@ void sim_flaws_on_start(struct member *member)
         member->shard.proposes_first = false;
     }
     if (sim_flawed(SHARD_PROMISES_AFTER_START))
-        member->shard.guard_ms = 0;
+        member->shard.lease_until_ms = 0;
     if (sim_flawed(SHARD_TRUSTS_FILE_COPY))
         member->identity.is_file_copy = false;
 }
 
-bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_todo *todo)
+bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *todo)
 {
     if (sim_flawed(SHARD_PROMISES_AT_ONCE))
-        shard->guard_ms = 0;
+        shard->lease_until_ms = 0;
     return sim_flawed(SHARD_NO_PROMISE) || __real_shard_promise(shard, epoch, now_ms, todo);
 }
 
-void __wrap_shard_acknowledged(struct shard *shard, uint64_t epoch, const struct shard_peer *peer, int64_t now_ms,
-                               struct shard_todo *todo)
+void __wrap_shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *peer, int64_t now_ms,
+                             struct shard_actions *todo)
 {
     const struct shard_member *member = shard_config_find(&shard->config, peer->node);
     struct shard_peer told = *peer;
@@ -39,38 +39,38 @@ void __wrap_shard_acknowledged(struct shard *shard, uint64_t epoch, const struct
         shard->committed = told.matched;
     if (sim_flawed(SHARD_BACK_EARLY) && member && !member->in_sync && told.matched < shard->committed)
         told.matched = shard->committed;
-    __real_shard_acknowledged(shard, epoch, &told, now_ms, todo);
+    __real_shard_handle_ack(shard, epoch, &told, now_ms, todo);
     for (uint32_t i = 0; sim_flawed(SHARD_ADMITS_FAR_MEMBER) && i < shard->peer_count; i++)
         shard->peers[i].late_ms = shard->peers[i].slow_ms = shard->peers[i].is_slow = 0;
 }
 
-bool __wrap_shard_hand_over(struct shard *shard, uint64_t node, int64_t now_ms, struct shard_todo *todo)
+bool __wrap_shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struct shard_actions *todo)
 {
-    uint64_t begun = shard->begun, committed = shard->committed;
-    bool hands_over = __real_shard_hand_over(shard, node, now_ms, todo);
+    uint64_t begun = shard->first_index, committed = shard->committed;
+    bool hands_over = __real_shard_switch_over(shard, node, now_ms, todo);
     if (hands_over && sim_flawed(SHARD_SERVES_HANDING_OVER)) {
         shard->role = ROLE_PRIMARY;
-        shard->begun = begun;
+        shard->first_index = begun;
         shard->committed = committed;
         todo->step_down = false;
     }
     return hands_over;
 }
 
-void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_todo *todo)
+void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *todo)
 {
-    if (sim_flawed(SHARD_FORGETS_SWAP) && shard->begun && now_ms - shard->wanted_ms >= SHARD_REPEAT_MS)
-        shard->wanted.version = 0;
+    if (sim_flawed(SHARD_FORGETS_SWAP) && shard->first_index && now_ms - shard->proposed_ms >= SHARD_RETRY_MS)
+        shard->proposed.version = 0;
     __real_shard_tick(shard, now_ms, todo);
 }
 
-void __wrap_shard_configured(struct shard *shard, const struct shard_config *config, int64_t now_ms,
-                             struct shard_todo *todo)
+void __wrap_shard_set_config(struct shard *shard, const struct shard_config *config, int64_t now_ms,
+                             struct shard_actions *todo)
 {
     if (sim_flawed(SHARD_RESUMES_EPOCH) && shard->role == ROLE_NONE && shard->tail.epoch == config->epoch &&
         config->primary == shard->node)
         shard->tail.epoch--;
-    __real_shard_configured(shard, config, now_ms, todo);
+    __real_shard_set_config(shard, config, now_ms, todo);
 }
 
 void __wrap_register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,

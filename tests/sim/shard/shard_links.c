@@ -44,7 +44,8 @@ void sim_links_send(int at)
             continue;
         struct message message = message_on(at, to, APPEND);
         message.number = member->shard.committed;
-        message.sent_ms = member_leads(member) ? shard_beat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
+        message.sent_ms =
+            member_leads(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
         sim_send(message);
     }
 }
@@ -53,10 +54,10 @@ static void on_follow(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     struct link *link = &node->links[message->from];
-    struct joining who = {.node = message->node,
-                          .incarnation = message->incarnation,
-                          .priority = sim.nodes[message->from].priority,
-                          .committed = message->place};
+    struct sync_request who = {.node = message->node,
+                               .incarnation = message->incarnation,
+                               .priority = sim.nodes[message->from].priority,
+                               .committed = message->place};
     snprintf(who.address, sizeof who.address, "%s", message->address);
     if (sim_flawed(SHARD_DISCARDS_COMMITTED) || sim_flawed(SHARD_OUTDATED_PRIMARY_STAYS))
         who.committed = (struct log_position){0};
@@ -88,7 +89,7 @@ static void on_acknowledge(int at, const struct message *message)
     link->ack = (struct ack){.epoch = message->epoch,
                              .promised = message->promised,
                              .matched = sim_record_at(message->record)->index,
-                             .beat_ms = message->sent_ms,
+                             .heartbeat_ms = message->sent_ms,
                              .lease_ms = sim.times.lease_ms,
                              .partial_bytes = sim_flawed(SHARD_COUNTS_ONLY_RECORDS) ? 0 : message->number};
     link->ack_ms = sim_clock_ms(at);
@@ -148,14 +149,14 @@ static void on_welcome(int at, const struct message *message)
         (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* feed_open: -ESTALE */
         return;
     bool is_full_sync = truncates && sim_maybe(300); /* the primary no longer has that part of its log */
-    struct welcome welcome = {.start = is_full_sync ? WELCOME_COPIES
-                                       : truncates  ? WELCOME_CUTS
-                                                    : WELCOME_GOES_ON,
-                              .common = sim_place_of(common),
-                              .epoch = message->epoch,
-                              .membership = *message->roster,
-                              .forced_epoch = message->number,
-                              .has_forced_epoch = !sim_flawed(SHARD_DISCARDS_COMMITTED)};
+    struct sync_reply welcome = {.mode = is_full_sync ? SYNC_FULL
+                                         : truncates  ? SYNC_TRUNCATE
+                                                      : SYNC_CONTINUE,
+                                 .common = sim_place_of(common),
+                                 .epoch = message->epoch,
+                                 .membership = *message->roster,
+                                 .forced_epoch = message->number,
+                                 .has_forced_epoch = !sim_flawed(SHARD_DISCARDS_COMMITTED)};
     memcpy(&welcome.lineage, message->bytes.data, sizeof welcome.lineage);
     node->upstream.is_welcomed = true;
     node->upstream.place = message->from;
@@ -197,7 +198,7 @@ static void on_append(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
     struct member *member = &node->member;
-    const struct fed fed = {.epoch = message->epoch, .beat_ms = message->sent_ms, .committed = message->number};
+    const struct append fed = {.epoch = message->epoch, .heartbeat_ms = message->sent_ms, .committed = message->number};
     struct message reply = {
         .kind = ACKNOWLEDGE, .from = at, .to = message->from, .op = message->op, .reply_run = sim.processes[at].run};
     struct ack ack = {0};
@@ -208,7 +209,7 @@ static void on_append(int at, const struct message *message)
         reply.record = take_records(at, message->record);
         reply.sent_ms = message->sent_ms;
         reply.number = sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : 0; /* bytes so far */
-        shard_followed(&member->shard, sim_place_of(node->disk.tail), sim_synced_index(at));
+        shard_set_tail(&member->shard, sim_place_of(node->disk.tail), sim_synced_index(at));
         member_adopt(member, message->roster, sim_clock_ms(at));
         if (node->upstream.is_welcomed)
             member_followed(member, &fed);
@@ -234,7 +235,7 @@ static void on_parted(int at, const struct message *message)
         return;
     link->id = 0;
     if (!sim_links_find(at, link->who.node, &other))
-        shard_parted(&node->member.shard, link->who.node, sim_clock_ms(at));
+        shard_handle_disconnect(&node->member.shard, link->who.node, sim_clock_ms(at));
 }
 
 static void close_replicas(int at)

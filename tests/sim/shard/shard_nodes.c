@@ -8,7 +8,10 @@
 
 static int place_of(const struct member_host *host) { return (int)((const struct node *)host - sim.nodes); }
 
-bool sim_node_has_begun(int at) { return member_leads(&sim.nodes[at].member) && sim.nodes[at].member.shard.begun; }
+bool sim_node_has_begun(int at)
+{
+    return member_leads(&sim.nodes[at].member) && sim.nodes[at].member.shard.first_index;
+}
 bool sim_node_serves(int at) { return member_serves(&sim.nodes[at].member, sim_clock_ms(at)); }
 
 uint64_t sim_synced_index(int at)

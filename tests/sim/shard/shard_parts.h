@@ -147,7 +147,7 @@ struct call {
 /* A primary's connection to a replica. */
 struct link {
     uint32_t id, run; /* of the connection, and of the replica's process; id 0: there is none */
-    struct joining who;
+    struct sync_request who;
     struct ack ack;
     int64_t since_ms, ack_ms;
 };

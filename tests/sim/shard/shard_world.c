@@ -117,13 +117,13 @@ static void choose_settings(unsigned theme, bool are_default)
     if (theme == SHARD_THEME_NO_SENTINELS)
         sim.sentinel_count = 0;
     sim.min_in_sync = !sim.sentinel_count || sim_maybe(200) ? 2 : 1;
-    sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_SILENT_MS};
+    sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
     snprintf(sim.settings.nodes[0], ROSTER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
     sim.term_ms = 300 + sim_below(2000);
     if (are_default)
         return;
-    sim.times = (struct shard_times){.lease_ms = 150 + sim_below(900), .silent_ms = 150 + sim_below(300)};
+    sim.times = (struct shard_times){.lease_ms = 150 + sim_below(900), .timeout_ms = 150 + sim_below(300)};
     sim.settings.down_after_ms = DOWN_AFTER_MS_MIN + sim_below(sim_maybe(700) ? 200 : 800);
     sim.settings.quorum = sim_below((unsigned)sim.sentinel_count + 1);
 }
@@ -239,7 +239,7 @@ void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct sha
     sim_say("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, silent %" PRId64
             " ms; per mille %u lost, %u late by up to %u ms",
             sim.node_count, sim.sentinel_count, sim.settings.quorum, sim.settings.down_after_ms, sim.times.lease_ms,
-            sim.times.silent_ms, sim.loss, sim.slow, sim.slowest_ms);
+            sim.times.timeout_ms, sim.loss, sim.slow, sim.slowest_ms);
     found_shard();
     start_all();
     run_storm(theme);

@@ -44,45 +44,46 @@ static void each_rule_that_is_left_out_is_missed(void **state)
 
 enum { SELF = 1, OTHER = 2, THIRD = 3, START_MS = 1000, FIRST_INDEX = 11 };
 
-#define ACK(id, index, beat) (&(struct shard_peer){.node = id, .incarnation = 1, .matched = index, .beat_ms = beat})
+#define ACK(id, index, beat)                                                                                           \
+    (&(struct shard_peer){.node = id, .incarnation = 1, .matched = index, .heartbeat_ms = beat})
 
 /* Member 1 is named the primary of epoch 1, whose first record it has yet to write. Member 2 is in sync. */
 static void start_primary(struct shard *shard)
 {
-    const struct shard_times times = {SHARD_LEASE_MS, SHARD_SILENT_MS};
+    const struct shard_times times = {SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     const struct shard_config config = {
         .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     shard_init(shard, &times, SELF, 1, 0, (struct log_position){0, FIRST_INDEX - 1}, FIRST_INDEX - 1, START_MS);
-    shard_configured(shard, &config, START_MS, &todo);
-    assert_true(todo.lead);
+    shard_set_config(shard, &config, START_MS, &todo);
+    assert_true(todo.become_primary);
 }
 
 static void begin_epoch(struct shard *shard)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     start_primary(shard);
-    shard_begun(shard, FIRST_INDEX, START_MS, &todo);
+    shard_set_first_index(shard, FIRST_INDEX, START_MS, &todo);
 }
 
 static void an_impossible_acknowledgement_changes_nothing(void **state)
 {
     const struct shard_peer impossible[] = {
-        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX, .beat_ms = START_MS + 1}, /* of the future */
-        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX, .beat_ms = INT64_MIN + 1},
-        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX + 1, .beat_ms = START_MS},
-        {.node = OTHER, .incarnation = 0, .matched = FIRST_INDEX, .beat_ms = START_MS},
-        {.node = SELF, .incarnation = 1, .matched = FIRST_INDEX, .beat_ms = START_MS},
-        {.node = 0, .incarnation = 1, .matched = FIRST_INDEX, .beat_ms = START_MS},
+        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS + 1}, /* of the future */
+        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = INT64_MIN + 1},
+        {.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX + 1, .heartbeat_ms = START_MS},
+        {.node = OTHER, .incarnation = 0, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
+        {.node = SELF, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
+        {.node = 0, .incarnation = 1, .matched = FIRST_INDEX, .heartbeat_ms = START_MS},
     };
     struct shard shard;
     (void)state;
     for (size_t i = 0; i < sizeof impossible / sizeof *impossible; i++) {
-        struct shard_todo todo = {0};
+        struct shard_actions todo = {0};
         begin_epoch(&shard);
-        shard_acknowledged(&shard, 1, &impossible[i], START_MS, &todo);
+        shard_handle_ack(&shard, 1, &impossible[i], START_MS, &todo);
         assert_false(todo.committed);
-        assert_false(shard_may_read(&shard, START_MS));
+        assert_false(shard_can_read(&shard, START_MS));
         assert_int_equal(shard.peer_count, 1);
         assert_int_equal(shard.peers[0].incarnation, 0);
     }
@@ -91,13 +92,13 @@ static void an_impossible_acknowledgement_changes_nothing(void **state)
 static void an_epoch_that_no_count_reaches_is_not_promised(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     int64_t late_ms = START_MS + 10 * SHARD_LEASE_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_refused(&shard, 1, UINT64_MAX, late_ms, &todo);
+    shard_handle_rejection(&shard, 1, UINT64_MAX, late_ms, &todo);
     assert_false(todo.propose);
-    assert_false(shard_heeds(&shard, UINT64_MAX, late_ms, late_ms, &todo));
+    assert_false(shard_accept_append(&shard, UINT64_MAX, late_ms, late_ms, &todo));
     assert_false(shard_promise(&shard, UINT64_MAX, late_ms, &todo));
     assert_int_equal(shard.promised, 1);
     assert_int_equal(shard.role, ROLE_PRIMARY);
@@ -108,21 +109,21 @@ static void an_epoch_that_no_count_reaches_is_not_promised(void **state)
 static void a_member_that_cannot_write_leaves_the_set(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     int64_t now_ms = START_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX);
-    shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, now_ms, &todo);
-    for (; !todo.propose && now_ms < START_MS + 2 * SHARD_SILENT_MS; now_ms += SHARD_TICK_MS) {
-        shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
+    shard_advance_log(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, now_ms, &todo);
+    for (; !todo.propose && now_ms < START_MS + 2 * SHARD_TIMEOUT_MS; now_ms += SHARD_TICK_MS) {
+        shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, now_ms), now_ms, &todo);
         shard_tick(&shard, now_ms, &todo);
     }
     assert_true(todo.propose);
-    assert_false(shard_config_find(&shard.wanted, OTHER)->in_sync);
-    struct shard_config changed = shard.wanted;
-    shard_configured(&shard, &changed, now_ms, &todo);
+    assert_false(shard_config_find(&shard.proposed, OTHER)->in_sync);
+    struct shard_config changed = shard.proposed;
+    shard_set_config(&shard, &changed, now_ms, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX + 1);
 }
 
@@ -130,84 +131,84 @@ static void a_member_that_cannot_write_leaves_the_set(void **state)
 static void a_member_that_has_parted_leaves_the_set_soon(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
-    int64_t late_ms = START_MS + SHARD_PARTED_MS;
+    struct shard_actions todo = {0};
+    int64_t late_ms = START_MS + SHARD_RECONNECT_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_written(&shard, FIRST_INDEX, FIRST_INDEX, START_MS, &todo);
-    shard_parted(&shard, OTHER, START_MS);
+    shard_advance_log(&shard, FIRST_INDEX, FIRST_INDEX, START_MS, &todo);
+    shard_handle_disconnect(&shard, OTHER, START_MS);
     shard_tick(&shard, late_ms - 1, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), late_ms - 1, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), late_ms - 1, &todo);
     shard_tick(&shard, late_ms, &todo); /* it was back in time */
     assert_false(todo.propose);
-    shard_parted(&shard, OTHER, late_ms);
-    shard_tick(&shard, late_ms + SHARD_PARTED_MS, &todo);
-    assert_false(shard_config_find(&shard.wanted, OTHER)->in_sync);
+    shard_handle_disconnect(&shard, OTHER, late_ms);
+    shard_tick(&shard, late_ms + SHARD_RECONNECT_MS, &todo);
+    assert_false(shard_config_find(&shard.proposed, OTHER)->in_sync);
 }
 
 /* A later run of the process would lead the same epoch, while changes that this one had asked for were under way. */
 static void a_primary_without_a_record_of_its_epoch_asks_for_nothing(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
-    int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
+    struct shard_actions todo = {0};
+    int64_t late_ms = START_MS + 2 * SHARD_TIMEOUT_MS;
     (void)state;
     start_primary(&shard);
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
-    assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo));
-    shard_refused(&shard, 1, 5, START_MS, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
+    assert_false(shard_switch_over(&shard, OTHER, START_MS, &todo));
+    shard_handle_rejection(&shard, 1, 5, START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_false(todo.propose);
-    shard_begun(&shard, FIRST_INDEX, late_ms, &todo);
-    shard_written(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &todo);
+    shard_set_first_index(&shard, FIRST_INDEX, late_ms, &todo);
+    shard_advance_log(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.propose);
 }
 
 static void a_second_run_takes_a_new_epoch(void **state)
 {
-    const struct shard_times times = {SHARD_LEASE_MS, SHARD_SILENT_MS};
+    const struct shard_times times = {SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
     struct shard_config config = shard.config;
     shard_init(&shard, &times, SELF, 1, shard.promised, shard.tail, FIRST_INDEX, START_MS);
-    shard_configured(&shard, &config, START_MS, &todo);
-    assert_false(todo.lead);
+    shard_set_config(&shard, &config, START_MS, &todo);
+    assert_false(todo.become_primary);
     assert_true(todo.propose);
-    assert_int_equal(shard.wanted.epoch, config.epoch + 1);
+    assert_int_equal(shard.proposed.epoch, config.epoch + 1);
 }
 
 static void a_primary_syncs_before_it_is_alone(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
-    int64_t late_ms = START_MS + 2 * SHARD_SILENT_MS;
+    struct shard_actions todo = {0};
+    int64_t late_ms = START_MS + 2 * SHARD_TIMEOUT_MS;
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.sync);
     assert_false(todo.propose);
-    shard_written(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &todo);
+    shard_advance_log(&shard, FIRST_INDEX, FIRST_INDEX, late_ms, &todo);
     shard_tick(&shard, late_ms, &todo);
     assert_true(todo.propose);
     struct shard_config config = shard.config; /* a read that shows the old version settles nothing */
-    shard_configured(&shard, &config, late_ms, &todo);
-    assert_int_equal(shard.wanted.version, config.version + 1);
+    shard_set_config(&shard, &config, late_ms, &todo);
+    assert_int_equal(shard.proposed.version, config.version + 1);
 }
 
 /* Nothing is committed in its epoch yet, but its predecessor has acknowledged what it has inherited. */
 static void a_new_primary_syncs_what_it_has_inherited_before_it_is_alone(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
-    shard_written(&shard, FIRST_INDEX, FIRST_INDEX - 5, START_MS, &todo);
-    shard_tick(&shard, START_MS + 2 * SHARD_SILENT_MS, &todo);
+    shard_advance_log(&shard, FIRST_INDEX, FIRST_INDEX - 5, START_MS, &todo);
+    shard_tick(&shard, START_MS + 2 * SHARD_TIMEOUT_MS, &todo);
     assert_true(todo.sync);
     assert_false(todo.propose);
 }
@@ -215,46 +216,46 @@ static void a_new_primary_syncs_what_it_has_inherited_before_it_is_alone(void **
 /* The register does not answer it. Its heartbeats would keep the other members from promising another epoch. */
 static void a_primary_that_cannot_take_a_member_out_lets_the_others_go(void **state)
 {
-    const struct shard_times times = {SHARD_LEASE_MS, SHARD_SILENT_MS};
+    const struct shard_times times = {SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     struct shard shard, other;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     int64_t late_ms = START_MS + SHARD_STUCK_MS;
     (void)state;
     begin_epoch(&shard);
     shard.config.members[shard.config.count++] = (struct shard_member){THIRD, 1, true};
-    shard_acknowledged(&shard, 1, ACK(THIRD, FIRST_INDEX, late_ms - 1), late_ms - 1, &todo);
-    assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
-    assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
+    shard_handle_ack(&shard, 1, ACK(THIRD, FIRST_INDEX, late_ms - 1), late_ms - 1, &todo);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms - 1), late_ms - 1);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms), 0);
     shard_init(&other, &times, OTHER, 1, 0, shard.tail, 0, START_MS);
-    shard_configured(&other, &shard.config, START_MS, &todo);
-    assert_true(shard_heeds(&other, 1, 0, late_ms, &todo));
+    shard_set_config(&other, &shard.config, START_MS, &todo);
+    assert_true(shard_accept_append(&other, 1, 0, late_ms, &todo));
     assert_true(shard_promise(&other, 2, late_ms, &todo));
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
-    assert_false(shard_may_read(&shard, late_ms));
-    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms); /* the member is back */
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
+    assert_false(shard_can_read(&shard, late_ms));
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms), late_ms); /* the member is back */
 }
 
 /* Its link may be cut in one direction. Then its heartbeats arrive, and would keep all members from promising. */
 static void a_primary_that_hears_no_member_asks_for_no_lease(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
-    int64_t late_ms = START_MS + SHARD_SILENT_MS;
+    struct shard_actions todo = {0};
+    int64_t late_ms = START_MS + SHARD_TIMEOUT_MS;
     (void)state;
     begin_epoch(&shard);
-    assert_int_equal(shard_beat_ms(&shard, late_ms - 1), late_ms - 1);
-    assert_int_equal(shard_beat_ms(&shard, late_ms), 0);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms - 1), late_ms - 1);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms), 0);
     shard.config.members[1].in_sync = false; /* alone, it asks: a member that comes back needs a heartbeat */
-    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms), late_ms);
     shard.config.members[1].in_sync = true;
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
-    assert_int_equal(shard_beat_ms(&shard, late_ms), late_ms);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, 0), late_ms, &todo);
+    assert_int_equal(shard_heartbeat_ms(&shard, late_ms), late_ms);
 }
 
 static void a_failed_primary_is_not_waited_for_again(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
     struct shard_config config = shard.config;
@@ -262,10 +263,10 @@ static void a_failed_primary_is_not_waited_for_again(void **state)
     config.epoch++;
     config.cause = CAUSE_FAILOVER;
     config.old_primary = OTHER;
-    shard_configured(&shard, &config, START_MS, &todo);
-    shard_begun(&shard, FIRST_INDEX + 1, START_MS, &todo);
-    shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, START_MS, &todo);
-    shard_tick(&shard, START_MS + SHARD_PARTED_MS, &todo);
+    shard_set_config(&shard, &config, START_MS, &todo);
+    shard_set_first_index(&shard, FIRST_INDEX + 1, START_MS, &todo);
+    shard_advance_log(&shard, FIRST_INDEX + 1, FIRST_INDEX + 1, START_MS, &todo);
+    shard_tick(&shard, START_MS + SHARD_RECONNECT_MS, &todo);
     assert_true(todo.propose);
 }
 
@@ -273,54 +274,54 @@ static void a_failed_primary_is_not_waited_for_again(void **state)
 static void nodes_that_have_gone_leave_room_for_others(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     int64_t now_ms = START_MS;
     (void)state;
     begin_epoch(&shard);
-    for (uint64_t node = OTHER; node < 3 * SHARD_MEMBERS_MAX; node++, now_ms += SHARD_SILENT_MS)
-        shard_acknowledged(&shard, 1, &(struct shard_peer){.node = node, .incarnation = 1, .matched = FIRST_INDEX},
-                           now_ms, &todo);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
-                       &todo);
-    shard_acknowledged(&shard, 1, &(struct shard_peer){.node = 99, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
-                       &todo);
+    for (uint64_t node = OTHER; node < 3 * SHARD_MEMBERS_MAX; node++, now_ms += SHARD_TIMEOUT_MS)
+        shard_handle_ack(&shard, 1, &(struct shard_peer){.node = node, .incarnation = 1, .matched = FIRST_INDEX},
+                         now_ms, &todo);
+    shard_handle_ack(&shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
+                     &todo);
+    shard_handle_ack(&shard, 1, &(struct shard_peer){.node = 99, .incarnation = 1, .matched = FIRST_INDEX}, now_ms,
+                     &todo);
     shard_tick(&shard, now_ms, &todo);
     assert_true(todo.propose);
-    assert_non_null(shard_config_find(&shard.wanted, 99));
+    assert_non_null(shard_config_find(&shard.proposed, 99));
 }
 
 static void who_hands_over_does_not_serve(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
-    shard_acknowledged(&shard, 0, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
-    assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* that was another epoch's */
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
-    assert_true(shard_may_read(&shard, START_MS));
-    shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX, START_MS, &todo);
-    assert_false(shard_hand_over(&shard, OTHER, START_MS, &todo)); /* it lacks a record */
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX + 1, START_MS), START_MS, &todo);
-    assert_true(shard_hand_over(&shard, OTHER, START_MS, &todo));
+    shard_handle_ack(&shard, 0, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
+    assert_false(shard_switch_over(&shard, OTHER, START_MS, &todo)); /* that was another epoch's */
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
+    assert_true(shard_can_read(&shard, START_MS));
+    shard_advance_log(&shard, FIRST_INDEX + 1, FIRST_INDEX, START_MS, &todo);
+    assert_false(shard_switch_over(&shard, OTHER, START_MS, &todo)); /* it lacks a record */
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX + 1, START_MS), START_MS, &todo);
+    assert_true(shard_switch_over(&shard, OTHER, START_MS, &todo));
     assert_true(todo.step_down);
-    assert_false(shard_may_read(&shard, START_MS));
+    assert_false(shard_can_read(&shard, START_MS));
 }
 
 static void a_primary_without_any_replica_so_far_syncs_when_it_likes(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
     shard.config.count = 1;
-    shard_written(&shard, FIRST_INDEX + 1, FIRST_INDEX - 1, START_MS, &todo);
+    shard_advance_log(&shard, FIRST_INDEX + 1, FIRST_INDEX - 1, START_MS, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX + 1);
     shard.config.count = 2; /* the other one was in the set, and is out */
     shard.config.members[1].in_sync = false;
-    shard_written(&shard, FIRST_INDEX + 2, FIRST_INDEX - 1, START_MS, &todo);
+    shard_advance_log(&shard, FIRST_INDEX + 2, FIRST_INDEX - 1, START_MS, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX + 1);
-    shard_written(&shard, FIRST_INDEX + 2, FIRST_INDEX + 2, START_MS, &todo);
+    shard_advance_log(&shard, FIRST_INDEX + 2, FIRST_INDEX + 2, START_MS, &todo);
     assert_int_equal(shard.committed, FIRST_INDEX + 2);
 }
 
@@ -328,14 +329,14 @@ static void a_primary_without_any_replica_so_far_syncs_when_it_likes(void **stat
 static void who_lacks_the_epochs_first_record_stays_out(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     begin_epoch(&shard);
     shard.config.members[1].in_sync = false;
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX - 1, START_MS), START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_false(todo.propose);
-    shard_acknowledged(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
+    shard_handle_ack(&shard, 1, ACK(OTHER, FIRST_INDEX, START_MS), START_MS, &todo);
     shard_tick(&shard, START_MS, &todo);
     assert_true(todo.propose);
 }
@@ -344,12 +345,12 @@ static void who_lacks_the_epochs_first_record_stays_out(void **state)
  * for it? */
 static bool is_waited_for(struct shard *shard, uint64_t behind, int64_t now_ms)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     uint64_t end = shard->tail.index + 100000;
-    shard_written(shard, end - 1, end - 1, now_ms, &todo);
-    shard_acknowledged(shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = end - behind}, now_ms,
-                       &todo);
-    shard_written(shard, end, end, now_ms, &todo);
+    shard_advance_log(shard, end - 1, end - 1, now_ms, &todo);
+    shard_handle_ack(shard, 1, &(struct shard_peer){.node = OTHER, .incarnation = 1, .matched = end - behind}, now_ms,
+                     &todo);
+    shard_advance_log(shard, end, end, now_ms, &todo);
     return shard->committed < end;
 }
 
@@ -367,7 +368,7 @@ static void writers_wait_for_a_long_way_only_if_a_member_comes_no_nearer(void **
     for (; now_ms < START_MS + 1500; now_ms += SHARD_TICK_MS)
         assert_false(is_waited_for(&shard, 5000, now_ms));
     assert_true(is_waited_for(&shard, 4000, now_ms));
-    assert_false(is_waited_for(&shard, 4000, now_ms + SHARD_SILENT_MS)); /* it was away, and begins anew */
+    assert_false(is_waited_for(&shard, 4000, now_ms + SHARD_TIMEOUT_MS)); /* it was away, and begins anew */
 }
 
 /* A primary and its link to member 2. The register accepts every change at once. */
@@ -381,22 +382,22 @@ struct link {
 
 static void link_tick(struct link *link)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     shard_tick(&link->shard, link->now_ms, &todo);
     if (todo.propose) {
-        struct shard_config config = link->shard.wanted;
-        shard_configured(&link->shard, &config, link->now_ms, &todo);
+        struct shard_config config = link->shard.proposed;
+        shard_set_config(&link->shard, &config, link->now_ms, &todo);
         link->changes++;
     }
-    link->lapsed_ms += shard_may_read(&link->shard, link->now_ms) ? 0 : SHARD_TICK_MS;
+    link->lapsed_ms += shard_can_read(&link->shard, link->now_ms) ? 0 : SHARD_TICK_MS;
     link->now_ms += SHARD_TICK_MS;
 }
 
 static void link_ack(struct link *link, struct shard_peer *ack)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     ack->lease_ms = link->lease_ms;
-    shard_acknowledged(&link->shard, 1, ack, link->now_ms, &todo);
+    shard_handle_ack(&link->shard, 1, ack, link->now_ms, &todo);
 }
 
 /* The member has every record, and acknowledges each heartbeat after `round_trip_ms`. */
@@ -411,9 +412,9 @@ static void link_run(struct link *link, int64_t round_trip_ms, int64_t duration_
 
 static void link_write(struct link *link)
 {
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     uint64_t index = link->shard.tail.index + 1;
-    shard_written(&link->shard, index, index, link->now_ms, &todo);
+    shard_advance_log(&link->shard, index, index, link->now_ms, &todo);
 }
 
 static void link_init(struct link *link)
@@ -434,7 +435,7 @@ static void a_far_member_leaves_the_set_and_delays_no_write(void **state)
     link_run(&link, 340, 10000);
     assert_false(link_is_in_sync(&link));
     assert_int_equal(link.changes, 1);
-    assert_in_range(link.lapsed_ms, 1, SHARD_SILENT_MS + SHARD_HEARTBEAT_MS);
+    assert_in_range(link.lapsed_ms, 1, SHARD_TIMEOUT_MS + SHARD_HEARTBEAT_MS);
     link_write(&link);
     assert_int_equal(link.shard.committed, link.shard.tail.index);
     assert_int_equal(shard_required_ms(&link.shard, OTHER, &round_trip_ms), 400);
@@ -497,10 +498,10 @@ static void a_primary_that_cannot_remove_a_far_member_asks_for_no_lease(void **s
     (void)state;
     link_init(&link);
     for (; link.now_ms < START_MS + SHARD_STUCK_MS; link.now_ms += SHARD_TICK_MS) {
-        assert_int_equal(shard_beat_ms(&link.shard, link.now_ms), link.now_ms);
+        assert_int_equal(shard_heartbeat_ms(&link.shard, link.now_ms), link.now_ms);
         link_ack(&link, ACK(OTHER, link.shard.tail.index, link.now_ms - 400));
     }
-    assert_int_equal(shard_beat_ms(&link.shard, link.now_ms), 0);
+    assert_int_equal(shard_heartbeat_ms(&link.shard, link.now_ms), 0);
 }
 
 static void a_member_that_was_paused_is_admitted_at_once(void **state)
@@ -525,8 +526,8 @@ static void the_lease_is_no_longer_than_the_members_promise(void **state)
     link.shard.times = (struct shard_times){2000, 2000};
     link.lease_ms = SHARD_LEASE_MS;
     link_ack(&link, ACK(OTHER, link.shard.tail.index, START_MS));
-    assert_true(shard_may_read(&link.shard, START_MS + SHARD_LEASE_MS - 1));
-    assert_false(shard_may_read(&link.shard, START_MS + SHARD_LEASE_MS));
+    assert_true(shard_can_read(&link.shard, START_MS + SHARD_LEASE_MS - 1));
+    assert_false(shard_can_read(&link.shard, START_MS + SHARD_LEASE_MS));
     while (link.now_ms <= START_MS + SHARD_LEASE_MS)
         link_tick(&link);
     assert_false(link_is_in_sync(&link));
@@ -536,26 +537,26 @@ static void start_replica(struct shard *shard, int64_t lease_ms, int64_t saved_l
 {
     const struct shard_config config = {
         .version = 1, .epoch = 1, .primary = SELF, .count = 2, .members = {{SELF, 1, true}, {OTHER, 1, true}}};
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     shard_init(shard, &(struct shard_times){lease_ms, lease_ms}, OTHER, 1, 1, (struct log_position){1, 1}, 1, START_MS);
     shard_restore_promise(shard, saved_lease_ms, START_MS);
-    shard_configured(shard, &config, START_MS, &todo);
+    shard_set_config(shard, &config, START_MS, &todo);
 }
 
 static void a_promise_outlasts_a_restart_with_a_shorter_lease(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     start_replica(&shard, 2000, SHARD_LEASE_MS);
-    assert_true(shard_heeds(&shard, 1, 1, START_MS, &todo));
+    assert_true(shard_accept_append(&shard, 1, 1, START_MS, &todo));
     assert_true(todo.save);
     start_replica(&shard, SHARD_LEASE_MS, shard.promised_lease_ms);
-    todo = (struct shard_todo){0};
-    assert_true(shard_heeds(&shard, 1, 1, START_MS, &todo));
+    todo = (struct shard_actions){0};
+    assert_true(shard_accept_append(&shard, 1, 1, START_MS, &todo));
     assert_false(todo.save);
     assert_false(shard_promise(&shard, 2, START_MS + 2000, &todo));
-    assert_true(shard_heeds(&shard, 1, 1, START_MS + 2000, &todo));
+    assert_true(shard_accept_append(&shard, 1, 1, START_MS + 2000, &todo));
     assert_true(todo.save);
     assert_int_equal(shard.promised_lease_ms, SHARD_LEASE_MS);
 }
@@ -568,15 +569,15 @@ static void new_bytes_of_a_large_record_are_progress(void **state)
     link_init(&link);
     link.shard.min_in_sync = 2;
     for (; link.now_ms < START_MS + 2 * SHARD_RECORD_MS; link_tick(&link)) {
-        ack.beat_ms = link.now_ms;
+        ack.heartbeat_ms = link.now_ms;
         ack.partial_bytes += 1000;
         link_ack(&link, &ack);
     }
     assert_int_equal(link.changes, 0);
     assert_int_equal(link.lapsed_ms, 0);
     /* It could not write the record, and receives the same bytes again. */
-    for (ack.partial_bytes = 0; link.now_ms < START_MS + 2 * SHARD_RECORD_MS + SHARD_SILENT_MS; link_tick(&link)) {
-        ack.beat_ms = link.now_ms;
+    for (ack.partial_bytes = 0; link.now_ms < START_MS + 2 * SHARD_RECORD_MS + SHARD_TIMEOUT_MS; link_tick(&link)) {
+        ack.heartbeat_ms = link.now_ms;
         ack.partial_bytes += 1000;
         link_ack(&link, &ack);
     }
@@ -593,7 +594,7 @@ static void writes_wait_for_one_large_record_only_for_a_limited_time(void **stat
         assert_int_equal(link_is_in_sync(&link), link.now_ms <= START_MS + SHARD_RECORD_MS);
         assert_int_equal(link.shard.committed,
                          link_is_in_sync(&link) ? (ack.partial_bytes ? FIRST_INDEX : 0) : FIRST_INDEX + 1);
-        ack.beat_ms = link.now_ms;
+        ack.heartbeat_ms = link.now_ms;
         ack.partial_bytes += 1000;
         link_ack(&link, &ack);
     }
@@ -604,13 +605,14 @@ static void writes_wait_for_one_large_record_only_for_a_limited_time(void **stat
 static void a_busy_replica_extends_its_promise_by_the_slowest_clock(void **state)
 {
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     start_replica(&shard, SHARD_LEASE_MS, SHARD_LEASE_MS);
     assert_int_equal(shard_extend_promise(&shard, START_MS), 0);
-    assert_true(shard_heeds(&shard, 1, 50000, START_MS, &todo));
+    assert_true(shard_accept_append(&shard, 1, 50000, START_MS, &todo));
     assert_in_range(shard_extend_promise(&shard, START_MS + 900), 50790, 50800);
-    assert_true(shard_heeds(&shard, 1, 50060, START_MS + 900, &todo)); /* this heartbeat has waited in the socket */
+    /* this heartbeat has waited in the socket */
+    assert_true(shard_accept_append(&shard, 1, 50060, START_MS + 900, &todo));
     assert_in_range(shard_extend_promise(&shard, START_MS + 900), 50790, 50800);
     assert_false(shard_promise(&shard, 2, START_MS + 900 + SHARD_LEASE_MS, &todo));
     assert_true(shard_promise(&shard, 2, START_MS + 2000, &todo));
@@ -621,19 +623,19 @@ static void a_replica_that_is_always_busy_stops_promising_to_a_dead_primary(void
 {
     enum { READ_MS = 200 };
     struct shard shard;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     int64_t now_ms = START_MS;
     (void)state;
     start_replica(&shard, SHARD_LEASE_MS, SHARD_LEASE_MS);
     for (; now_ms < START_MS + 10 * READ_MS; now_ms += READ_MS) {
         shard_tick(&shard, now_ms, &todo);
-        assert_true(shard_heeds(&shard, 1, 50000, now_ms, &todo));
+        assert_true(shard_accept_append(&shard, 1, 50000, now_ms, &todo));
         assert_int_not_equal(shard_extend_promise(&shard, now_ms + READ_MS), 0);
     }
     for (int64_t last_ms = now_ms - READ_MS; now_ms < last_ms + 4 * READ_MS; now_ms += READ_MS) {
         shard_tick(&shard, now_ms, &todo);
         assert_false(shard_promise(&shard, 2, now_ms, &todo));
-        assert_int_equal(shard_extend_promise(&shard, now_ms + READ_MS) != 0, now_ms - last_ms < SHARD_SILENT_MS);
+        assert_int_equal(shard_extend_promise(&shard, now_ms + READ_MS) != 0, now_ms - last_ms < SHARD_TIMEOUT_MS);
     }
     assert_true(shard_promise(&shard, 2, now_ms, &todo));
 }
@@ -641,17 +643,17 @@ static void a_replica_that_is_always_busy_stops_promising_to_a_dead_primary(void
 static void a_primary_does_not_count_its_own_stall_against_members(void **state)
 {
     struct link link;
-    struct shard_todo todo = {0};
+    struct shard_actions todo = {0};
     (void)state;
     link_init(&link);
     link_run(&link, 0, 600);
     link.now_ms += 1000;
-    assert_int_equal(shard_busy(&link.shard, link.now_ms), link.now_ms);
-    assert_false(shard_may_read(&link.shard, link.now_ms));
+    assert_int_equal(shard_mark_busy(&link.shard, link.now_ms), link.now_ms);
+    assert_false(shard_can_read(&link.shard, link.now_ms));
     assert_false(shard_promise(&link.shard, 2, link.now_ms, &todo));
     link_tick(&link);
     assert_true(link_is_in_sync(&link));
-    for (int i = 0; i < SHARD_SILENT_MS / SHARD_TICK_MS; i++, link.now_ms += 1000)
+    for (int i = 0; i < SHARD_TIMEOUT_MS / SHARD_TICK_MS; i++, link.now_ms += 1000)
         link_tick(&link);
     assert_false(link_is_in_sync(&link));
 }

@@ -34,42 +34,42 @@ static struct member_status who(uint64_t node, uint64_t incarnation, uint64_t in
 static void a_primary_that_is_back_waits_for_those_in_sync(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(A, FIRST, 9, shard_of(3, 2)), who(B, FIRST, 9, shard_of(3, 2))};
-    convene_start(members, 1, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_after_restart(members, 1, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
     assert_non_null(strstr(convened.errmsg.text, "b:1 may have"));
     assert_null(strstr(convened.errmsg.text, "c:1"));
-    convene_start(members, 2, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_FOLLOWS); /* the configuration names A */
+    election_after_restart(members, 2, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_UNCHANGED); /* the configuration names A */
     assert_int_equal(convened.membership.config.primary, A);
     members[0].membership = shard_of(3, 1);
-    convene_start(members, 1, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_FOLLOWS); /* nobody else has what it has */
+    election_after_restart(members, 1, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_UNCHANGED); /* nobody else has what it has */
 }
 
 static void who_was_promoted_meanwhile_is_followed(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(A, FIRST, 99, shard_of(2, 2)), who(B, FIRST, 9, shard_of(2, 2))};
     struct shard_config *config = &members[1].membership.config;
     *config = (struct shard_config){2, 4, B, 2, {{A, FIRST, false}, {B, FIRST, true}}, CAUSE_FAILOVER,
                                     A}; /* with a lower version */
-    convene_start(members, 2, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_FOLLOWS);
+    election_after_restart(members, 2, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_UNCHANGED);
     assert_int_equal(convened.membership.config.primary, B);
 }
 
 static void a_primary_that_may_have_lost_its_end_names_one_that_has_not(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(A, SECOND, 9, shard_of(3, 3)), who(B, FIRST, 8, shard_of(3, 3)),
                                       who(C, SECOND, 9, shard_of(3, 3))};
-    convene_start(members, 3, 41, &convened);
-    assert_int_equal(convened.what, CONVENED_NAMES);
-    assert_false(convened.lost);
+    election_after_restart(members, 3, 41, &convened);
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
+    assert_false(convened.may_lose_writes);
     const struct shard_config *config = &convened.membership.config;
     assert_int_equal(config->primary, B);
     assert_int_equal(config->epoch, 3 + 1 + 41);
@@ -82,84 +82,84 @@ static void a_primary_that_may_have_lost_its_end_names_one_that_has_not(void **s
 static void where_all_may_have_lost_their_ends_the_furthest_leads(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(A, SECOND, 7, shard_of(3, 2)), who(B, SECOND, 8, shard_of(3, 2)),
                                       who(C, SECOND, 9, shard_of(3, 2))};
-    convene_start(members, 3, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_NAMES);
-    assert_true(convened.lost);
+    election_after_restart(members, 3, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
+    assert_true(convened.may_lose_writes);
     assert_int_equal(convened.membership.config.primary, C); /* although it was not in sync */
     assert_int_equal(convened.membership.config.members[2].incarnation, SECOND);
     members[0] = who(A, SECOND, 7, shard_of(1, 1));
-    convene_start(members, 1, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_NAMES);
+    election_after_restart(members, 1, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
     assert_int_equal(convened.membership.config.primary, A);
 }
 
 static void a_start_elects_no_primary_while_a_silent_member_may_have_been_promoted(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(A, SECOND, 7, shard_of(3, 1)), who(B, SECOND, 7, shard_of(3, 1))};
     members[0].min_in_sync = 2;
-    convene_start(members, 1, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
-    convene_start(members, 2, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_NAMES);
+    election_after_restart(members, 1, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
+    election_after_restart(members, 2, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
     members[1].promised += 1 << 20;
-    convene_start(members, 2, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_after_restart(members, 2, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
 }
 
 static void a_promotion_is_refused_where_it_might_lose_something(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(B, FIRST, 9, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3)),
                                       who(A, FIRST, 9, shard_of(3, 3))};
-    convene_promotion(members, 2, 1, false, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_promote(members, 2, 1, false, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
     assert_non_null(strstr(convened.errmsg.text, "1 of 3 members are missing"));
-    convene_promotion(members, 2, 2, false, 0, &convened); /* each change is with two of the three */
-    assert_int_equal(convened.what, CONVENED_NAMES);
-    assert_false(convened.lost);
+    election_promote(members, 2, 2, false, 0, &convened); /* each change is with two of the three */
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
+    assert_false(convened.may_lose_writes);
     assert_int_equal(convened.membership.config.primary, B);
     assert_true(convened.membership.config.members[2].in_sync);
     assert_false(convened.membership.config.members[0].in_sync);
-    convene_promotion(members, 1, 2, true, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_NAMES);
-    assert_true(convened.lost);
+    election_promote(members, 1, 2, true, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_ELECTED);
+    assert_true(convened.may_lose_writes);
     members[2].is_serving = true;
-    convene_promotion(members, 3, 2, true, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_promote(members, 3, 2, true, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
     assert_non_null(strstr(convened.errmsg.text, "a:1 is the primary, and answers"));
 }
 
 static void a_promotion_is_refused_where_another_has_more(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
-    convene_promotion(members, 2, 2, true, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_promote(members, 2, 2, true, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
     assert_non_null(strstr(convened.errmsg.text, "c:1 has more"));
     members[0].incarnation = SECOND; /* it may lack something, and so may C */
     members[0].tail.index = 9;
-    convene_promotion(members, 2, 2, false, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_promote(members, 2, 2, false, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
 }
 
 static void a_promotion_is_refused_where_another_was_just_promoted(void **state)
 {
     (void)state;
-    struct convened convened;
+    struct election_result convened;
     struct member_status members[] = {who(B, FIRST, 8, shard_of(3, 3)), who(C, FIRST, 9, shard_of(3, 3))};
     members[1].membership.config.epoch++;
     members[1].membership.config.version++;
     members[1].membership.config.primary = C;
     members[1].role = ROLE_PRIMARY; /* it serves only when a replica follows it */
-    convene_promotion(members, 2, 2, false, 0, &convened);
-    assert_int_equal(convened.what, CONVENED_WAITS);
+    election_promote(members, 2, 2, false, 0, &convened);
+    assert_int_equal(convened.outcome, ELECTION_BLOCKED);
     assert_non_null(strstr(convened.errmsg.text, "c:1 is the primary already"));
 }
 

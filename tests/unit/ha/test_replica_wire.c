@@ -38,44 +38,44 @@ static struct membership some_roster(void)
 static void who_joins_says_what_it_has(void **state)
 {
     (void)state;
-    struct joining from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true, {8, 77}}, to;
+    struct sync_request from = {77, 2, 3, 9, {8, 1u << 30}, true, "host:1", 5, true, {8, 77}}, to;
     struct buf buf = {0};
-    assert_int_equal(joining_encode(&buf, &from), 0);
-    assert_int_equal(joining_decode(buf_bytes(&buf), &to), 0);
+    assert_int_equal(sync_request_encode(&buf, &from), 0);
+    assert_int_equal(sync_request_decode(buf_bytes(&buf), &to), 0);
     assert_memory_equal(&to, &from, sizeof to);
     assert_int_equal(to.committed.index, 77);
-    ASSERT_ONLY_WHOLE(joining_decode, buf, to, 3);
+    ASSERT_ONLY_WHOLE(sync_request_decode, buf, to, 3);
 }
 
 static void a_welcome_has_the_roster(void **state)
 {
     (void)state;
-    struct welcome from = {WELCOME_CUTS, {4, 5}, 6, 7, some_roster(), 3, true, {1, {{{1, 2}, 3}}}}, to;
+    struct sync_reply from = {SYNC_TRUNCATE, {4, 5}, 6, 7, some_roster(), 3, true, {1, {{{1, 2}, 3}}}}, to;
     struct buf buf = {0};
-    assert_int_equal(welcome_encode(&buf, &from), 0);
-    assert_int_equal(welcome_decode(buf_bytes(&buf), &to), 0);
-    assert_int_equal(to.start, WELCOME_CUTS);
+    assert_int_equal(sync_reply_encode(&buf, &from), 0);
+    assert_int_equal(sync_reply_decode(buf_bytes(&buf), &to), 0);
+    assert_int_equal(to.mode, SYNC_TRUNCATE);
     assert_int_equal(to.common.index, 5);
     assert_string_equal(membership_address(&to.membership, UINT64_MAX), "[::1]:7401");
     assert_memory_equal(&to.membership.config, &from.membership.config, sizeof to.membership.config);
     assert_true(to.has_forced_epoch && to.forced_epoch == 3);
     assert_true(to.lineage.count == 1 && to.lineage.takeovers[0].last.index == 2);
-    ASSERT_ONLY_WHOLE(welcome_decode, buf, to, 2);
+    ASSERT_ONLY_WHOLE(sync_reply_decode, buf, to, 2);
 }
 
 static void records_and_acknowledgements_come_back(void **state)
 {
     (void)state;
-    struct fed fed = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0}, fed_to;
+    struct append fed = {3, 4, 8, 5, 6, 9, 7, bytes_of("records"), bytes_of("copy"), bytes_of(""), {0}, 0}, fed_to;
     struct ack ack = {1, 2, 3, 4, 5, 6, 700, 8}, ack_to;
     struct buf buf = {0};
-    assert_int_equal(fed_encode(&buf, &fed), 0);
-    assert_int_equal(fed_decode(buf_bytes(&buf), &fed_to), 0);
-    assert_true(bytes_equal(fed_to.records, fed.records) && bytes_equal(fed_to.copy, fed.copy));
-    assert_int_equal(fed_to.copy_offset, 7);
+    assert_int_equal(append_encode(&buf, &fed), 0);
+    assert_int_equal(append_decode(buf_bytes(&buf), &fed_to), 0);
+    assert_true(bytes_equal(fed_to.records, fed.records) && bytes_equal(fed_to.snapshot, fed.snapshot));
+    assert_int_equal(fed_to.snapshot_offset, 7);
     assert_int_equal(fed_to.time_ns, 8);
     assert_int_equal(fed_to.to_sync, 9);
-    ASSERT_ONLY_WHOLE(fed_decode, buf, fed_to, 0);
+    ASSERT_ONLY_WHOLE(append_decode, buf, fed_to, 0);
     assert_int_equal(ack_encode(&buf, &ack), 0);
     assert_int_equal(ack_decode(buf_bytes(&buf), &ack_to), 0);
     assert_memory_equal(&ack_to, &ack, sizeof ack);
@@ -85,12 +85,12 @@ static void records_and_acknowledgements_come_back(void **state)
 static void a_part_of_a_record_comes_back(void **state)
 {
     (void)state;
-    struct fed fed = {.part = bytes_of("part"), .part_offset = 100000}, to;
+    struct append fed = {.part = bytes_of("part"), .part_offset = 100000}, to;
     struct buf buf = {0};
-    assert_int_equal(fed_encode(&buf, &fed), 0);
-    assert_int_equal(fed_decode(buf_bytes(&buf), &to), 0);
+    assert_int_equal(append_encode(&buf, &fed), 0);
+    assert_int_equal(append_decode(buf_bytes(&buf), &to), 0);
     assert_true(bytes_equal(to.part, fed.part) && to.part_offset == fed.part_offset);
-    ASSERT_ONLY_WHOLE(fed_decode, buf, to, 1);
+    ASSERT_ONLY_WHOLE(append_decode, buf, to, 1);
 }
 
 static void an_older_replica_promises_the_default_lease(void **state)
