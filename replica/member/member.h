@@ -4,7 +4,7 @@
  *   member.c              the roster, and the actions of shard.h
  *   member_poll.c         polls of the other members: at a start, before a removal, for a promotion
  *   member_switchover.c   a planned change of primary
- *   member_moves.c        corrects the addresses of members that have moved
+ *   member_addresses.c        corrects the addresses of members that have moved
  *   member_identity.c     clones, restored disks, and committed records that must not be discarded
  *   member_progress.c     heartbeats during a long operation
  *   register_client.h     the sentinels' register
