@@ -50,7 +50,7 @@ struct member_log replication_log(const struct replication *replication)
 {
     return (struct member_log){.tail = replication_tail(replication),
                                .synced = engine_log_synced(replication->engine),
-                               .is_whole = engine_is_whole(replication->engine)};
+                               .is_complete = engine_is_whole(replication->engine)};
 }
 
 /* --- the member's effects ----------------------------------------------------------------------------------------- */
@@ -68,7 +68,7 @@ void replication_on_part_closed(void *user)
 static bool has_lease(void *user)
 {
     struct replication *replication = user;
-    bool is_valid = member_may_read(&replication->member, clock_now_ms());
+    bool is_valid = member_can_read(&replication->member, clock_now_ms());
     replication->lease_expired |= !is_valid;
     return is_valid;
 }
@@ -142,7 +142,7 @@ static void roster_changed(struct member_host *host)
 static void heartbeat(struct member_host *host)
 {
     struct replication *replication = replication_of(host);
-    if (member_leads(&replication->member) || replication->senders.first)
+    if (member_is_primary(&replication->member) || replication->senders.first)
         replication_push(replication, true);
 }
 
@@ -172,7 +172,7 @@ static bool find_replica(const struct member_host *host, uint64_t node, struct m
     if (link)
         *ret_replica =
             (struct member_replica){.address = link->replica.address,
-                                    .obstacle = link->blocked_reason,
+                                    .blocked_reason = link->blocked_reason,
                                     .is_unconfirmed = replication_is_check_pending(replication_of(host), link),
                                     .priority = link->replica.priority,
                                     .ack = link->ack,
@@ -185,9 +185,9 @@ static const struct member_host host_functions = {.save = save,
                                                   .restore_id = restore_id,
                                                   .stop = stop,
                                                   .sync = sync_log,
-                                                  .lead = become_primary,
+                                                  .become_primary = become_primary,
                                                   .step_down = step_down,
-                                                  .roster_changed = roster_changed,
+                                                  .membership_changed = roster_changed,
                                                   .heartbeat = heartbeat,
                                                   .pause_clients = pause_clients,
                                                   .query = replication_query,
@@ -204,7 +204,7 @@ static void release_replies(struct replication *replication)
     const struct member *member = &replication->member;
     struct store *store = &replication->engine->store;
     store->refusal = member->rejects_writes ? replication->min_in_sync_error : NULL;
-    uint64_t committed = member_releasable(member, store_minor_end(store));
+    uint64_t committed = member_releasable_index(member, store_minor_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
     uint64_t synced = member_synced_by_all(member, engine_log_synced(replication->engine));
@@ -216,17 +216,18 @@ void replication_finish_step(struct replication *replication)
     if (!replication->member.in_shard)
         return;
     release_replies(replication);
-    if (replication->lease_expired && member_may_read(&replication->member, clock_now_ms())) {
+    if (replication->lease_expired && member_can_read(&replication->member, clock_now_ms())) {
         replication->lease_expired = false;
         replication->server.on_lease_renewed(replication->server.server);
     }
-    replication->engine->store.hindrance = replication->member.blocked[0] ? replication->member.blocked : NULL;
-    if (member_leads(&replication->member))
+    replication->engine->store.hindrance =
+        replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;
+    if (member_is_primary(&replication->member))
         return;
     senders_disconnect_all(&replication->senders, false);
     const struct primary_link *link = replication->primary_link;
     if (link && link->state != PRIMARY_LINK_LOADING && replication->link_incarnation &&
-        !member_may_follow(&replication->member, replication->link_incarnation))
+        !member_can_keep_link(&replication->member, replication->link_incarnation))
         replication_close_link(replication);
     if (!replication->primary_link)
         replication_find_primary(replication);
@@ -236,13 +237,14 @@ void replication_push(struct replication *replication, bool with_heartbeat)
 {
     const struct shard *shard = &replication->member.shard;
     struct append head = {.epoch = shard->epoch,
-                          .heartbeat_ms = member_leads(&replication->member) ? shard_heartbeat_ms(shard, clock_now_ms())
-                                                                             : clock_now_ms(),
+                          .heartbeat_ms = member_is_primary(&replication->member)
+                                              ? shard_heartbeat_ms(shard, clock_now_ms())
+                                              : clock_now_ms(),
                           .time_ns = engine_time_ns(replication->engine),
                           .committed = shard->committed,
                           .end = shard->tail.index,
                           .to_sync = journal_sync_wanted(replication_journal(replication))};
-    if (!member_leads(&replication->member)) { /* sub-replicas receive only committed records */
+    if (!member_is_primary(&replication->member)) { /* sub-replicas receive only committed records */
         uint64_t committed = replication->primary_committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
         head.to_sync = 0;
@@ -261,9 +263,9 @@ static void on_log(void *user)
     struct log_end end = engine_log_end(replication->engine);
     if (replication->primary_link)
         primary_link_report_synced(replication->primary_link, engine_log_synced(replication->engine));
-    if (!member_leads(&replication->member) || !replication->member.shard.first_index)
+    if (!member_is_primary(&replication->member) || !replication->member.shard.first_index)
         return;
-    member_log_grew(&replication->member, end.index, engine_log_synced(replication->engine), clock_now_ms());
+    member_advance_log(&replication->member, end.index, engine_log_synced(replication->engine), clock_now_ms());
     replication_push(replication, false);
     replication_finish_step(replication);
 }
@@ -393,7 +395,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     if (rc == 0) {
         struct member_log log = replication_log(replication);
         /* an earlier run may have exited before recording the loss */
-        log.is_whole &= !replication->engine->loading.conf.lost_writes;
+        log.is_complete &= !replication->engine->loading.conf.lost_writes;
         member_start(&replication->member, &log, is_copy, clock_now_ms());
         replication_finish_step(replication);
         return 0;

@@ -93,7 +93,7 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
     const struct replica_link *link = senders_find_node(&replication->senders, node);
     bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING &&
                         replication->last_recv_ms;
-    uint64_t end = member_leads(&replication->member) ? shard->tail.index : replication->primary_end, index = end;
+    uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary_end, index = end;
     int64_t caught_up_ms = clock_now_ms();
     if (node == replication->member.file.node) {
         index = shard->tail.index;
@@ -105,7 +105,7 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
         return;
     }
     fields_number(fields, "index", index);
-    if (!member_leads(&replication->member) && !is_streaming)
+    if (!member_is_primary(&replication->member) && !is_streaming)
         return;
     fields_number(fields, "behind_records", end > index ? end - index : 0);
     if (end <= index || caught_up_ms)
@@ -128,7 +128,7 @@ static void add_member(struct replication *replication, struct kv_fields *fields
     fields_text(fields, "role", "%s", is_primary ? "primary" : is_sub ? "sub-replica" : "replica");
     if (is_self)
         fields_text(fields, "state", "%s",
-                    member_serves(&replication->member, clock_now_ms())           ? "serving"
+                    member_is_serving(&replication->member, clock_now_ms())       ? "serving"
                     : shard->role == ROLE_PRIMARY                                 ? "waiting"
                     : !replication->primary_link                                  ? "waiting"
                     : replication->primary_link->state == PRIMARY_LINK_STREAMING  ? "following"
@@ -136,9 +136,9 @@ static void add_member(struct replication *replication, struct kv_fields *fields
                                                                                   : "copying");
     else
         fields_text(fields, "state", "%s",
-                    member_leads(&replication->member) || link ? state_of(link)
-                    : is_primary && is_streaming               ? "serving"
-                                                               : "unknown");
+                    member_is_primary(&replication->member) || link ? state_of(link)
+                    : is_primary && is_streaming                    ? "serving"
+                                                                    : "unknown");
     fields_number(fields, "in_sync", in_sync);
     add_progress(replication, fields, node);
     if (link && link->state == REPLICA_LINK_FULL_SYNC && link->snapshot_bytes)
@@ -209,14 +209,14 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
     }
     if (replication->member.identity.is_unverified) { /* a possible clone must not report that the original has left */
         replication_reject(conn, id, -EBUSY, "replicaof: %s",
-                           replication->member.blocked[0] ? replication->member.blocked
-                                                          : "this node is still starting");
+                           replication->member.blocked_reason[0] ? replication->member.blocked_reason
+                                                                 : "this node is still starting");
         return;
     }
     if (config->primary == replication->member.file.node && config->count > 1) {
         replication_reject(
             conn, id, -EBUSY, "replicaof: this node is the primary%s",
-            member_leads(&replication->member)
+            member_is_primary(&replication->member)
                 ? "; run `kv failover` first"
                 : ", and is waiting for members that may have newer data; `kv promote` continues without them");
         return;
@@ -277,7 +277,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
         return;
     }
     if (replication->member.in_shard) {
-        if (replication_has_member_at(replication, host_port) && force && !member_leads(&replication->member))
+        if (replication_has_member_at(replication, host_port) && force && !member_is_primary(&replication->member))
             allow_truncation(replication, conn, message->id);
         else if (replication_has_member_at(replication, host_port))
             reply_text(conn, message->id, "this node belongs to that shard already");
@@ -393,7 +393,7 @@ static void reject_target(const struct replication *replication, struct conn *co
 
 static void failover(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    if (!member_leads(&replication->member))
+    if (!member_is_primary(&replication->member))
         replication_reject(conn, message->id, replication->member.in_shard ? KV_MOVED : -ENOENT,
                            replication->member.in_shard ? "failover: this node is not the primary"
                                                         : "failover: this node has no replicas");
@@ -410,7 +410,7 @@ static void forget(struct replication *replication, struct conn *conn, const str
 {
     struct membership *membership = &replication->member.file.membership;
     uint32_t i = 0;
-    if (!member_leads(&replication->member)) {
+    if (!member_is_primary(&replication->member)) {
         replication_reject(conn, message->id, replication->member.in_shard ? KV_MOVED : -ENOENT,
                            "forget: this node is not a primary");
         return;
@@ -440,9 +440,9 @@ static void promote(struct replication *replication, struct conn *conn, const st
                *reason = member_check_promotion(&replication->member, op == KV_OP_UNMONITOR, clock_now_ms(), buffer);
     if (!replication->member.in_shard) {
         replication_reject(conn, message->id, -ENOENT, "%s: this node is not a replica", name);
-    } else if (op == KV_OP_PROMOTE && member_serves(&replication->member, clock_now_ms())) {
+    } else if (op == KV_OP_PROMOTE && member_is_serving(&replication->member, clock_now_ms())) {
         reply_text(conn, message->id, "this node is the primary already");
-    } else if (op == KV_OP_UNMONITOR && !member_is_watched(&replication->member)) {
+    } else if (op == KV_OP_UNMONITOR && !member_is_monitored(&replication->member)) {
         reply_text(conn, message->id, "no sentinels watch this shard");
     } else if (reason) {
         replication_reject(conn, message->id, -EBUSY, "%s: %s", name, reason);

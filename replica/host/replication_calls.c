@@ -60,7 +60,7 @@ static void on_register_reply(void *user, const struct kv_reply *reply)
             membership = (struct membership){0}; /* treated as another shard's value */
         outcome.membership = &membership;
     }
-    member_register_reply(&replication->member, &outcome, clock_now_ms());
+    member_handle_register_reply(&replication->member, &outcome, clock_now_ms());
     replication_finish_step(replication);
 }
 

@@ -83,7 +83,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_finish_step(replication);
     if (rc == 0 && !was_in_shard)
         replication_lift_suspension(replication);
-    bool can_send = member_leads(&replication->member) || (replica.is_sub && replication->primary_committed);
+    bool can_send = member_is_primary(&replication->member) || (replica.is_sub && replication->primary_committed);
     if (rc == 0 && !can_send) {
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
@@ -92,7 +92,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
     conn->apart = true;
-    const char *reason = rc == 0 ? member_check_follower(&replication->member, &replica, clock_now_ms()) : NULL;
+    const char *reason = rc == 0 ? member_check_replica(&replication->member, &replica, clock_now_ms()) : NULL;
     if (reason) {
         replication_reject(conn, message->id, -EEXIST, "%s", reason);
         replication_finish_step(replication);
@@ -120,7 +120,7 @@ static void on_ack(struct replication *replication, struct conn *conn, const str
     if (link->replica.is_sub)
         return; /* commits do not wait for sub-replicas */
     replication_check_reachable(replication, link, now_ms);
-    member_acknowledged(&replication->member, &link->replica, &ack, now_ms);
+    member_handle_ack(&replication->member, &link->replica, &ack, now_ms);
     replication_log_slow(replication, link);
     replication_finish_step(replication);
 }
@@ -137,7 +137,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
         return;
     }
     replication_suspend_if_polled(replication, &status_request);
-    member_status_request(&replication->member, &status_request, clock_now_ms(), &status);
+    member_handle_status_request(&replication->member, &status_request, clock_now_ms(), &status);
     replication_finish_step(replication);
     replication_search_request(replication, conn, &status_request);
     replication_find_primary(replication);

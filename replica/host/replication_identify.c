@@ -182,8 +182,9 @@ static void on_command_identified(void *user, uint64_t node, bool has_replied)
 static bool needs_identifying(const struct replication *replication, const struct kv_request *request)
 {
     bool names_member = request->op == KV_OP_FAILOVER || request->op == KV_OP_FORGET;
-    return (names_member ? member_leads(&replication->member) : request->op == KV_OP_REPLICAOF) && request->name.len &&
-           request->name.len < ROSTER_ADDRESS_BYTES && memchr(request->name.data, ':', request->name.len);
+    return (names_member ? member_is_primary(&replication->member) : request->op == KV_OP_REPLICAOF) &&
+           request->name.len && request->name.len < ROSTER_ADDRESS_BYTES &&
+           memchr(request->name.data, ':', request->name.len);
 }
 
 void replication_admin_request(struct replication *replication, struct conn *conn, const struct message *message)

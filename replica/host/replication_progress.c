@@ -10,7 +10,7 @@ void replication_on_progress(void *user)
 {
     struct replication *replication = user;
     struct member_heartbeats heartbeats;
-    if (!member_progress(&replication->member, clock_now_ms(), &heartbeats))
+    if (!member_report_progress(&replication->member, clock_now_ms(), &heartbeats))
         return;
     senders_send_heartbeat(&replication->senders, heartbeats.to_replicas_ms, engine_time_ns(replication->engine));
     if (heartbeats.to_primary_ms)

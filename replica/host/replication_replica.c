@@ -115,7 +115,7 @@ static void on_append(struct primary_link *link, const struct append *append, st
     struct replication *replication = link->owner;
     struct membership membership;
     struct decode decode = {append->membership.data, append->membership.data + append->membership.len, false};
-    if (!member_accept_feed(&replication->member, append, clock_now_ms(), ret_ack))
+    if (!member_accept_append(&replication->member, append, clock_now_ms(), ret_ack))
         return;
     engine_heed_time(replication->engine, append->time_ns);
     if (link->state == PRIMARY_LINK_STREAMING)
@@ -130,7 +130,7 @@ static void on_append(struct primary_link *link, const struct append *append, st
     if (append->membership.len && !decode.bad)
         member_adopt(&replication->member, &membership, clock_now_ms());
     if (link->state == PRIMARY_LINK_STREAMING)
-        member_followed(&replication->member, append);
+        member_finish_append(&replication->member, append);
     replication_finish_step(replication);
 }
 
@@ -143,10 +143,10 @@ static void on_reload(struct primary_link *link, bool loaded, bool is_full_sync)
     if (loaded) {
         replication->member.file.is_foreign &= !is_full_sync;
         const struct member_log log = replication_log(replication);
-        member_log_reloaded(&replication->member, &log, clock_now_ms());
+        member_reload_log(&replication->member, &log, clock_now_ms());
         replication_finish_step(replication);
     } else if (is_full_sync) {
-        member_log_replaced(&replication->member, clock_now_ms());
+        member_begin_full_sync(&replication->member, clock_now_ms());
     }
 }
 

@@ -11,7 +11,7 @@ enum {
     TICKS_PER_HEARTBEAT = SHARD_HEARTBEAT_MS / SHARD_TICK_MS,
     TICKS_PER_SECOND = 1000 / SHARD_TICK_MS,
     TICKS_PER_COMMIT_SAVE = 5,
-    SHORTAGE_MS = 3000,
+    BELOW_MIN_GRACE_MS = 3000,
 };
 
 void member_init(struct member *member, struct member_host *host, const struct member_options *options, uint64_t seed,
@@ -43,9 +43,9 @@ uint64_t member_random(struct member *member)
 
 void member_set_blocked(struct member *member, const char *text)
 {
-    if (text[0] && strcmp(text, member->blocked) != 0)
+    if (text[0] && strcmp(text, member->blocked_reason) != 0)
         member_log(member, LOG_LEVEL_WARNING, "%s", text);
-    snprintf(member->blocked, sizeof member->blocked, "%s", text);
+    snprintf(member->blocked_reason, sizeof member->blocked_reason, "%s", text);
 }
 
 int member_save(struct member *member)
@@ -56,7 +56,7 @@ int member_save(struct member *member)
         member->file.promised_lease_ms = member->shard.promised_lease_ms;
     int rc = member->host->save(member->host);
     if (rc < 0 && !member->unsaved)
-        member_log(member, LOG_LEVEL_ERROR, "%s cannot be written: %s; until it can, this node acknowledges nothing",
+        member_log(member, LOG_LEVEL_ERROR, "cannot write %s: %s; this node acknowledges nothing until it can",
                    SHARD_FILE_NAME, error_text(rc));
     member->unsaved = rc < 0;
     return rc;
@@ -78,39 +78,39 @@ uint32_t member_count_in_sync(const struct member *member)
     uint32_t count = 0;
     for (uint32_t i = 0; i < shard->config.count; i++) {
         const struct shard_member *now = &shard->config.members[i],
-                                  *wanted = shard_config_find(&shard->proposed, now->node);
-        count += now->in_sync && (!shard->proposed.version || (wanted && wanted->in_sync));
+                                  *proposed = shard_config_find(&shard->proposed, now->node);
+        count += now->in_sync && (!shard->proposed.version || (proposed && proposed->in_sync));
     }
     return count;
 }
 
-/* Without sentinels, a primary that hears fewer than min_in_sync members may have been replaced (election.h). */
-bool member_may_read(const struct member *member, int64_t now_ms)
+/* Without sentinels, a primary that reaches fewer than min_in_sync members may have been replaced (election.h). */
+bool member_can_read(const struct member *member, int64_t now_ms)
 {
-    uint32_t least = member_is_watched(member) ? 0 : member->options.min_in_sync;
+    uint32_t least = member_is_monitored(member) ? 0 : member->options.min_in_sync;
     uint32_t members = member->file.membership.config.count;
     return shard_can_read(&member->shard, now_ms) &&
            member_count_in_sync(member) >= (least < members ? least : members);
 }
 
-bool member_serves(const struct member *member, int64_t now_ms)
+bool member_is_serving(const struct member *member, int64_t now_ms)
 {
-    return member_leads(member) && member->shard.first_index && member_may_read(member, now_ms);
+    return member_is_primary(member) && member->shard.first_index && member_can_read(member, now_ms);
 }
 
-/* With fewer than min_in_sync members in sync, only minor records count as committed, and only once writes are
- * rejected: otherwise a session that had waited to begin would make a write that waits in turn. That also requires that
- * no member outside the set can be promoted without a loss. Sentinels ensure this; without them, such a member may not
- * know that it has been removed (election.h). */
-uint64_t member_releasable(const struct member *member, uint64_t minor_end)
+/* With fewer than min_in_sync members in sync, only session-only records count as committed, and only once writes are
+ * being rejected: otherwise a session that had waited to begin would send a write that waits in turn. This also
+ * requires that no member outside the set can be promoted without a loss. Sentinels ensure that; without them, such a
+ * member may not know that it has been removed (election.h). */
+uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end)
 {
-    uint64_t committed = member_leads(member) ? member->shard.committed : 0;
+    uint64_t committed = member_is_primary(member) ? member->shard.committed : 0;
     uint32_t in_sync = member_count_in_sync(member);
     if (in_sync >= member->options.min_in_sync)
         return committed;
-    if (!member->rejects_writes || !(member_is_watched(member) || in_sync == member->shard.config.count))
+    if (!member->rejects_writes || !(member_is_monitored(member) || in_sync == member->shard.config.count))
         return 0;
-    return committed < minor_end ? committed : minor_end;
+    return committed < session_only_end ? committed : session_only_end;
 }
 
 uint64_t member_synced_by_all(const struct member *member, uint64_t synced)
@@ -127,7 +127,7 @@ uint64_t member_synced_by_all(const struct member *member, uint64_t synced)
     return synced;
 }
 
-struct member_status member_status(const struct member *member)
+struct member_status member_get_status(const struct member *member)
 {
     const struct shard_member *listed = shard_config_find(&member->file.membership.config, member->file.node);
     bool has_unsaved_incarnation = member->unsaved && !(listed && listed->incarnation == member->file.incarnation);
@@ -137,20 +137,20 @@ struct member_status member_status(const struct member *member)
                                   .incarnation = member->file.incarnation,
                                   .process = member->process,
                                   .role = member->shard.role,
-                                  .is_serving = member_serves(member, member->now_ms),
+                                  .is_serving = member_is_serving(member, member->now_ms),
                                   .promised = member->shard.promised,
                                   .tail = is_electable ? member->shard.tail : (struct log_position){0},
                                   .membership = member->file.membership,
                                   .priority = member->options.priority,
                                   .min_in_sync = member->options.min_in_sync,
-                                  .register_unreachable = member_misses_register(member)};
+                                  .register_unreachable = member_is_register_unreachable(member)};
 }
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
-bool member_misses_register(const struct member *member)
+bool member_is_register_unreachable(const struct member *member)
 {
-    return member_is_watched(member) && register_client_is_unreachable(&member->register_client, member->now_ms);
+    return member_is_monitored(member) && register_client_is_unreachable(&member->register_client, member->now_ms);
 }
 
 void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES])
@@ -186,28 +186,28 @@ void member_read_register(struct member *member)
 void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership)
 {
     struct register_actions actions = {0};
-    bool leaves_alone =
-        member_leads(member) && count_in_sync(&membership->config) == 1 && count_in_sync(&member->shard.config) > 1;
-    register_client_swap(&member->register_client, &member->file.membership, membership->config.version, leaves_alone,
+    bool shrinks_to_one = member_is_primary(member) && count_in_sync(&membership->config) == 1 &&
+                          count_in_sync(&member->shard.config) > 1;
+    register_client_swap(&member->register_client, &member->file.membership, membership->config.version, shrinks_to_one,
                          member->now_ms, &actions);
     call_sentinels(member, &actions, expected, membership);
 }
 
-void member_register_reply(struct member *member, const struct register_reply *reply, int64_t now_ms)
+void member_handle_register_reply(struct member *member, const struct register_reply *reply, int64_t now_ms)
 {
     struct register_client *client = &member->register_client;
     bool had_majority = register_client_has_majority(client, &member->file.membership);
     member->now_ms = now_ms;
     if (!register_client_reply(client, &member->file.membership, reply, now_ms) || !member->in_shard)
         return;
-    member_take_roster(member, reply->membership, false);
+    member_install_membership(member, reply->membership, false);
     if (member->shard.role == ROLE_NONE)
         member_confirm(member);
     switchover_advance(member);
     promotion_advance(member);
     if (!had_majority && register_client_has_majority(client, &member->file.membership) &&
-        member->shard.proposed.version && member->shard.proposed.version == client->alone_version)
-        member_act(member, &(struct shard_actions){.propose = true});
+        member->shard.proposed.version && member->shard.proposed.version == client->shrink_version)
+        member_run_actions(member, &(struct shard_actions){.propose = true});
 }
 
 /* Reads the register when that is due, and reports if the shard is blocked because the register is unreachable. */
@@ -216,22 +216,22 @@ static void tick_register(struct member *member)
     struct register_actions actions = {0};
     char text[ERROR_TEXT_BYTES] = "";
     bool is_active =
-        member_leads(member) ? member_serves(member, member->now_ms) : member->host->has_primary(member->host);
-    if (member_misses_register(member) && !is_active)
+        member_is_primary(member) ? member_is_serving(member, member->now_ms) : member->host->has_primary(member->host);
+    if (member_is_register_unreachable(member) && !is_active)
         member_explain_register(member, text);
     else if (member->file.state == DISK_OUTDATED && !is_active)
         snprintf(text, sizeof text,
                  "this node's data directory is outdated, and it waits for a member with newer data. If there is none, "
                  "run `kv promote --force` here");
     member_set_blocked(member, text);
-    if (member_is_watched(member) && !member->file.is_sub)
+    if (member_is_monitored(member) && !member->file.is_sub)
         register_client_tick(&member->register_client, &member->file.membership, is_active, member->now_ms, &actions);
     call_sentinels(member, &actions, 0, NULL);
 }
 
 /* --- the next roster ---------------------------------------------------------------------------------------------- */
 
-/* The node may listen at another address than before its restart. The next roster tells the others. */
+/* The node may listen at another address than before its restart. The next membership publishes the new address. */
 static void set_own_address(const struct member *member, struct membership *membership)
 {
     const char *announce = member->options.announce;
@@ -245,8 +245,8 @@ static void set_own_address(const struct member *member, struct membership *memb
         (void)membership_set_address(membership, file->node, file->incarnation, address);
 }
 
-/* Has this disconnected member left the shard, or is another member connected from its address? In the second case it
- * has lost its disk, and its id will not return. */
+/* Returns whether this disconnected member has left the shard, or another member is connected from its address. In the
+ * second case the member has lost its disk, and its id will not return. */
 static bool is_gone(const struct member *member, const struct membership *membership, uint32_t at)
 {
     const struct shard_config *config = &membership->config;
@@ -260,8 +260,9 @@ static bool is_gone(const struct member *member, const struct membership *member
     return !membership->addresses[at][0];
 }
 
-/* The roster of the proposed configuration, with the members' current addresses, and without those that are gone. */
-static void build_roster(const struct member *member, struct membership *ret_membership)
+/* Builds the membership for the proposed configuration, with the members' current addresses and without members that
+ * are gone. */
+static void build_membership(const struct member *member, struct membership *ret_membership)
 {
     struct member_replica replica;
     *ret_membership = member->file.membership;
@@ -277,8 +278,8 @@ static void build_roster(const struct member *member, struct membership *ret_mem
     }
 }
 
-/* Has a replica's address changed, or is a member gone? */
-static bool roster_is_stale(const struct member *member)
+/* Returns whether a replica's address has changed or a member is gone. */
+static bool is_membership_stale(const struct member *member)
 {
     const struct membership *membership = &member->file.membership;
     struct member_replica replica;
@@ -290,7 +291,7 @@ static bool roster_is_stale(const struct member *member)
     return member->corrected_in == membership->config.version;
 }
 
-static void log_home(struct member *member)
+static void log_sentinel_group(struct member *member)
 {
     const struct sentinel_group *group = &member->file.membership.group;
     char all[ERROR_TEXT_BYTES];
@@ -306,25 +307,25 @@ static void publish(struct member *member, const struct membership *before, stru
 {
     const struct membership *membership = &member->file.membership;
     member->shard.proposes_first = member->file.next_incarnation && membership->group.registers_id;
-    member->host->roster_changed(member->host);
+    member->host->membership_changed(member->host);
     if (membership->group.registers_id != before->group.registers_id ||
         membership->group.since != before->group.since) {
         register_client_reset(&member->register_client);
-        log_home(member);
+        log_sentinel_group(member);
     }
-    for (uint32_t i = 0; member_leads(member) && i < membership->config.count; i++) {
+    for (uint32_t i = 0; member_is_primary(member) && i < membership->config.count; i++) {
         const struct shard_member *now = &membership->config.members[i],
                                   *then = shard_config_find(&before->config, now->node);
         if (now->in_sync != (then && then->in_sync))
             member_log(member, LOG_LEVEL_INFO, "%s is %s", membership->addresses[i],
-                       now->in_sync ? "in sync" : "not in sync any more");
+                       now->in_sync ? "in sync" : "no longer in sync");
     }
     if (!member->host->is_loading(member->host) && !member->identity.is_unverified) /* otherwise member_resume does */
         shard_set_config(&member->shard, &membership->config, member->now_ms, next);
 }
 
 /* Without a register, the configuration has changed once the primary has saved it. The caller retries an error. */
-static void establish(struct member *member, const struct membership *membership, struct shard_actions *next)
+static void commit_locally(struct member *member, const struct membership *membership, struct shard_actions *next)
 {
     const struct membership before = member->file.membership;
     member->file.membership = *membership;
@@ -332,11 +333,11 @@ static void establish(struct member *member, const struct membership *membership
         member->file.membership = before;
         return;
     }
-    identity_take_roster(member, membership);
+    identity_check_membership(member, membership);
     publish(member, &before, next);
 }
 
-void member_take_roster(struct member *member, const struct membership *membership, bool lost)
+void member_install_membership(struct member *member, const struct membership *membership, bool may_lose_writes)
 {
     struct shard_actions actions = {0};
     if (membership->shard != member->file.membership.shard ||
@@ -344,23 +345,24 @@ void member_take_roster(struct member *member, const struct membership *membersh
         return;
     const struct membership before = member->file.membership;
     const struct shard_member *self = shard_config_find(&before.config, member->file.node);
-    bool was_cut = self && self->incarnation != member->file.incarnation; /* it is elected only if all logs were cut */
+    /* if so, it is elected only if all logs were truncated */
+    bool was_truncated = self && self->incarnation != member->file.incarnation;
     if (membership->config.primary == member->file.node && !membership->group.registers_id)
-        member->lost |= lost || was_cut;
-    member->lead_failed &= membership->config.primary == member->file.node;
+        member->may_lose_writes |= may_lose_writes || was_truncated;
+    member->first_record_failed &= membership->config.primary == member->file.node;
     if (membership->config.version <= member->shard.config.version)
         member_reset_shard(member); /* an old disk has forked the configuration, and its versions do not compare */
-    identity_take_roster(member, membership);
+    identity_check_membership(member, membership);
     member->file.membership = *membership;
     (void)member_save(member);
     publish(member, &before, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
 }
 
 void member_adopt(struct member *member, const struct membership *membership, int64_t now_ms)
 {
     member->now_ms = now_ms;
-    member_take_roster(member, membership, false);
+    member_install_membership(member, membership, false);
 }
 
 void member_confirm(struct member *member)
@@ -371,7 +373,7 @@ void member_confirm(struct member *member)
         return;
     member->poll.cleared = config->version + 1;
     shard_set_config(&member->shard, config, member->now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
 }
 
 /* --- the shard's actions ------------------------------------------------------------------------------------------ */
@@ -380,7 +382,7 @@ static const char *cause_of(const struct shard_config *config)
 {
     if (config->cause == CAUSE_RESTART)
         return "";
-    return config->cause == CAUSE_SWITCHOVER ? ": the former one has handed over" : ": the former one has failed";
+    return config->cause == CAUSE_SWITCHOVER ? ", after a switchover" : ": the former one has failed";
 }
 
 static void step_down(struct member *member)
@@ -389,79 +391,79 @@ static void step_down(struct member *member)
     member->host->step_down(member->host);
 }
 
-/* After a failure the next tick retries. */
-static void lead(struct member *member, struct shard_actions *next)
+/* Writes the epoch's first record. After a failure, the next tick retries. */
+static void become_primary(struct member *member, struct shard_actions *next)
 {
     struct shard *shard = &member->shard;
     uint64_t index = 0;
-    member->lost |= shard->config.cause == CAUSE_UNCLEAN_FAILOVER;
+    member->may_lose_writes |= shard->config.cause == CAUSE_UNCLEAN_FAILOVER;
     int rc = member->unsaved ? member_save(member) : 0; /* a restart must not forget this epoch */
     if (rc == 0)
-        rc = identity_lead(member);
+        rc = identity_record_takeover(member);
     if (rc == 0)
-        rc = member->host->lead(member->host, member->lost, &index);
-    if (rc < 0 && !member->lead_failed)
-        member_log(member, LOG_LEVEL_ERROR, "this node is to be the primary, and cannot write to its log: %s",
+        rc = member->host->become_primary(member->host, member->may_lose_writes, &index);
+    if (rc < 0 && !member->first_record_failed)
+        member_log(member, LOG_LEVEL_ERROR, "this node was elected primary, but cannot write to its log: %s",
                    error_text(rc));
-    member->lead_failed = rc < 0;
+    member->first_record_failed = rc < 0;
     if (rc < 0)
         return;
-    if (member->lost)
-        member_log(member, LOG_LEVEL_WARNING, "acknowledged changes may be missing behind index %llu",
+    if (member->may_lose_writes)
+        member_log(member, LOG_LEVEL_WARNING, "acknowledged writes may be missing after index %llu",
                    (unsigned long long)shard->tail.index);
-    member->lost = false;
+    member->may_lose_writes = false;
     member_log(member, LOG_LEVEL_INFO, "this node is the primary of epoch %llu, from index %llu on%s",
                (unsigned long long)shard->epoch, (unsigned long long)index, cause_of(&shard->config));
     member->identity.has_taken_over = true;
     shard_set_first_index(shard, index, member->now_ms, next);
     member->poll.due_ms = 0;
-    if (member_is_watched(member))
+    if (member_is_monitored(member))
         member_read_register(member); /* finds a responsive sentinel before the first compare-and-swap */
 }
 
-/* Does the proposal remove a member from the in-sync set, or change the epoch without a switchover? */
+/* Returns whether the proposal removes a member from the in-sync set, or changes the epoch without a switchover. */
 static bool needs_poll(const struct shard *shard)
 {
-    const struct shard_config *now = &shard->config, *wanted = &shard->proposed;
+    const struct shard_config *now = &shard->config, *proposed = &shard->proposed;
     for (uint32_t i = 0; i < now->count; i++) {
-        const struct shard_member *entry = shard_config_find(wanted, now->members[i].node);
+        const struct shard_member *entry = shard_config_find(proposed, now->members[i].node);
         if (now->members[i].in_sync && !(entry && entry->in_sync))
             return true;
     }
-    return wanted->primary == now->primary && wanted->epoch != now->epoch;
+    return proposed->primary == now->primary && proposed->epoch != now->epoch;
 }
 
 /* If the configuration does not change, shard_tick proposes it again. */
 static void propose(struct member *member, struct shard_actions *next)
 {
     struct membership membership;
-    build_roster(member, &membership);
+    build_membership(member, &membership);
     bool renews =
         membership.config.primary == member->file.node && membership.config.epoch != member->shard.config.epoch;
-    if (member_is_watched(member) && (renews || (member->shard.proposes_first && !member_leads(member))) &&
-        (member->unsaved || member->lead_failed))
-        return; /* it could not lead that epoch, and would obstruct the sentinels */
-    if (member_is_watched(member))
+    if (member_is_monitored(member) && (renews || (member->shard.proposes_first && !member_is_primary(member))) &&
+        (member->unsaved || member->first_record_failed))
+        return; /* this node could not begin that epoch, and would obstruct the sentinels */
+    if (member_is_monitored(member))
         member_swap_register(member, member->shard.config.version, &membership);
     else if (!needs_poll(&member->shard) || member->poll.cleared == membership.config.version)
-        establish(member, &membership, next);
-    else if (member_leads(member)) /* otherwise POLL_START is due */
+        commit_locally(member, &membership, next);
+    else if (member_is_primary(member)) /* otherwise POLL_START is due */
         poll_start(member, POLL_REMOVAL, 0);
 }
 
-/* While fewer than min_in_sync members are in sync, writes wait. New ones are rejected only after SHORTAGE_MS, so that
- * clients do not notice a switchover. */
-static void check_shortage(struct member *member)
+/* While fewer than min_in_sync members are in sync, writes wait. New writes are rejected only after BELOW_MIN_GRACE_MS,
+ * so that clients do not notice a switchover. */
+static void check_min_in_sync(struct member *member)
 {
-    if (!member_leads(member) || member_count_in_sync(member) >= member->options.min_in_sync)
-        member->short_ms = 0;
-    else if (!member->short_ms)
-        member->short_ms = member->now_ms;
-    member->rejects_writes =
-        member->short_ms && member->now_ms - member->short_ms >= shard_scale_ms(&member->options.times, SHORTAGE_MS);
+    if (!member_is_primary(member) || member_count_in_sync(member) >= member->options.min_in_sync)
+        member->below_min_ms = 0;
+    else if (!member->below_min_ms)
+        member->below_min_ms = member->now_ms;
+    member->rejects_writes = member->below_min_ms && member->now_ms - member->below_min_ms >=
+                                                         shard_scale_ms(&member->options.times, BELOW_MIN_GRACE_MS);
 }
 
-void member_act(struct member *member, const struct shard_actions *first)
+void member_run_actions(struct member *member, const struct shard_actions *first)
 {
     struct shard_actions actions = *first;
     bool has_proposed = false;
@@ -474,15 +476,15 @@ void member_act(struct member *member, const struct shard_actions *first)
         if (actions.step_down)
             step_down(member);
         if (actions.become_primary)
-            lead(member, &next);
+            become_primary(member, &next);
         if (actions.propose)
             propose(member, &next);
         has_proposed |= actions.propose;
         actions = next;
     }
-    check_shortage(member);
-    identity_note_commit(member);
-    if (has_proposed && !member_leads(member))
+    check_min_in_sync(member);
+    identity_record_commit(member);
+    if (has_proposed && !member_is_primary(member))
         member->host->heartbeat(member->host); /* carries the roster to the new primary */
 }
 
@@ -491,7 +493,7 @@ bool member_promise(struct member *member, uint64_t epoch)
     struct shard_actions actions = {0};
     bool granted =
         !member->host->is_loading(member->host) && shard_promise(&member->shard, epoch, member->now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     return granted && !member->unsaved;
 }
 
@@ -509,9 +511,9 @@ static void init_shard(struct member *member, struct log_position tail, uint64_t
 
 void member_reset_shard(struct member *member)
 {
-    if (member_leads(member))
+    if (member_is_primary(member))
         step_down(member);
-    member->lead_failed = false;
+    member->first_record_failed = false;
     member->poll.due_ms = 0;
     init_shard(member, member->shard.tail, member->shard.synced);
 }
@@ -523,26 +525,26 @@ void member_resume(struct member *member)
     if (member->identity.is_unverified)
         return;
     set_own_address(member, &file->membership);
-    member->host->roster_changed(member->host);
+    member->host->membership_changed(member->host);
     if (file->membership.config.primary == file->node || member->host->is_loading(member->host))
         return; /* the register or a poll must first confirm that it is still the primary */
     shard_set_config(&member->shard, &file->membership.config, member->now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
 }
 
-/* At a start, and when the end of the log has moved. */
+/* Reinitializes the shard state, at a start and after the log was truncated or replaced. */
 static void restart_shard(struct member *member, const struct member_log *log)
 {
     init_shard(member, member->file.is_foreign ? (struct log_position){0} : log->tail, log->synced);
     member->in_shard = true;
-    member->host->roster_changed(member->host);
+    member->host->membership_changed(member->host);
     member_resume(member);
 }
 
-void member_log_reloaded(struct member *member, const struct member_log *log, int64_t now_ms)
+void member_reload_log(struct member *member, const struct member_log *log, int64_t now_ms)
 {
     member->now_ms = now_ms;
-    if (!log->is_whole)
+    if (!log->is_complete)
         identity_lose_log(member);
     if (log_position_is_after(member->file.committed, log->tail))
         member->file.committed = log->tail;
@@ -550,7 +552,7 @@ void member_log_reloaded(struct member *member, const struct member_log *log, in
     restart_shard(member, log);
 }
 
-void member_log_replaced(struct member *member, int64_t now_ms)
+void member_begin_full_sync(struct member *member, int64_t now_ms)
 {
     member->now_ms = now_ms;
     identity_lose_log(member);
@@ -561,7 +563,7 @@ void member_start(struct member *member, const struct member_log *log, bool is_f
 {
     member->now_ms = now_ms;
     identity_start(member, is_file_copy);
-    member_log_reloaded(member, log, now_ms);
+    member_reload_log(member, log, now_ms);
     identity_tick(member);
 }
 
@@ -587,7 +589,7 @@ int member_bootstrap(struct member *member, uint64_t node, const char *address, 
         return rc;
     restart_shard(member, log);
     shard_set_config(&member->shard, config, now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     return 0;
 }
 
@@ -604,28 +606,28 @@ int member_join(struct member *member, const struct membership *membership, cons
 
 void member_leave(struct member *member)
 {
-    member->in_shard = member->unsaved = member->lead_failed = member->rejects_writes = false;
+    member->in_shard = member->unsaved = member->first_record_failed = member->rejects_writes = false;
     member->file = (struct shard_file){.incarnation = member->file.incarnation};
     member->shard = (struct shard){0};
-    member->blocked[0] = '\0';
+    member->blocked_reason[0] = '\0';
     member->identity = (struct member_identity){0};
     register_client_reset(&member->register_client);
 }
 
 /* --- steps -------------------------------------------------------------------------------------------------------- */
 
-void member_log_grew(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms)
+void member_advance_log(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms)
 {
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
-    if (!member_leads(member) || !member->shard.first_index)
+    if (!member_is_primary(member) || !member->shard.first_index)
         return;
     actions.sync = shard_commits_synced(&member->shard) && synced < index;
     shard_advance_log(&member->shard, index, synced, now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
 }
 
-bool member_accept_feed(struct member *member, const struct append *append, int64_t now_ms, struct ack *ret_ack)
+bool member_accept_append(struct member *member, const struct append *append, int64_t now_ms, struct ack *ret_ack)
 {
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
@@ -635,12 +637,11 @@ bool member_accept_feed(struct member *member, const struct append *append, int6
     ret_ack->lease_ms = member->shard.times.lease_ms;
     if (!accepts)
         return false;
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     return !member->unsaved || member_save(member) == 0;
 }
 
-void member_acknowledged(struct member *member, const struct sync_request *replica, const struct ack *ack,
-                         int64_t now_ms)
+void member_handle_ack(struct member *member, const struct sync_request *replica, const struct ack *ack, int64_t now_ms)
 {
     const struct shard_peer peer = {.node = replica->node,
                                     .incarnation = replica->incarnation,
@@ -650,26 +651,27 @@ void member_acknowledged(struct member *member, const struct sync_request *repli
                                     .partial_bytes = ack->partial_bytes};
     struct shard_actions actions = {0};
     member->now_ms = now_ms;
-    if (ack->promised > ack->epoch && member_is_watched(member)) {
+    if (ack->promised > ack->epoch && member_is_monitored(member)) {
         shard_handle_rejection(&member->shard, ack->epoch, ack->promised, now_ms, &actions);
     } else if (ack->promised > ack->epoch && ack->epoch == member->shard.epoch) {
-        member->poll.refused = ack->promised;
+        member->poll.rejected_for = ack->promised;
         poll_start(member, POLL_REMOVAL, 0);
     } else {
         shard_handle_ack(&member->shard, ack->epoch, &peer, now_ms, &actions);
     }
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     switchover_advance(member);
 }
 
-/* A sentinel has sent a status request. With offer->since it invites a primary without sentinels to enroll. */
-static void consider_offer(struct member *member, const struct sentinel_group *invitation)
+/* Handles the sentinel group in a status request. With invitation->since, it invites an unmonitored primary to
+ * enroll. */
+static void handle_invitation(struct member *member, const struct sentinel_group *invitation)
 {
     struct shard_actions actions = {0};
     if (invitation->registers_id && invitation->registers_id == member->file.membership.group.registers_id)
         member->register_client.probed_ms = member->now_ms;
-    if (!invitation->since || !invitation->registers_id || member_is_watched(member) ||
-        !member_serves(member, member->now_ms) || member->shard.proposed.version || member->switchover.target ||
+    if (!invitation->since || !invitation->registers_id || member_is_monitored(member) ||
+        !member_is_serving(member, member->now_ms) || member->shard.proposed.version || member->switchover.target ||
         member->unsaved)
         return;
     struct membership membership = member->file.membership;
@@ -677,25 +679,25 @@ static void consider_offer(struct member *member, const struct sentinel_group *i
         invitation->since > membership.config.version ? invitation->since : membership.config.version + 1;
     membership.group = *invitation;
     membership.group.since = membership.config.version;
-    establish(member, &membership, &actions);
-    member_act(member, &actions);
+    commit_locally(member, &membership, &actions);
+    member_run_actions(member, &actions);
 }
 
-void member_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
-                           struct member_status *ret_status)
+void member_handle_status_request(struct member *member, const struct status_request *request, int64_t now_ms,
+                                  struct member_status *ret_status)
 {
     bool granted = false, is_ours = member->in_shard && request->membership.shard == member->file.membership.shard;
     member->now_ms = now_ms;
     if (is_ours)
-        member_take_roster(member, &request->membership, false);
-    if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_leads(member))
+        member_install_membership(member, &request->membership, false);
+    if (is_ours && request->leaving_node && request->leaving_node != member->file.node && member_is_primary(member))
         membership_clear_address(&member->file.membership, request->leaving_node);
     if (member->in_shard)
-        consider_offer(member, &request->invitation);
+        handle_invitation(member, &request->invitation);
     if (is_ours && request->epoch &&
         request->membership.group.registers_id == member->file.membership.group.registers_id)
         granted = member_promise(member, request->epoch);
-    *ret_status = member_status(member);
+    *ret_status = member_get_status(member);
     ret_status->granted = granted;
 }
 
@@ -717,12 +719,12 @@ void member_tick(struct member *member, bool log_fails, int64_t now_ms)
     }
     if (member->unsaved)
         (void)member_save(member);
-    actions.become_primary = member->lead_failed && member_leads(member);
+    actions.become_primary = member->first_record_failed && member_is_primary(member);
     shard_tick(&member->shard, now_ms, &actions);
     if ((member->file.next_incarnation && !member->unsaved) ||
-        (member->ticks % TICKS_PER_SECOND == 0 && roster_is_stale(member)))
+        (member->ticks % TICKS_PER_SECOND == 0 && is_membership_stale(member)))
         shard_renew(&member->shard, now_ms, &actions);
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     if (member->ticks % TICKS_PER_HEARTBEAT == 0)
         member->host->heartbeat(member->host);
     switchover_check_log(member, log_fails);

@@ -3,7 +3,7 @@
 
 bool member_has_primary(const struct member *member, int64_t now_ms)
 {
-    return member_serves(member, now_ms) || member->host->has_primary(member->host);
+    return member_is_serving(member, now_ms) || member->host->has_primary(member->host);
 }
 
 static bool is_connected(const struct member *member, uint64_t node)
@@ -15,7 +15,7 @@ static bool is_connected(const struct member *member, uint64_t node)
 static bool has_all_peers(const struct member *member)
 {
     const struct shard_config *config = &member->file.membership.config;
-    for (uint32_t i = 0; member_leads(member) && i < config->count; i++)
+    for (uint32_t i = 0; member_is_primary(member) && i < config->count; i++)
         if (config->members[i].node != config->primary && !is_connected(member, config->members[i].node))
             return false;
     return member_has_primary(member, member->now_ms);
@@ -36,6 +36,6 @@ void member_find_moved(struct member *member, struct peer_search *search, int64_
         member->corrected_in = membership->config.version;
         member_log(member, LOG_LEVEL_INFO, "member %016llx has moved to %s", (unsigned long long)node,
                    membership->addresses[i]);
-        member->host->roster_changed(member->host);
+        member->host->membership_changed(member->host);
     }
 }

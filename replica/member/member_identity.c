@@ -1,27 +1,27 @@
-/* Recognizes that this node is a copy of a member: a clone, or a backup or disk image that was restored. Nothing on a
- * disk image shows that it is one, so the evidence comes from the other nodes.
+/* Detects that this node is a copy of a member: a clone, or a restored backup or disk image. Nothing on a disk image
+ * shows that it is a copy, so the evidence comes from the other nodes.
  *
- * THE ADDRESS. A starting member first sends a status request to its own address in the roster. If another process with
+ * Address: a starting member first sends a status request to its own address in the membership. If another process with
  * its id replies, this node is a clone, and stops. A directory that was copied file by file is known to be a copy
- * (kvcore/persist/aof/nodeconf.h), and takes the member's place only if it replies at that address itself.
+ * (kvcore/persist/aof/nodeconf.h), and replaces the member only if this node itself replies at that address.
  *
- * THE INCARNATION. Each start draws a new incarnation, which enters the roster before the member adds to its log. The
- * primary includes it in its first configuration change; a replica uses it to rejoin the in-sync set.
- * So a copy from before that start finds an incarnation in the roster that it never had. It is then SUPERSEDED, and
- * does not present the member's id. If it is at the member's address, it is a restored disk, and becomes OUTDATED: it
- * follows, and reports an empty log so that no election chooses it. The same holds for an original whose place a clone
- * took while it was stopped, once that clone is gone and out of sync.
+ * Incarnation: each start generates a new incarnation, which enters the membership before the member appends to its
+ * log. The primary includes it in its first configuration change; a replica uses it to rejoin the in-sync set. A copy
+ * from before that start therefore finds an incarnation in the membership that it never had. The copy is then
+ * SUPERSEDED, and does not present the member's id. If it is at the member's address, it is a restored disk, and
+ * becomes OUTDATED: it replicates, and reports an empty log so that no election chooses it. The same applies to an
+ * original that a clone replaced while it was stopped, once that clone is gone and out of sync.
  *
- *              the roster lists an incarnation                this node replies
- *              that this disk never had                       at the member's address
- *    CURRENT ────────────────────────────────> SUPERSEDED ─────────────────────────────────────> OUTDATED
- *     ^   └──────────── a replica has committed records that this primary lacks ──────────────────^  │
- *     └───────────────────────────────────────── in sync again ──────────────────────────────────────┘
+ *               the membership lists an incarnation            this node replies
+ *               that this disk never had                       at the member's address
+ *     CURRENT ────────────────────────────────> SUPERSEDED ─────────────────────────────────────> OUTDATED
+ *      ^   └──────────── a replica has committed records that this primary lacks ──────────────────^  │
+ *      └───────────────────────────────────────── in sync again ──────────────────────────────────────┘
  *
- * THE COMMIT POSITION. Each member saves how far it knows its log to be committed, and never truncates below that. Only
- * `kv promote --force`, for a whole shard, and `kv replicaof --force`, for one member, lift this. A primary that learns
- * of committed records that it lacks steps down, unless it has acknowledged writes of its own meanwhile. Then the logs
- * have diverged, both sides keep their data, and the operator decides.
+ * Commit position: each member saves how far its log is known to be committed, and never truncates below that. Only `kv
+ * promote --force`, for a whole shard, and `kv replicaof --force`, for one member, override this. A primary that learns
+ * of committed records that it lacks steps down, unless it has already acknowledged writes of its own. In that case the
+ * logs have diverged, both sides keep their data, and the operator decides.
  */
 #include "replica/member/member_internal.h"
 
@@ -39,8 +39,8 @@ static const struct shard_member *own_entry(const struct member *member, const s
 
 /* --- incarnations ------------------------------------------------------------------------------------------------- */
 
-/* Based on the wall clock, so that two copies of one disk draw different numbers, and because a node that has left its
- * shard and restarted has forgotten its count. */
+/* Based on the wall clock, so that two copies of one disk generate different numbers, and because a node that has left
+ * its shard and restarted no longer has its last incarnation. */
 uint64_t member_next_incarnation(const struct member *member, uint64_t before, int64_t now_ms)
 {
     uint64_t wall = (uint64_t)(member->wall_offset_ms + now_ms) * 1000 + member->process % 1000;
@@ -60,7 +60,7 @@ static void forget_up_to(struct shard_file *file, uint64_t incarnation)
         memmove(file->unlisted, file->unlisted + 1, --file->unlisted_count * sizeof *file->unlisted);
 }
 
-static uint64_t draw_incarnation(struct member *member)
+static uint64_t generate_incarnation(struct member *member)
 {
     struct shard_file *file = &member->file;
     const struct shard_member *entry = own_entry(member, &file->membership);
@@ -80,7 +80,7 @@ static void set_incarnation(struct member *member, uint64_t incarnation)
     member->shard.proposes_first = false;
 }
 
-void identity_lose_log(struct member *member) { set_incarnation(member, draw_incarnation(member)); }
+void identity_lose_log(struct member *member) { set_incarnation(member, generate_incarnation(member)); }
 
 void identity_propose(const struct member *member, struct shard_config *config)
 {
@@ -99,7 +99,7 @@ bool identity_is_superseded_by(const struct member *member, const struct members
         if (file->unlisted[i] == listed->incarnation)
             return false;
     return file->unlisted_count < UNLISTED_MAX ||
-           listed->incarnation > file->unlisted[0]; /* else it may be forgotten */
+           listed->incarnation > file->unlisted[0]; /* an older one may have been dropped from the full list */
 }
 
 /* --- the address -------------------------------------------------------------------------------------------------- */
@@ -116,14 +116,14 @@ void identity_start(struct member *member, bool is_file_copy)
 {
     member->identity.is_file_copy = is_file_copy;
     member->identity.start_epoch = member->file.membership.config.epoch;
-    identity_take_roster(member, &member->file.membership);
+    identity_check_membership(member, &member->file.membership);
     member->identity.next_is_from_disk = member->file.next_incarnation;
     if (!member->file.next_incarnation)
-        member->file.next_incarnation = draw_incarnation(member);
+        member->file.next_incarnation = generate_incarnation(member);
     begin_check(member, &member->file.membership);
 }
 
-void identity_take_roster(struct member *member, const struct membership *membership)
+void identity_check_membership(struct member *member, const struct membership *membership)
 {
     struct shard_file *file = &member->file;
     const struct shard_member *listed = own_entry(member, membership);
@@ -136,8 +136,8 @@ void identity_take_roster(struct member *member, const struct membership *member
     } else if (listed) {
         if (listed->incarnation == file->next_incarnation) {
             set_incarnation(member, listed->incarnation);
-            if (member->identity.next_is_from_disk) /* another copy of this disk may have used that one */
-                file->next_incarnation = draw_incarnation(member);
+            if (member->identity.next_is_from_disk) /* another copy of this disk may have used that incarnation */
+                file->next_incarnation = generate_incarnation(member);
             member->identity.next_is_from_disk = false;
         }
         forget_up_to(file, listed->incarnation);
@@ -159,8 +159,8 @@ static void pass_check(struct member *member)
     member->identity.is_unverified = member->identity.is_file_copy = false;
     if (member->file.state == DISK_SUPERSEDED) {
         member_log(member, LOG_LEVEL_WARNING,
-                   "this data directory is an outdated copy: the member has run since it was made. This node follows "
-                   "the others, and cannot become the primary until it has caught up");
+                   "this data directory is an outdated copy: the member has run since it was made. This node becomes a "
+                   "replica, and cannot be the primary until it has caught up");
         become_outdated(member);
     }
     member_resume(member);
@@ -176,7 +176,8 @@ static const char *advice(const struct member *member)
                  "--restored=yes";
 }
 
-/* `is_self`: this node has replied at the member's address. Otherwise no node with the member's id has. */
+/* `is_self` is true if this node itself replied at the member's address. Otherwise no node with the member's id
+ * replied. */
 static void finish_check(struct member *member, bool is_self)
 {
     struct member_identity *identity = &member->identity;
@@ -236,7 +237,7 @@ void member_identity_reply(struct member *member, const struct member_status *st
 
 /* --- the commit position ------------------------------------------------------------------------------------------ */
 
-static void note_committed(struct member *member, struct log_position committed)
+static void record_committed(struct member *member, struct log_position committed)
 {
     if (log_position_is_after(committed, member->file.committed)) {
         member->file.committed = committed;
@@ -245,24 +246,24 @@ static void note_committed(struct member *member, struct log_position committed)
 }
 
 /* A record counts only once min_in_sync members have it: before that, `kv promote` may drop it without --force. */
-void member_followed(struct member *member, const struct append *append)
+void member_finish_append(struct member *member, const struct append *append)
 {
     struct log_position tail = member->shard.tail;
     if (append->committed && !member->file.is_sub && member_count_in_sync(member) >= member->options.min_in_sync)
-        note_committed(member,
-                       tail.index < append->committed ? tail : (struct log_position){append->epoch, append->committed});
+        record_committed(
+            member, tail.index < append->committed ? tail : (struct log_position){append->epoch, append->committed});
 }
 
 /* A primary's own epoch counts only once it has a write, so that an outdated primary can still step down and follow. */
-void identity_note_commit(struct member *member)
+void identity_record_commit(struct member *member)
 {
-    if (member_leads(member) && member->shard.committed &&
+    if (member_is_primary(member) && member->shard.committed &&
         member_count_in_sync(member) >= member->options.min_in_sync &&
         member->host->last_write(member->host) > member->identity.inherited.index)
-        note_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
+        record_committed(member, (struct log_position){member->shard.epoch, member->shard.committed});
 }
 
-int identity_lead(struct member *member)
+int identity_record_takeover(struct member *member)
 {
     if (member->identity.has_taken_over)
         return 0;
@@ -271,24 +272,25 @@ int identity_lead(struct member *member)
     return member_save(member);
 }
 
-/* If this primary's log certainly lacks the record, returns the epoch from which it differs. Otherwise 0. */
+/* If this primary's log certainly lacks the record, returns the epoch at which the logs diverge. Otherwise returns
+ * 0. */
 static uint64_t find_fork(const struct member *member, struct log_position record)
 {
     const struct takeover *gap = lineage_find_gap(&member->file.lineage, record);
-    if (!member_leads(member) || !member->shard.first_index || record.epoch < member->file.forced_epoch)
+    if (!member_is_primary(member) || !member->shard.first_index || record.epoch < member->file.forced_epoch)
         return 0;
     if (gap)
         return gap->epoch;
     return record.epoch == member->shard.epoch && record.index > member->shard.tail.index ? record.epoch : 0;
 }
 
-const char *member_check_follower(struct member *member, const struct sync_request *replica, int64_t now_ms)
+const char *member_check_replica(struct member *member, const struct sync_request *replica, int64_t now_ms)
 {
     struct member_replica present;
     member->now_ms = now_ms;
     if (member->host->find_replica(member->host, replica->node, &present) &&
         strcmp(present.address, replica->address) != 0 && now_ms - present.ack_ms < member->options.times.timeout_ms)
-        return "a node with the same id is following already; one of the two runs on a copy of the other's disk";
+        return "a node with the same id is connected already; one of the two runs on a copy of the other's disk";
     uint64_t fork_epoch = find_fork(member, replica->committed);
     if (!fork_epoch)
         return NULL;
@@ -320,18 +322,18 @@ const char *member_accept_primary(struct member *member, const struct sync_reply
 {
     struct shard_file *file = &member->file;
     member->now_ms = now_ms;
-    member_take_roster(member, &sync_reply->membership, false);
+    member_install_membership(member, &sync_reply->membership, false);
     if (member->identity.is_unverified)
         return "this data directory is a copy of another node's";
-    bool is_news = sync_reply->forced_epoch > file->forced_epoch;
-    file->forced_epoch = is_news ? sync_reply->forced_epoch : file->forced_epoch;
+    bool has_changed = sync_reply->forced_epoch > file->forced_epoch;
+    file->forced_epoch = has_changed ? sync_reply->forced_epoch : file->forced_epoch;
     bool loses = sync_reply->mode == SYNC_TRUNCATE &&
                  (sync_reply->common.epoch < file->committed.epoch || sync_reply->common.index < file->committed.index);
     if (loses && sync_reply->has_forced_epoch && file->committed.epoch >= file->forced_epoch)
         return MEMBER_DIVERGED_TEXT;
-    is_news |= !lineage_equal(&file->lineage, &sync_reply->lineage);
+    has_changed |= !lineage_equal(&file->lineage, &sync_reply->lineage);
     file->lineage = sync_reply->lineage;
-    if (is_news)
+    if (has_changed)
         (void)member_save(member);
     renew_as_replica(member);
     return NULL;

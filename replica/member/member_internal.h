@@ -1,4 +1,6 @@
-/* Shared by replica/member*.c. These functions run within a step, and use its time, member->now_ms. */
+/* Internal functions shared by the files that implement member.h. They run within a step, and use its time,
+ * member->now_ms.
+ */
 #ifndef KV_REPLICA_MEMBER_MEMBER_INTERNAL_H
 #define KV_REPLICA_MEMBER_MEMBER_INTERNAL_H
 
@@ -9,47 +11,48 @@
 void member_log(struct member *member, enum log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 uint64_t member_random(struct member *member);
-struct member_status member_status(const struct member *member);
-/* Sets member->blocked, and logs it if it is new. */
+struct member_status member_get_status(const struct member *member);
+/* Sets member->blocked_reason, and logs the reason if it is new. */
 void member_set_blocked(struct member *member, const char *text);
 /* Steps down, and forgets the shard's configuration until member_resume. */
 void member_reset_shard(struct member *member);
 void member_resume(struct member *member);
-/* Carries out the shard's actions, and those that follow from them. */
-void member_act(struct member *member, const struct shard_actions *actions);
-/* As member_adopt. `lost`: acknowledged writes may be missing in the roster's epoch. */
-void member_take_roster(struct member *member, const struct membership *membership, bool lost);
-/* The register, or all members that matter, know no later configuration than this node. */
+/* Performs the shard's actions, and any further actions that they cause. */
+void member_run_actions(struct member *member, const struct shard_actions *actions);
+/* Like member_adopt. `may_lose_writes` is true if acknowledged writes may be missing in the membership's epoch. */
+void member_install_membership(struct member *member, const struct membership *membership, bool may_lose_writes);
+/* Puts the current configuration into effect, once the register or a poll has shown that there is no newer one. */
 void member_confirm(struct member *member);
-/* Promises this epoch, and saves the promise. False: it does not. */
+/* Promises this epoch, and saves the promise. Returns false if the member cannot promise it. */
 bool member_promise(struct member *member, uint64_t epoch);
 void member_read_register(struct member *member);
-/* Must be repeated until the roster is later than `expected`. */
+/* Sends a compare-and-swap. Repeat the call until the membership's version is above `expected`. */
 void member_swap_register(struct member *member, uint64_t expected, const struct membership *membership);
-bool member_misses_register(const struct member *member);
+bool member_is_register_unreachable(const struct member *member);
 void member_explain_register(const struct member *member, char ret_text[ERROR_TEXT_BYTES]);
 
 /* --- member_identity.c --- */
 
 void identity_start(struct member *member, bool is_file_copy);
-/* Call each tick while identity.is_unverified. */
+/* Call this every tick while identity.is_unverified. */
 void identity_tick(struct member *member);
 member_on_status member_identity_reply;
-/* Does this roster list the member with an incarnation that only another copy of its disk can have had? */
+/* Returns whether `membership` lists this member with an incarnation that only another copy of its disk can have
+ * had. */
 bool identity_is_superseded_by(const struct member *member, const struct membership *membership);
-/* Call before `roster` replaces the current one. */
-void identity_take_roster(struct member *member, const struct membership *membership);
+/* Updates the incarnation and the disk state. Call this before `membership` replaces the current one. */
+void identity_check_membership(struct member *member, const struct membership *membership);
 /* Puts the primary's new incarnation into a configuration that it proposes. */
 void identity_propose(const struct member *member, struct shard_config *config);
-/* Records that this member has acknowledged may be missing: begins a new incarnation. */
+/* Begins a new incarnation, because records that this member has acknowledged may be missing. */
 void identity_lose_log(struct member *member);
-/* Call before the first record of an epoch is written. -errno: shard.conf could not be written. */
-int identity_lead(struct member *member);
-void identity_note_commit(struct member *member);
+/* Call this before writing the first record of an epoch. Returns -errno if shard.conf could not be written. */
+int identity_record_takeover(struct member *member);
+void identity_record_commit(struct member *member);
 
 /* --- member_poll.c --- */
 
-/* Does nothing if a poll is in progress. `epoch`: to promise, or 0. */
+/* Starts a poll, unless one is in progress. `epoch` is the epoch that the members should promise, or 0. */
 void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch);
 void poll_start_if_due(struct member *member);
 /* If a promotion is waiting for the register, checks its progress. */

@@ -1,12 +1,12 @@
-/* Polls: a member requests the status of all others, and acts on the replies.
+/* Polls: a member requests the status of all other members, and acts on the replies.
  *
- *   START       the configuration names this restarted node as the primary: election_after_restart decides
- *   ROSTER      a primary sends the roster to disconnected members, and learns of a later one. So does a replica that
- *               finds no primary, because the elected node may not know of its election
- *   REMOVAL     a primary wants to remove a member from the in-sync set, or a replica has rejected its epoch: has
- *               another node been promoted?
- *   PROMOTION   an operator's command: election_promote decides ...
- *   PROMISES    ... and the other members promise the new epoch
+ *    START       the configuration lists this restarted node as the primary: election_after_restart decides
+ *    MEMBERSHIP  a primary sends the membership to disconnected members, and learns of a newer one. So does a replica
+ *                that finds no primary, because the elected node may not know of its election
+ *    REMOVAL     before a primary removes a member from the in-sync set, or after a replica has rejected its epoch,
+ *                it checks whether another node has been promoted
+ *    PROMOTION   an operator's command: election_promote decides
+ *    PROMISES    the second phase of a promotion: the other members promise the new epoch
  *
  * With sentinels, their register replaces START and REMOVAL, and makes the final decision on a promotion.
  */
@@ -21,37 +21,37 @@ enum {
     FAST_TIMEOUT_MS = 100, /* while writes wait for an unresponsive member */
     PROMOTION_TIMEOUT_MS = 1500,
     SWAP_TIMEOUT_MS = 3000,
-    RELEASE_WAIT_MS = 3000, /* after the last status request from a sentinel */
+    UNMONITOR_WAIT_MS = 3000, /* time that must pass after the last status request from a sentinel */
 };
 
 /* --- promotion ---------------------------------------------------------------------------------------------------- */
 
-const char *member_check_promotion(const struct member *member, bool releases, int64_t now_ms,
+const char *member_check_promotion(const struct member *member, bool unmonitors, int64_t now_ms,
                                    char buffer[ERROR_TEXT_BYTES])
 {
     int64_t probed_ms = member->register_client.probed_ms, ago_ms = now_ms - probed_ms;
     if (member->file.is_sub)
-        return "a sub-replica never takes over; `kv replicaof none` lets it serve by itself what it has";
+        return "a sub-replica never takes over; `kv replicaof none` makes it standalone with the data it has";
     if (member->identity.is_unverified)
-        return member->blocked[0] ? member->blocked : "this node is still starting; try again";
+        return member->blocked_reason[0] ? member->blocked_reason : "this node is still starting; try again";
     if (member->file.is_foreign)
-        return "this node has nothing of the shard yet";
-    if (!releases || !probed_ms || ago_ms >= RELEASE_WAIT_MS ||
+        return "this node has none of the shard's data yet";
+    if (!unmonitors || !probed_ms || ago_ms >= UNMONITOR_WAIT_MS ||
         register_client_is_unreachable(&member->register_client, now_ms))
         return NULL;
     snprintf(buffer, ERROR_TEXT_BYTES,
-             "a sentinel was heard %.1f s ago, so they may still watch this shard; once all are stopped, or run "
+             "a sentinel polled this node %.1f s ago, so they may still watch this shard; once all are stopped, or run "
              "without its `monitor`, try again in %d s",
-             (double)ago_ms / 1000, RELEASE_WAIT_MS / 1000);
+             (double)ago_ms / 1000, UNMONITOR_WAIT_MS / 1000);
     return buffer;
 }
 
-void member_promote(struct member *member, bool forced, bool releases, int64_t now_ms)
+void member_promote(struct member *member, bool forced, bool unmonitors, int64_t now_ms)
 {
     struct member_promotion *promotion = &member->promotion;
     member->now_ms = now_ms;
     promotion->forced = forced;
-    promotion->releases = releases;
+    promotion->unmonitors = unmonitors;
     promotion->is_due = true;
     promotion->deadline_ms = now_ms + shard_scale_ms(&member->options.times, PROMOTION_TIMEOUT_MS);
     poll_start_if_due(member);
@@ -62,7 +62,7 @@ static void fail_promotion(struct member *member, const char *text)
     member->host->admin_done(member->host, -EBUSY, text);
 }
 
-/* The old primary's lease may still bind this node or the others. */
+/* Retries until the deadline, because the old primary's lease may still bind this node or the others. */
 static void retry_promotion(struct member *member, const char *text)
 {
     member->promotion.is_due = member->now_ms < member->promotion.deadline_ms;
@@ -70,28 +70,28 @@ static void retry_promotion(struct member *member, const char *text)
         fail_promotion(member, text);
 }
 
-/* While this holds, the primary may serve reads. */
+/* Returns whether the old primary may still serve reads under a lease that this node granted. */
 static bool is_bound_by_lease(const struct member *member) { return member->now_ms < member->shard.lease_until_ms; }
 
-/* The roster is now the proposed one, or another one came first. */
+/* Ends the promotion once the membership has changed, either to the proposed one or to a competing one. */
 static void finish_promotion(struct member *member)
 {
     const struct election_result *result = &member->promotion.result;
     const struct shard_config *config = &member->file.membership.config;
     if (config->epoch < result->membership.config.epoch || config->primary != member->file.node) {
-        fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows who leads it");
+        fail_promotion(member, "the shard has changed meanwhile; `kv replicas` shows its primary");
         return;
     }
     if (member->promotion.forced) {
         member->file.forced_epoch = config->epoch;
         (void)member_save(member);
     }
-    member->host->admin_done(member->host, 0, member->promotion.releases ? result->errmsg.text : NULL);
+    member->host->admin_done(member->host, 0, member->promotion.unmonitors ? result->errmsg.text : NULL);
 }
 
 static void promote_without_register(struct member *member)
 {
-    member_take_roster(member, &member->promotion.result.membership, member->promotion.result.may_lose_writes);
+    member_install_membership(member, &member->promotion.result.membership, member->promotion.result.may_lose_writes);
     finish_promotion(member);
 }
 
@@ -102,7 +102,7 @@ void promotion_advance(struct member *member)
     if (!promotion->is_swapping)
         return;
     bool is_decided = member->file.membership.config.version > promotion->expected;
-    promotion->is_swapping = !is_decided && member_is_watched(member) && member->now_ms < promotion->deadline_ms;
+    promotion->is_swapping = !is_decided && member_is_monitored(member) && member->now_ms < promotion->deadline_ms;
     if (promotion->is_swapping) {
         member_swap_register(member, promotion->expected, &promotion->result.membership);
     } else if (is_decided) {
@@ -118,7 +118,7 @@ static void promote_with_register(struct member *member)
 {
     char text[ERROR_TEXT_BYTES] = "this node cannot promise a new epoch now";
     if (!member_promise(member, member->promotion.result.membership.config.epoch)) {
-        if (member_misses_register(member))
+        if (member_is_register_unreachable(member))
             member_explain_register(member, text);
         retry_promotion(member, text);
         return;
@@ -132,7 +132,7 @@ static void decide_promotion(struct member *member, struct election_result *ret_
 {
     const struct member_promotion *promotion = &member->promotion;
     const struct member_poll *poll = &member->poll;
-    if (promotion->releases)
+    if (promotion->unmonitors)
         election_unmonitor(poll->replies, poll->reply_count, promotion->forced, member_random(member), ret_result);
     else
         election_promote(poll->replies, poll->reply_count, member->options.min_in_sync, promotion->forced,
@@ -146,10 +146,10 @@ static void on_promotion(struct member *member)
     decide_promotion(member, result);
     if (result->outcome == ELECTION_BLOCKED)
         fail_promotion(member, result->errmsg.text);
-    else if (member_serves(member, member->now_ms)) /* it stays the primary, so no promises are needed */
+    else if (member_is_serving(member, member->now_ms)) /* it stays the primary, so no promises are needed */
         promote_without_register(member);
     else if (is_bound_by_lease(member))
-        retry_promotion(member, "this node still hears the primary");
+        retry_promotion(member, "this node still receives heartbeats from the primary");
     else
         poll_start(member, POLL_PROMISES, result->membership.config.epoch);
 }
@@ -161,7 +161,7 @@ static void on_promises(struct member *member)
     for (size_t i = 1; i < poll->reply_count; i++) {
         if (poll->replies[i].granted)
             continue;
-        snprintf(text, sizeof text, "%s still hears the primary",
+        snprintf(text, sizeof text, "%s still receives heartbeats from the primary",
                  membership_address(&member->file.membership, poll->replies[i].node));
         retry_promotion(member, text);
         return;
@@ -170,14 +170,14 @@ static void on_promises(struct member *member)
     decide_promotion(member, &again);
     if (again.outcome == ELECTION_ELECTED && !again.membership.group.registers_id) {
         again.membership.config.epoch = member->promotion.result.membership.config.epoch;
-        member->promotion.result = again; /* for its in-sync set */
+        member->promotion.result = again; /* its in-sync set is more recent */
     }
     if (again.outcome == ELECTION_BLOCKED)
         retry_promotion(member, again.errmsg.text);
     else if (member->shard.promised > member->promotion.result.membership.config.epoch)
         fail_promotion(member, "another member is being promoted; `kv replicas` shows the result");
     else if (is_bound_by_lease(member))
-        retry_promotion(member, "this node hears the primary again");
+        retry_promotion(member, "this node receives heartbeats from the primary again");
     else if (member->promotion.result.membership.group.registers_id)
         promote_with_register(member);
     else
@@ -215,27 +215,28 @@ static void on_start(struct member *member)
     if (result.outcome == ELECTION_ELECTED && awaits_promotion(member))
         return;
     poll->awaited[0] = '\0';
-    member_take_roster(member, &result.membership, result.may_lose_writes);
-    /* If this disk is an old image, a silent member may have records of the next epoch. */
+    member_install_membership(member, &result.membership, result.may_lose_writes);
+    /* If this disk is an old image, a member that did not reply may have records of the next epoch. */
     if (result.outcome == ELECTION_UNCHANGED && result.membership.config.primary == member->file.node &&
         poll->reply_count < result.membership.config.count)
         member->shard.promised += 1 + member_random(member) % ELECTION_RESTART_EPOCHS;
     member_confirm(member);
-    poll->due_ms = 0; /* if another member was elected, it is notified at once */
+    poll->due_ms = 0; /* if another member was elected, notify it immediately */
 }
 
-/* No member knows a later configuration. So if a replica rejects this epoch, its promise led to no election. */
+/* No member has a newer configuration. So if a replica rejects this epoch, its promise did not lead to an election. */
 static void on_removal(struct member *member)
 {
     struct shard_actions actions = {0};
-    if (!member_leads(member))
+    if (!member_is_primary(member))
         return;
     member->poll.cleared = member->shard.config.version + 1;
-    if (member->poll.refused && !awaits_promotion(member))
-        shard_handle_rejection(&member->shard, member->shard.epoch, member->poll.refused, member->now_ms, &actions);
-    member->poll.refused = 0;
+    if (member->poll.rejected_for && !awaits_promotion(member))
+        shard_handle_rejection(&member->shard, member->shard.epoch, member->poll.rejected_for, member->now_ms,
+                               &actions);
+    member->poll.rejected_for = 0;
     actions.propose |= member->shard.proposed.version != 0;
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
 }
 
 /* --- requests and replies ----------------------------------------------------------------------------------------- */
@@ -256,18 +257,18 @@ static void finish_poll(struct member *member)
     poll->kind = POLL_NONE;
     if (!member->in_shard)
         return;
-    poll->replies[0] = member_status(member);
-    if (kind == POLL_ROSTER || kind == POLL_REMOVAL || newest_membership(poll)->group.registers_id ||
+    poll->replies[0] = member_get_status(member);
+    if (kind == POLL_MEMBERSHIP || kind == POLL_REMOVAL || newest_membership(poll)->group.registers_id ||
         identity_is_superseded_by(member, newest_membership(poll))) {
-        member_take_roster(member, newest_membership(poll), false);
-        poll->replies[0] = member_status(member);
+        member_install_membership(member, newest_membership(poll), false);
+        poll->replies[0] = member_get_status(member);
     }
     if (member->identity.is_unverified && (kind == POLL_PROMOTION || kind == POLL_PROMISES))
         fail_promotion(member, "this data directory has turned out to be a copy; see the node's log, and try again");
     if (member->identity.is_unverified)
         return;
-    if (member_is_watched(member) && (kind == POLL_START || kind == POLL_REMOVAL))
-        return; /* sentinels have enrolled the shard meanwhile */
+    if (member_is_monitored(member) && (kind == POLL_START || kind == POLL_REMOVAL))
+        return; /* sentinels enrolled the shard during the poll */
     if (kind == POLL_REMOVAL)
         on_removal(member);
     else if (kind == POLL_START)
@@ -303,7 +304,7 @@ static bool needs_request(const struct member *member, uint64_t node)
 {
     struct member_replica replica;
     return node != member->file.node &&
-           (member->poll.kind != POLL_ROSTER || !member->host->find_replica(member->host, node, &replica));
+           (member->poll.kind != POLL_MEMBERSHIP || !member->host->find_replica(member->host, node, &replica));
 }
 
 void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
@@ -313,8 +314,8 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
         return;
     const struct membership *membership = &member->file.membership;
     const struct status_request request = {
-        .epoch = epoch, .membership = *membership, .sender_is_serving = member_serves(member, member->now_ms)};
-    int64_t timeout_ms = kind == POLL_ROSTER || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
+        .epoch = epoch, .membership = *membership, .sender_is_serving = member_is_serving(member, member->now_ms)};
+    int64_t timeout_ms = kind == POLL_MEMBERSHIP || kind == POLL_REMOVAL ? FAST_TIMEOUT_MS : POLL_TIMEOUT_MS;
     poll->kind = kind;
     poll->due_ms = member->now_ms + POLL_PERIOD_MS;
     poll->reply_count = 1;
@@ -330,7 +331,7 @@ void poll_start(struct member *member, enum poll_kind kind, uint64_t epoch)
 
 void poll_start_if_due(struct member *member)
 {
-    bool is_named = member->file.membership.config.primary == member->file.node;
+    bool is_listed_primary = member->file.membership.config.primary == member->file.node;
     if (member->poll.kind != POLL_NONE || member->promotion.is_swapping)
         return;
     if (member->promotion.is_due) {
@@ -338,11 +339,11 @@ void poll_start_if_due(struct member *member)
         poll_start(member, POLL_PROMOTION, 0);
     } else if (member->now_ms < member->poll.due_ms) {
         return;
-    } else if (is_named && !member_leads(member) && !member_is_watched(member)) {
+    } else if (is_listed_primary && !member_is_primary(member) && !member_is_monitored(member)) {
         if (!member->unsaved) /* an incarnation that is not on disk must not enter the roster */
             poll_start(member, POLL_START, 0);
-    } else if (is_named || !member->host->has_primary(member->host)) {
-        poll_start(member, POLL_ROSTER, 0);
+    } else if (is_listed_primary || !member->host->has_primary(member->host)) {
+        poll_start(member, POLL_MEMBERSHIP, 0);
     }
 }
 

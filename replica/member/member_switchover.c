@@ -1,8 +1,8 @@
-/* A switchover: the primary stops reading requests, waits until the target has every record, and steps down in its
+/* Switchover: the primary stops reading requests, waits until the target has every record, and steps down in its
  * favour. The clients are disconnected, and find the new primary by themselves.
  *
- *   member_switch_over ──> clients paused ──> drained ──> stepped down ──> the roster names the target
- *                               └───────────────┴── an obstacle, or the timeout: clients resume
+ *    member_switch_over ──> clients paused ──> drained ──> stepped down ──> the membership lists the target
+ *                                └───────────────┴── target blocked, or timeout: clients resume
  */
 #include "kvcore/base/error.h"
 #include "replica/member/member_internal.h"
@@ -12,7 +12,7 @@
 enum {
     SWITCHOVER_TIMEOUT_MS = 2000,
     LOG_FAILURE_MS = 1000,            /* time for a snapshot to free disk space */
-    LOG_SWITCHOVER_PERIOD_MS = 60000, /* all members' disks may be full */
+    LOG_SWITCHOVER_PERIOD_MS = 60000, /* minimum time between such switchovers: all disks may be full */
 };
 
 static bool is_better(const struct member_replica *a, const struct member_replica *b)
@@ -20,7 +20,8 @@ static bool is_better(const struct member_replica *a, const struct member_replic
     return a->priority != b->priority ? a->priority < b->priority : a->ack.matched > b->ack.matched;
 }
 
-/* `node` if that replica can take over. For 0: the one with the best priority, then the longest log. 0: none can. */
+/* Returns `node` if that replica can take over. If `node` is 0, returns the replica with the best priority, then the
+ * longest log. Returns 0 if no replica qualifies. */
 static uint64_t choose_target(const struct member *member, uint64_t node)
 {
     const struct shard_config *config = &member->shard.config;
@@ -28,7 +29,7 @@ static uint64_t choose_target(const struct member *member, uint64_t node)
     uint64_t target = 0;
     for (const struct shard_member *entry = config->members; entry < config->members + config->count; entry++) {
         if (!entry->in_sync || !member->host->find_replica(member->host, entry->node, &replica) ||
-            replica.obstacle[0] || (node ? entry->node != node : !replica.priority))
+            replica.blocked_reason[0] || (node ? entry->node != node : !replica.priority))
             continue;
         if (!target || is_better(&replica, &best)) {
             target = entry->node;
@@ -42,14 +43,14 @@ bool member_switch_over(struct member *member, uint64_t node, int64_t now_ms)
 {
     struct member_switchover *switchover = &member->switchover;
     member->now_ms = now_ms;
-    if (!member_leads(member) || switchover->target || !(switchover->target = choose_target(member, node)))
+    if (!member_is_primary(member) || switchover->target || !(switchover->target = choose_target(member, node)))
         return false;
     switchover->start_ms = now_ms;
     switchover->deadline_ms = now_ms + shard_scale_ms(&member->options.times, SWITCHOVER_TIMEOUT_MS);
     switchover->is_drained = false;
     member->host->pause_clients(member->host, true);
     member->host->heartbeat(member->host);
-    if (member_is_watched(member))
+    if (member_is_monitored(member))
         member_read_register(member);
     return true;
 }
@@ -63,7 +64,7 @@ static void finish(struct member *member, int error, const char *text)
 }
 
 /* This node has stepped down. The switchover ends with the next roster. */
-static void await_roster(struct member *member)
+static void await_membership(struct member *member)
 {
     const struct membership *membership = &member->file.membership;
     char text[ERROR_TEXT_BYTES] = "the shard's configuration could not be saved yet";
@@ -74,14 +75,14 @@ static void await_roster(struct member *member)
     } else if (has_changed) {
         finish(member, -EBUSY, "the shard has changed meanwhile; try again");
     } else if (member->now_ms > member->switchover.deadline_ms) {
-        if (member_is_watched(member))
+        if (member_is_monitored(member))
             member_explain_register(member, text);
         finish(member, KV_UNCERTAIN, text);
     }
 }
 
 /* The target must acknowledge a new heartbeat first, because it may be paused. The register must reply too, because no
- * node could serve afterwards without it. Once all writes are committed, their replies get one more step to leave. */
+ * node could serve afterwards without it. Once all writes are committed, their replies get one more step to be sent. */
 static void step_down_if_drained(struct member *member, const struct member_replica *target)
 {
     struct member_switchover *switchover = &member->switchover;
@@ -90,14 +91,14 @@ static void step_down_if_drained(struct member *member, const struct member_repl
     bool was_drained = switchover->is_drained;
     switchover->is_drained = shard->committed == shard->tail.index &&
                              target->ack.heartbeat_ms >= switchover->start_ms && !target->is_unconfirmed &&
-                             (!member_is_watched(member) || member->register_client.reply_ms >= switchover->start_ms);
+                             (!member_is_monitored(member) || member->register_client.reply_ms >= switchover->start_ms);
     if (!switchover->is_drained || !was_drained ||
         !shard_switch_over(shard, switchover->target, member->now_ms, &actions))
         return;
-    member_log(member, LOG_LEVEL_INFO, "handing over to %s",
+    member_log(member, LOG_LEVEL_INFO, "switching over to %s",
                membership_address(&member->file.membership, switchover->target));
     switchover->stepped_down = shard->config.version;
-    member_act(member, &actions);
+    member_run_actions(member, &actions);
     member->host->pause_clients(member->host, false);
 }
 
@@ -106,14 +107,14 @@ static void await_target(struct member *member)
     const struct shard_member *entry = shard_config_find(&member->shard.config, member->switchover.target);
     struct member_replica target;
     char text[ERROR_TEXT_BYTES];
-    if (member_misses_register(member)) {
+    if (member_is_register_unreachable(member)) {
         member_explain_register(member, text);
         finish(member, -EBUSY, text);
-    } else if (!member_leads(member) || member->now_ms > member->switchover.deadline_ms || !entry || !entry->in_sync ||
-               !member->host->find_replica(member->host, entry->node, &target)) {
-        finish(member, -EBUSY, "the replica does not have everything yet, or does not answer");
-    } else if (target.obstacle[0]) {
-        finish(member, -EBUSY, target.obstacle);
+    } else if (!member_is_primary(member) || member->now_ms > member->switchover.deadline_ms || !entry ||
+               !entry->in_sync || !member->host->find_replica(member->host, entry->node, &target)) {
+        finish(member, -EBUSY, "the replica has not caught up yet, or does not reply");
+    } else if (target.blocked_reason[0]) {
+        finish(member, -EBUSY, target.blocked_reason);
     } else {
         step_down_if_drained(member, &target);
     }
@@ -124,7 +125,7 @@ void switchover_advance(struct member *member)
     if (member->switchover.target && !member->switchover.stepped_down)
         await_target(member);
     if (member->switchover.stepped_down)
-        await_roster(member);
+        await_membership(member);
 }
 
 /* A primary whose disk is full or broken still serves reads, so the sentinels would never replace it. */
@@ -132,15 +133,15 @@ void switchover_check_log(struct member *member, bool log_fails)
 {
     struct member_switchover *switchover = &member->switchover;
     int64_t now_ms = member->now_ms;
-    if (!log_fails || !member_leads(member) || !member_is_watched(member))
+    if (!log_fails || !member_is_primary(member) || !member_is_monitored(member))
         return;
     if (!switchover->log_failed_ms || now_ms - switchover->log_failed_ms > LOG_SWITCHOVER_PERIOD_MS)
         switchover->log_failed_ms = now_ms;
     if (now_ms - switchover->log_failed_ms < LOG_FAILURE_MS ||
         (switchover->log_switchover_ms && now_ms - switchover->log_switchover_ms < LOG_SWITCHOVER_PERIOD_MS) ||
-        member_misses_register(member) || member_is_promoting(member) || !member_switch_over(member, 0, now_ms))
+        member_is_register_unreachable(member) || member_is_promoting(member) || !member_switch_over(member, 0, now_ms))
         return;
     switchover->log_switchover_ms = now_ms;
     member_log(member, LOG_LEVEL_WARNING,
-               "this primary refuses changes, since its disk is full or broken: a replica is to take over");
+               "this primary rejects writes because its disk is full or broken: switching over to a replica");
 }

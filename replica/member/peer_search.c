@@ -53,7 +53,7 @@ void peer_search_hint(struct peer_search *search, const char *address, int64_t n
         activate(search, now_ms);
 }
 
-void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool has_roster, unsigned *cursor,
+void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool is_member, unsigned *cursor,
                       int64_t now_ms)
 {
     char address[MEMBER_ADDRESS_BYTES];
@@ -62,7 +62,7 @@ void peer_search_scan(struct peer_search *search, const struct slot_map *map, bo
         const char *at = map->shards[(*cursor)++ % map->shard_count].addresses;
         for (size_t len; (len = strcspn(at, " ")); at += len + (at[len] == ' '), count++) {
             snprintf(address, sizeof address, "%.*s", (int)len, at);
-            locator_add(&search->locator, address, has_roster, now_ms);
+            locator_add(&search->locator, address, is_member, now_ms);
         }
     }
 }

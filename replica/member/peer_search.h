@@ -1,19 +1,22 @@
-/* Finds the members of a shard when their addresses have changed, and the shard that a new node joins. Pure: the owner
- * sends each probe as a `member` request with its own address and an empty roster, and reports the reply.
+/* Finds the members of a shard when their addresses have changed, and the shard that a new node should join. No I/O:
+ * the caller sends each probe as a `member` request with its own address and an empty membership, and reports the
+ * reply.
  *
- * MEMBERS. A member that has lacked a peer for a moment probes every address of its roster, its own included, and the
- * seeds, which are the addresses of `replica-of`. A probe carries the sender's address. A reply carries the address and
- * the roster of the node that replies. All of these are probed in turn, so one name that leads to any member connects
- * the whole shard. kvcore/topology/locator.h decides when a member has moved. The node then corrects its own copy of
- * the roster, and the primary publishes the correction in a new version.
+ * Finding members: a member that has been missing a peer for PEER_SEARCH_DELAY_MS probes every address in its
+ * membership, including its own, and the seeds, which are the addresses in `replica-of`. A probe carries the sender's
+ * address. A reply carries the address and the membership of the node that replies. All of these are probed in turn, so
+ * one name that leads to any member reconnects the whole shard. kvcore/topology/locator.h decides when a member has
+ * moved. The node then corrects its own copy of the membership, and the primary publishes the correction in a new
+ * version.
  *
- * In a cluster a node may have the former address of a node of any shard. So a node that stays lost also probes the
- * addresses of its slot map. A node without replicas has no roster, and looks only for itself.
+ * In a cluster, a node may get the former address of a node of any shard. So a node that still finds no peer also
+ * probes the addresses in its slot map. A node without replicas has no membership, and searches only for itself.
  *
- * A wrong address can only delay a shard: elections and replication identify members by their ids.
+ * A wrong address can only delay a shard, because elections and replication identify members by their ids.
  *
- * JOINING. A node without a shard joins through a seed that belongs to one, and otherwise through the first seed. If
- * the first seed is the node itself and no other seed has a shard, the node serves alone, and the others join it.
+ * Joining: a node without a shard joins through a seed that belongs to a shard, and otherwise through the first seed.
+ * If the first seed is the node itself and no other seed has a shard, the node starts standalone, and the others join
+ * it.
  */
 #ifndef KV_REPLICA_MEMBER_PEER_SEARCH_H
 #define KV_REPLICA_MEMBER_PEER_SEARCH_H
@@ -25,7 +28,7 @@
 
 enum {
     PEER_SEARCH_DELAY_MS = 200,      /* a peer that is missing for a shorter time is just reconnecting */
-    PEER_SEARCH_BOOTSTRAP_MS = 1500, /* for an existing shard to call a first seed that has lost its disk */
+    PEER_SEARCH_BOOTSTRAP_MS = 1500, /* time for an existing shard to poll a first seed that has lost its disk */
 };
 
 enum seed_state { SEED_UNKNOWN, SEED_NO_SHARD, SEED_LOADING, SEED_IN_SHARD, SEED_SELF };
@@ -38,34 +41,36 @@ struct seed {
 struct peer_search {
     struct locator locator;
     uint64_t node;
-    uint64_t process; /* as in struct member_status */
+    uint64_t process; /* see struct member_status */
     struct seed seeds[ADDRESS_NODES_MAX];
     unsigned seed_count;
     int64_t started_ms;
-    int64_t complete_ms;                                                   /* when no peer was last missing */
-    int64_t active_until_ms;                                               /* probes are sent until then */
-    char moved_from[MEMBER_ADDRESS_BYTES], moved_to[MEMBER_ADDRESS_BYTES]; /* of a node without replicas */
+    int64_t complete_ms;     /* when all peers were last present */
+    int64_t active_until_ms; /* probes are sent until then */
+    /* old and new address of a node without replicas */
+    char moved_from[MEMBER_ADDRESS_BYTES], moved_to[MEMBER_ADDRESS_BYTES];
 };
 
-/* `seeds`: addresses separated by commas, or "". */
+/* `seeds` is a comma-separated list of addresses, or "". */
 void peer_search_init(struct peer_search *search, uint64_t node, uint64_t process, const char *seeds, int64_t now_ms);
 
-/* Call this every tick as a member. `is_complete`: a replica has its primary, or a primary has all its replicas. */
+/* Call this every tick on a member. `is_complete` is true if a replica has its primary, or a primary all its
+ * replicas. */
 void peer_search_tick(struct peer_search *search, const struct membership *membership, bool is_complete,
                       int64_t now_ms);
 
-/* A member, perhaps this one, may be at this address. */
+/* Adds an address at which a member, possibly this one, may be running. */
 void peer_search_hint(struct peer_search *search, const char *address, int64_t now_ms);
 
-/* Probes a few more addresses of the slot map, starting at the shard *cursor, which is advanced.
- * `has_roster`: this node is a member of a shard. */
-void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool has_roster, unsigned *cursor,
+/* Probes a few more addresses of the slot map, starting at the shard *cursor, which is advanced. `is_member` is true if
+ * this node is a member of a shard. */
+void peer_search_scan(struct peer_search *search, const struct slot_map *map, bool is_member, unsigned *cursor,
                       int64_t now_ms);
 
-/* The next address to probe, borrowed; NULL: no probe is due. */
+/* Returns the next address to probe (borrowed), or NULL if no probe is due. */
 const char *peer_search_next_probe(struct peer_search *search, int64_t now_ms);
 
-/* Reports a probe. `reply` NULL: it failed. `shard`: the id of this node's shard; 0: it has none. */
+/* Reports the outcome of a probe. `reply` is NULL if it failed. `shard` is the id of this node's shard, or 0. */
 void peer_search_report(struct peer_search *search, uint64_t shard, const char *address,
                         const struct member_status *reply, int64_t now_ms);
 
@@ -77,8 +82,8 @@ enum join_action { JOIN_FOLLOW, JOIN_WAIT, JOIN_BOOTSTRAP };
 /* Call this every tick while joining through the seeds. With JOIN_FOLLOW, *ret_seed is the seed to follow, borrowed. */
 enum join_action peer_search_join(struct peer_search *search, int64_t now_ms, const char **ret_seed);
 
-/* The new address of a node without replicas, which a slot map lists at `recorded`. Borrowed; NULL: it is not known
- * to have moved. */
+/* Returns the new address of a node without replicas that the slot map lists at `recorded` (borrowed), or NULL if no
+ * move is known. */
 const char *peer_search_find_self(struct peer_search *search, const char *recorded, int64_t now_ms);
 
 #endif

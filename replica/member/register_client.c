@@ -5,11 +5,11 @@
 enum {
     HEDGE_MS = 150,
     READ_MS = 5000,     /* the sentinels announce changes; this period only detects that they are unreachable */
-    READ_SOON_MS = 250, /* while the member has no primary, or no reply */
+    READ_SOON_MS = 250, /* while the member has no primary, or a call has no reply */
     READ_START_MS = 60, /* before the first reply, without which the member may not act */
     UNREACHABLE_MS = 1000,
-    UNPROBED_MS = 1500, /* after this the sentinels may be probing an old address; each read reports the current one */
-    ALONE_MS = 3000,
+    UNPROBED_MS = 1500, /* if unpolled this long, the sentinels may have an old address; reads correct that */
+    SHRINK_WAIT_MS = 3000,
 };
 
 void register_client_reset(struct register_client *client)
@@ -18,7 +18,7 @@ void register_client_reset(struct register_client *client)
     client->error[0] = '\0';
 }
 
-static void note_request(struct register_client *client, int64_t now_ms)
+static void record_request(struct register_client *client, int64_t now_ms)
 {
     client->request_ms = client->request_ms ? client->request_ms : now_ms;
 }
@@ -32,7 +32,7 @@ void register_client_read(struct register_client *client, const struct membershi
             continue;
         client->sentinels[i].reads = true;
         actions->reads |= 1u << i;
-        note_request(client, now_ms);
+        record_request(client, now_ms);
     }
 }
 
@@ -48,7 +48,7 @@ void register_client_tick(struct register_client *client, const struct membershi
         register_client_read(client, own, now_ms, actions);
 }
 
-/* The sentinel that gets the compare-and-swap of this version now; negative: none does. */
+/* Returns the sentinel that should get the compare-and-swap of this version now, or -1 for none. */
 static int choose_sentinel(const struct register_client *client, uint32_t count, uint64_t version, int64_t now_ms)
 {
     bool is_early = version == client->swap_version && now_ms - client->swap_ms < HEDGE_MS;
@@ -61,13 +61,13 @@ static int choose_sentinel(const struct register_client *client, uint32_t count,
 }
 
 void register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,
-                          bool leaves_alone, int64_t now_ms, struct register_actions *actions)
+                          bool shrinks_to_one, int64_t now_ms, struct register_actions *actions)
 {
-    if (leaves_alone && client->alone_version != version) {
-        client->alone_version = version;
-        client->alone_ms = now_ms;
+    if (shrinks_to_one && client->shrink_version != version) {
+        client->shrink_version = version;
+        client->shrink_ms = now_ms;
     }
-    if (leaves_alone && !register_client_has_majority(client, own) && now_ms - client->alone_ms < ALONE_MS) {
+    if (shrinks_to_one && !register_client_has_majority(client, own) && now_ms - client->shrink_ms < SHRINK_WAIT_MS) {
         register_client_read(client, own, now_ms, actions);
         return;
     }
@@ -79,14 +79,14 @@ void register_client_swap(struct register_client *client, const struct membershi
     client->swap_version = version;
     client->swap_ms = now_ms;
     actions->swaps |= 1u << at;
-    note_request(client, now_ms);
+    record_request(client, now_ms);
 }
 
-/* Why the register's value is not a roster of this shard; NULL: it is one. */
+/* Returns the reason why the register's value is not a membership of this shard, or NULL if it is one. */
 static const char *check_value(const struct membership *own, const struct membership *value)
 {
     if (!value->shard && value->config.version > own->config.version)
-        return "`kv cluster add --force` has given its data up; start this node with an empty directory";
+        return "`kv cluster add --force` has discarded this shard's data; start this node with an empty directory";
     if (value->shard != own->shard || value->config.version < own->group.since)
         return "their register does not hold this shard; `kv sentinel status` says why";
     return NULL;
@@ -121,7 +121,7 @@ bool register_client_has_majority(const struct register_client *client, const st
 {
     uint32_t count = own->group.sentinels.count, replied = 0;
     for (uint32_t i = 0; i < count; i++)
-        replied += client->sentinels[i].reply_ms >= client->alone_ms;
+        replied += client->sentinels[i].reply_ms >= client->shrink_ms;
     return replied > count / 2;
 }
 
@@ -138,5 +138,6 @@ void register_client_explain(const struct register_client *client, const struct 
     if (client->error[0] && now_ms - client->error_ms < 2 * REGISTER_TIMEOUT_MS)
         snprintf(ret_text, ERROR_TEXT_BYTES, "the shard waits for its sentinels: %.280s", client->error);
     else
-        snprintf(ret_text, ERROR_TEXT_BYTES, "the shard waits for its sentinels, of which none answers: start %s", all);
+        snprintf(ret_text, ERROR_TEXT_BYTES, "the shard waits for its sentinels, and none of them replies: start %s",
+                 all);
 }

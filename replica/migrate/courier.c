@@ -72,7 +72,7 @@ static void locate(struct courier *courier)
 {
     struct replication *replication = courier->replication;
     const struct membership *membership = &replication->member.file.membership;
-    const char *own = replication->member.in_shard && member_serves(&replication->member, clock_now_ms())
+    const char *own = replication->member.in_shard && member_is_serving(&replication->member, clock_now_ms())
                           ? membership_address(membership, replication->member.file.node)
                           : "";
     char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
@@ -204,7 +204,7 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
     struct courier *courier = user;
     const struct sentinel_group *group = &courier->store->state.placement.map->group,
                                 *own = &courier->replication->member.file.membership.group;
-    if (member_is_watched(&courier->replication->member) && own->registers_id == group->registers_id)
+    if (member_is_monitored(&courier->replication->member) && own->registers_id == group->registers_id)
         group = own;
     else if (!courier->replication->member.in_shard &&
              courier->replication->sentinel_group.registers_id == group->registers_id)

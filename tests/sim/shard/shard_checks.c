@@ -46,7 +46,7 @@ void sim_check_commit(int at)
     uint64_t committed = node->member.shard.committed, epoch = node->member.shard.epoch;
     if (epoch == node->last_epoch && committed && committed < node->last_committed)
         sim_fail("the commit index of n%d fell from %" PRIu64 " to %" PRIu64, at, node->last_committed, committed);
-    if (member_releasable(&node->member, 0))
+    if (member_releasable_index(&node->member, 0))
         sim_expose(sim_up_to(node->disk.tail, committed), "a commit");
     node->last_epoch = epoch;
     node->last_committed = committed;

@@ -33,7 +33,8 @@ bool sim_leases_grant(int at, int mount, uint32_t record)
 {
     struct node *node = &sim.nodes[at];
     struct lease *lease = &node->leases[mount - FIRST_MOUNT];
-    bool is_committed = member_releasable(&node->member, 0) >= lease->session || sim_flawed(SHARD_LEASE_BEFORE_SESSION);
+    bool is_committed =
+        member_releasable_index(&node->member, 0) >= lease->session || sim_flawed(SHARD_LEASE_BEFORE_SESSION);
     if (!(sessions_of(node) >> (mount - FIRST_MOUNT) & 1) || !is_committed ||
         record != sim_record_at(node->disk.tail)->last_write)
         return false;

@@ -16,7 +16,7 @@ bool sim_links_find(int at, uint64_t node, struct member_replica *ret_replica)
             found = link;
     if (found)
         *ret_replica = (struct member_replica){.address = found->who.address,
-                                               .obstacle = "",
+                                               .blocked_reason = "",
                                                .priority = found->who.priority,
                                                .ack = found->ack,
                                                .ack_ms = sim_flawed(SHARD_ACCEPTS_TWIN) ? 0 : found->ack_ms};
@@ -45,7 +45,7 @@ void sim_links_send(int at)
         struct message message = message_on(at, to, APPEND);
         message.number = member->shard.committed;
         message.sent_ms =
-            member_leads(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
+            member_is_primary(member) ? shard_heartbeat_ms(&member->shard, sim_clock_ms(at)) : sim_clock_ms(at);
         sim_send(message);
     }
 }
@@ -65,7 +65,7 @@ static void on_follow(int at, const struct message *message)
         (link->run == message->reply_run && message->op < link->id))
         return;
     if (link->run != message->reply_run || link->id != message->op) {
-        const char *refusal = member_check_follower(&node->member, &who, sim_clock_ms(at));
+        const char *refusal = member_check_replica(&node->member, &who, sim_clock_ms(at));
         if (refusal) {
             sim_operator_on_rejection(message->from, refusal);
             return;
@@ -93,7 +93,7 @@ static void on_acknowledge(int at, const struct message *message)
                              .lease_ms = sim.times.lease_ms,
                              .partial_bytes = sim_flawed(SHARD_COUNTS_ONLY_RECORDS) ? 0 : message->number};
     link->ack_ms = sim_clock_ms(at);
-    member_acknowledged(&node->member, &link->who, &link->ack, sim_clock_ms(at));
+    member_handle_ack(&node->member, &link->who, &link->ack, sim_clock_ms(at));
 }
 
 /* --- at a replica --- */
@@ -169,8 +169,8 @@ static void on_welcome(int at, const struct message *message)
     } else if (truncates && node->upstream.is_welcomed) {
         truncate_log(at, common);
         sim_links_leave_primary(at);
-        member_log_reloaded(&node->member, &(struct member_log){sim_place_of(common), sim_synced_index(at), true},
-                            sim_clock_ms(at));
+        member_reload_log(&node->member, &(struct member_log){sim_place_of(common), sim_synced_index(at), true},
+                          sim_clock_ms(at));
     }
 }
 
@@ -205,14 +205,14 @@ static void on_append(int at, const struct message *message)
     if (!node->upstream.is_welcomed || node->upstream.id != message->op || node->upstream.place != message->from)
         return;
     node->upstream.heard_ms = sim_clock_ms(at);
-    if (member_accept_feed(member, &fed, sim_clock_ms(at), &ack)) {
+    if (member_accept_append(member, &fed, sim_clock_ms(at), &ack)) {
         reply.record = take_records(at, message->record);
         reply.sent_ms = message->sent_ms;
         reply.number = sim.transfer_until_ms[at] > sim.now_ms ? (uint64_t)sim.now_ms : 0; /* bytes so far */
         shard_set_tail(&member->shard, sim_place_of(node->disk.tail), sim_synced_index(at));
         member_adopt(member, message->roster, sim_clock_ms(at));
         if (node->upstream.is_welcomed)
-            member_followed(member, &fed);
+            member_finish_append(member, &fed);
         uint32_t committed = sim_up_to(reply.record, fed.committed);
         if (node->upstream.is_welcomed && sim.min_in_sync == 1 && committed > node->knows_committed)
             node->knows_committed = committed;
@@ -261,10 +261,10 @@ void sim_links_settle(int at)
     struct node *node = &sim.nodes[at];
     const struct member *member = &node->member;
     const struct upstream_model *upstream = &node->upstream;
-    if (member_leads(member))
+    if (member_is_primary(member))
         return;
     close_replicas(at);
-    if (upstream->id && (!member_may_follow(member, upstream->incarnation) ||
+    if (upstream->id && (!member_can_keep_link(member, upstream->incarnation) ||
                          (upstream->is_welcomed && upstream->primary != member->file.membership.config.primary))) {
         sim_links_leave_primary(at);
         sim_links_tick(at);

@@ -10,9 +10,9 @@ static int place_of(const struct member_host *host) { return (int)((const struct
 
 bool sim_node_has_begun(int at)
 {
-    return member_leads(&sim.nodes[at].member) && sim.nodes[at].member.shard.first_index;
+    return member_is_primary(&sim.nodes[at].member) && sim.nodes[at].member.shard.first_index;
 }
-bool sim_node_serves(int at) { return member_serves(&sim.nodes[at].member, sim_clock_ms(at)); }
+bool sim_node_serves(int at) { return member_is_serving(&sim.nodes[at].member, sim_clock_ms(at)); }
 
 uint64_t sim_synced_index(int at)
 {
@@ -70,7 +70,7 @@ static void add_record(int at, uint32_t client, uint32_t op, unsigned sessions)
 static void report_log(int at)
 {
     struct node *node = &sim.nodes[at];
-    member_log_grew(&node->member, sim_record_at(node->disk.tail)->index, sim_synced_index(at), sim_clock_ms(at));
+    member_advance_log(&node->member, sim_record_at(node->disk.tail)->index, sim_synced_index(at), sim_clock_ms(at));
 }
 
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions)
@@ -209,9 +209,9 @@ static void end_call(int at, struct call *slot, const struct message *reply)
     const struct call call = *slot;
     slot->id = 0;
     if (call.is_register)
-        member_register_reply(member,
-                              &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
-                              sim_clock_ms(at));
+        member_handle_register_reply(
+            member, &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
+            sim_clock_ms(at));
     else if (call.probed)
         peer_search_report(&sim.nodes[at].search, member->file.membership.shard, call.probed,
                            reply ? sim_status_in(reply) : NULL, sim_clock_ms(at));
@@ -234,7 +234,7 @@ static void on_question(int at, const struct message *message)
     uint64_t promised = node->member.shard.promised;
     if (message->offer)
         question.invitation = message->offer->group;
-    member_status_request(&node->member, &question, sim_clock_ms(at), &status);
+    member_handle_status_request(&node->member, &question, sim_clock_ms(at), &status);
     if (message->address)
         peer_search_hint(&node->search, message->address, sim_clock_ms(at));
     if (status.granted && status.promised > promised) {
@@ -332,9 +332,9 @@ void sim_node_start(int at)
                                             .restore_id = restore_id,
                                             .stop = stop,
                                             .sync = start_sync,
-                                            .lead = lead,
+                                            .become_primary = lead,
                                             .step_down = step_down,
-                                            .roster_changed = roster_changed,
+                                            .membership_changed = roster_changed,
                                             .heartbeat = heartbeat,
                                             .pause_clients = pause_clients,
                                             .query = query,

@@ -11,12 +11,12 @@ static int64_t lease_clock_ms(int at)
 static bool may_leave(int at, const struct waiter *waiter)
 {
     const struct member *member = &sim.nodes[at].member;
-    uint64_t committed = member_releasable(member, 0);
+    uint64_t committed = member_releasable_index(member, 0);
     bool is_committed = (committed && sim_record_at(waiter->record)->index <= committed) ||
                         sim_flawed(waiter->reads ? SHARD_READS_EARLY : SHARD_ANSWERS_EARLY);
     if (!waiter->reads)
         return is_committed && sim_leases_allow(at, waiter->record);
-    return is_committed && (sim_flawed(SHARD_READS_UNLEASED) || member_may_read(member, lease_clock_ms(at)));
+    return is_committed && (sim_flawed(SHARD_READS_UNLEASED) || member_can_read(member, lease_clock_ms(at)));
 }
 
 static void answer(int at, const struct waiter *waiter)
