@@ -45,7 +45,7 @@ struct tree {
     bool has_settings;             /* some directory has, or once had, a policy setting (dir_policy.h) */
     struct radix emptied;          /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
     struct bulk *bulk;             /* NULL unless a bulk load is in progress */
-    struct tree_watcher *cow_hook; /* NULL unless a snapshot is in progress (watcher.h) */
+    struct tree_watcher *cow_hook; /* NULL unless a snapshot is in progress (cow_hook.h) */
     struct dir_path *path;         /* a cache, which read-only functions also update */
     struct tree_slot slots[SLOTS];
 };

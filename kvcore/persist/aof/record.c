@@ -1,4 +1,4 @@
-/* See "Record" in docs/reference/formats.md for the layout, and effect_code.h for the effects.
+/* See "Record" in docs/reference/formats.md for the layout, and effect_codec.h for the effects.
  *
  * The checksum also covers the length, so recovery, which inspects what follows, can distinguish a flipped bit in the
  * length from an incomplete record. Fields that are known only at the end have a fixed size, so that they can be filled
@@ -13,7 +13,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/persist/aof/frame.h"
-#include "kvcore/tree/mutate/effect_code.h"
+#include "kvcore/tree/mutate/effect_codec.h"
 
 enum {
     AT_EFFECT_BYTES = FRAME_HEADER_BYTES,

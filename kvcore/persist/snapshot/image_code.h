@@ -9,7 +9,7 @@
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/tree/mutate/image.h"
+#include "kvcore/tree/mutate/inode_record.h"
 
 enum image_record {
     IMAGE_NODE = 1,

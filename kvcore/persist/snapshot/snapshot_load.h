@@ -1,9 +1,10 @@
-/* Decodes the blocks of a snapshot, and passes their contents to a build (kvcore/tree/mutate/build.h) or only checks them. */
+/* Decodes the blocks of a snapshot, and passes their contents to a build (kvcore/tree/mutate/tree_loader.h) or only
+ * checks them. */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_LOAD_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_LOAD_H
 
 #include "kvcore/persist/snapshot/snapshot_format.h"
-#include "kvcore/tree/mutate/build.h"
+#include "kvcore/tree/mutate/tree_loader.h"
 
 struct load {
     struct build *build; /* NULL: only check */

@@ -19,7 +19,7 @@
 
 #include "kvcore/persist/snapshot/id_set.h"
 #include "kvcore/persist/snapshot/snapshot_blocks.h"
-#include "kvcore/tree/mutate/watcher.h"
+#include "kvcore/tree/mutate/cow_hook.h"
 
 /* The rest of a value whose node has changed. */
 struct kept_value {

@@ -2,7 +2,7 @@
 
 #include "kvcore/containers/chunk.h"
 #include "kvcore/containers/xattr.h"
-#include "kvcore/tree/mutate/effect_code.h"
+#include "kvcore/tree/mutate/effect_codec.h"
 
 static const struct effect_base base = {0, 0};
 

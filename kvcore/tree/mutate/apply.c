@@ -8,9 +8,9 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/tree/dir_policy.h"
+#include "kvcore/tree/mutate/cow_hook.h"
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
-#include "kvcore/tree/mutate/watcher.h"
 
 static bool leaves_alone(const struct effect *effect, const struct node *node)
 {

@@ -6,7 +6,7 @@
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/persist/snapshot/snapshot_format.h"
 #include "kvcore/tree/mutate/apply.h"
-#include "kvcore/tree/mutate/build.h"
+#include "kvcore/tree/mutate/tree_loader.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/tree_dump.h"
 #include "tests/support/tree_model.h"

@@ -1,4 +1,4 @@
-#include "kvcore/tree/mutate/image.h"
+#include "kvcore/tree/mutate/inode_record.h"
 
 #include "kvcore/base/limits.h"
 

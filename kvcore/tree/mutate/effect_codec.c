@@ -10,7 +10,7 @@
  * last fields of CREATE and ATTR depend on earlier ones: a node's mode says whether it has a value or a device number,
  * and the mask says which attributes follow.
  */
-#include "kvcore/tree/mutate/effect_code.h"
+#include "kvcore/tree/mutate/effect_codec.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/code.h"

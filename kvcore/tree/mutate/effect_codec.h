@@ -1,6 +1,6 @@
 /* Encodes and decodes one effect inside a record. docs/reference/formats.md has the bytes. */
-#ifndef KV_TREE_MUTATE_EFFECT_CODE_H
-#define KV_TREE_MUTATE_EFFECT_CODE_H
+#ifndef KV_TREE_MUTATE_EFFECT_CODEC_H
+#define KV_TREE_MUTATE_EFFECT_CODEC_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/tree/effect.h"

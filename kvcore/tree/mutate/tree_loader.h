@@ -8,10 +8,10 @@
  * Images are not trusted, since they may come from anywhere. -EBADMSG: they do not make a valid tree, and `wrong` says
  * why. -ENOMEM. After an error the caller must close the build and free the tree.
  */
-#ifndef KV_TREE_MUTATE_BUILD_H
-#define KV_TREE_MUTATE_BUILD_H
+#ifndef KV_TREE_MUTATE_TREE_LOADER_H
+#define KV_TREE_MUTATE_TREE_LOADER_H
 
-#include "kvcore/tree/mutate/image.h"
+#include "kvcore/tree/mutate/inode_record.h"
 #include "kvcore/tree/tree.h"
 
 enum { BUILD_AHEAD = 16 };

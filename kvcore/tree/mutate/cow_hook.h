@@ -1,8 +1,8 @@
 /* Lets a snapshot see nodes as they are before they change. A tree has at most one watcher. Without one, this costs
  * each change one branch.
  */
-#ifndef KV_TREE_MUTATE_WATCHER_H
-#define KV_TREE_MUTATE_WATCHER_H
+#ifndef KV_TREE_MUTATE_COW_HOOK_H
+#define KV_TREE_MUTATE_COW_HOOK_H
 
 #include "kvcore/tree/tree.h"
 

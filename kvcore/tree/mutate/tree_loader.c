@@ -6,7 +6,7 @@
  * Directories are also kept in a list, for the checks at the end. Nothing else uses a directory's heat, so it holds the
  * state of these checks.
  */
-#include "kvcore/tree/mutate/build.h"
+#include "kvcore/tree/mutate/tree_loader.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

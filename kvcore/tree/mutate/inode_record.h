@@ -5,8 +5,8 @@
  *
  * nlink and memory sizes are left out, since they follow from the rest. So is the heat (evict.h).
  */
-#ifndef KV_TREE_MUTATE_IMAGE_H
-#define KV_TREE_MUTATE_IMAGE_H
+#ifndef KV_TREE_MUTATE_INODE_RECORD_H
+#define KV_TREE_MUTATE_INODE_RECORD_H
 
 #include "kvcore/tree/node.h"
 
