@@ -42,11 +42,11 @@ struct tree {
     struct node *root;
     uint64_t inode_count;
     struct expiry expiry;
-    bool has_settings;             /* some directory has, or once had, a policy setting (dir_policy.h) */
-    struct radix emptied;          /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
-    struct bulk *bulk;             /* NULL unless a bulk load is in progress */
-    struct tree_watcher *cow_hook; /* NULL unless a snapshot is in progress (cow_hook.h) */
-    struct dir_path *path;         /* a cache, which read-only functions also update */
+    bool has_settings;         /* some directory has, or once had, a policy setting (dir_policy.h) */
+    struct radix emptied;      /* ids of directories with DIR_EMPTIED; may omit those that cannot be evicted */
+    struct bulk *bulk;         /* NULL unless a bulk load is in progress */
+    struct cow_hook *cow_hook; /* NULL unless a snapshot is in progress (cow_hook.h) */
+    struct dir_path *path;     /* a cache, which read-only functions also update */
     struct tree_slot slots[SLOTS];
 };
 

@@ -10,10 +10,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 2)
         return 0;
-    struct build build = {0};
+    struct tree_loader build = {0};
     struct load load = {.build = &build}, look = {0};
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
-    CHECK(tree && build_begin(&build, tree) == 0);
+    CHECK(tree && tree_loader_begin(&build, tree) == 0);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 2 + data[0];
     size_t cut = data[1] < size - 2 ? data[1] : size - 2;
@@ -28,7 +28,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         rc = load_counts(&load, bytes_make(counts, sizeof counts));
     }
     CHECK(rc == 0 || (rc == -EBADMSG && load.wrong));
-    build_close(&build);
+    tree_loader_close(&build);
     if (rc == 0)
         tree_verify(tree);
     tree_free(tree);

@@ -8,8 +8,8 @@
  *   names     with MORE_NAMES: directory and name of each, up to IMAGE_NAMES_MAX
  *   xattrs    with MORE_XATTRS: how many, then name and value of each
  *
- * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag. docs/reference/formats.md has
- * more.
+ * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag.
+ * docs/reference/formats.md has more.
  */
 #include "kvcore/persist/snapshot/image_code.h"
 
@@ -70,7 +70,7 @@ size_t image_bytes_max(const struct node *node)
     return node->flags & NODE_LINKED ? bytes + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX : bytes;
 }
 
-static unsigned differs_of(const struct image_base *base, const struct image *image, unsigned more)
+static unsigned differs_of(const struct image_base *base, const struct inode_record *image, unsigned more)
 {
     unsigned differs = more ? DIFFERS_MORE : 0;
     differs |= image->id != base->id + 1 ? DIFFERS_ID : 0;
@@ -79,24 +79,24 @@ static unsigned differs_of(const struct image_base *base, const struct image *im
     differs |= image->version != base->version ? DIFFERS_VERSION : 0;
     differs |= image->mtime_ns != base->mtime_ns ? DIFFERS_MTIME : 0;
     differs |= image->btime_ns != image->mtime_ns ? DIFFERS_BTIME : 0;
-    differs |= image->names == 1 && image->dir != base->dir ? DIFFERS_DIR : 0;
+    differs |= image->name_count == 1 && image->dir != base->dir ? DIFFERS_DIR : 0;
     return differs;
 }
 
-static unsigned more_of(const struct image *image)
+static unsigned more_of(const struct inode_record *image)
 {
     unsigned more = 0;
     more |= image->ctime_ns != image->mtime_ns || image->atime_ns != image->btime_ns ? MORE_TIMES : 0;
     more |= image->expires_ns != INT64_MAX ? MORE_EXPIRES : 0;
     more |= image->holds ? MORE_HOLDS : 0;
-    more |= image->names != 1 ? MORE_NAMES : 0;
+    more |= image->name_count != 1 ? MORE_NAMES : 0;
     more |= image->is_rope ? MORE_ROPE : 0;
     more |= image->has_xattrs ? MORE_XATTRS : 0;
-    more |= image->is_unnamed ? MORE_UNNAMED : 0;
+    more |= image->is_tmpfile ? MORE_UNNAMED : 0;
     return more;
 }
 
-static void set_base(struct image_base *base, const struct image *image)
+static void set_base(struct image_base *base, const struct inode_record *image)
 {
     base->id = image->id;
     base->version = image->version;
@@ -104,11 +104,11 @@ static void set_base(struct image_base *base, const struct image *image)
     base->mode = image->mode;
     base->uid = image->uid;
     base->gid = image->gid;
-    if (image->names == 1)
+    if (image->name_count == 1)
         base->dir = image->dir;
 }
 
-static char *put_differs(char *at, unsigned differs, const struct image_base *base, const struct image *image)
+static char *put_differs(char *at, unsigned differs, const struct image_base *base, const struct inode_record *image)
 {
     if (differs & DIFFERS_ID)
         at = put_id(at, image->id);
@@ -124,7 +124,7 @@ static char *put_differs(char *at, unsigned differs, const struct image_base *ba
         at = put_difference(at, (uint64_t)image->btime_ns, (uint64_t)image->mtime_ns);
     if (differs & DIFFERS_DIR)
         at = put_id(at, image->dir);
-    return image->names == 1 ? put_bytes(at, image->name) : at;
+    return image->name_count == 1 ? put_bytes(at, image->name) : at;
 }
 
 static char *put_links(char *at, const struct link **next, uint64_t count)
@@ -136,7 +136,7 @@ static char *put_links(char *at, const struct link **next, uint64_t count)
     return at;
 }
 
-static char *put_more(char *at, unsigned more, const struct image *image)
+static char *put_more(char *at, unsigned more, const struct inode_record *image)
 {
     if (more & MORE_TIMES) {
         at = put_difference(at, (uint64_t)image->ctime_ns, (uint64_t)image->mtime_ns);
@@ -147,7 +147,7 @@ static char *put_more(char *at, unsigned more, const struct image *image)
     if (more & MORE_HOLDS)
         at = put_varint(at, image->holds);
     if (more & MORE_NAMES)
-        at = put_varint(at, image->names);
+        at = put_varint(at, image->name_count);
     return more & MORE_ROPE ? put_varint(at, image->size) : at;
 }
 
@@ -163,24 +163,24 @@ static char *put_xattrs(char *at, const struct xattrs *xattrs)
     return at;
 }
 
-char *image_put(char *at, struct image_base *base, const struct node *node, const struct image *image,
+char *image_put(char *at, struct image_base *base, const struct node *node, const struct inode_record *image,
                 const struct link **ret_next)
 {
     unsigned more = more_of(image), differs = differs_of(base, image, more);
-    *ret_next = more & MORE_NAMES && image->names ? node_ext(node)->links : NULL;
+    *ret_next = more & MORE_NAMES && image->name_count ? node_ext(node)->links : NULL;
     *at++ = IMAGE_NODE;
     *at++ = (char)differs;
     if (more)
         *at++ = (char)more;
     at = put_differs(at, differs, base, image);
     at = put_more(at, more, image);
-    if (image_has_rdev(image->mode))
+    if (inode_record_has_rdev(image->mode))
         at = put_varint(at, image->rdev);
-    else if (image_has_value(image->mode) && !image->is_rope)
+    else if (inode_record_has_value(image->mode) && !image->is_rope)
         at = put_bytes(at, image->value);
     set_base(base, image);
     if (*ret_next)
-        at = put_links(at, ret_next, image->names < IMAGE_NAMES_MAX ? image->names : IMAGE_NAMES_MAX);
+        at = put_links(at, ret_next, image->name_count < IMAGE_NAMES_MAX ? image->name_count : IMAGE_NAMES_MAX);
     return more & MORE_XATTRS ? put_xattrs(at, node_ext(node)->xattrs) : at;
 }
 
@@ -231,7 +231,7 @@ unsigned image_get_kind(struct decode *decode)
 }
 
 static void get_differs(struct decode *decode, unsigned differs, const struct image_base *base, bool one_name,
-                        struct image *image)
+                        struct inode_record *image)
 {
     image->id = differs & DIFFERS_ID ? get_id(decode) : base->id + 1;
     image->mode = differs & DIFFERS_MODE ? (uint32_t)decode_varint_to(decode, UINT16_MAX) : base->mode;
@@ -251,7 +251,7 @@ static void get_differs(struct decode *decode, unsigned differs, const struct im
         image->name = decode_bytes(decode);
 }
 
-static void get_more(struct decode *decode, unsigned more, struct image *image)
+static void get_more(struct decode *decode, unsigned more, struct inode_record *image)
 {
     image->ctime_ns = image->mtime_ns;
     image->atime_ns = image->btime_ns;
@@ -261,26 +261,26 @@ static void get_more(struct decode *decode, unsigned more, struct image *image)
     }
     image->expires_ns = more & MORE_EXPIRES ? unzigzag(decode_varint(decode)) : INT64_MAX;
     image->holds = more & MORE_HOLDS ? (uint32_t)decode_varint_to(decode, UINT32_MAX) : 0;
-    image->names = more & MORE_NAMES ? decode_varint_to(decode, LINKS_MAX) : 1;
+    image->name_count = more & MORE_NAMES ? decode_varint_to(decode, LINKS_MAX) : 1;
     image->size = more & MORE_ROPE ? decode_varint_to(decode, VALUE_BYTES_MAX) : 0;
     image->is_rope = more & MORE_ROPE;
     image->has_xattrs = more & MORE_XATTRS;
-    image->is_unnamed = more & MORE_UNNAMED;
+    image->is_tmpfile = more & MORE_UNNAMED;
 }
 
-void image_get_node(struct decode *decode, struct image_base *base, struct image *ret_image)
+void image_get_node(struct decode *decode, struct image_base *base, struct inode_record *ret_image)
 {
     unsigned differs = get_byte(decode), more = differs & DIFFERS_MORE ? get_byte(decode) : 0;
     get_differs(decode, differs, base, !(more & MORE_NAMES), ret_image);
     get_more(decode, more, ret_image);
     ret_image->value = (struct bytes){0};
     ret_image->rdev = 0;
-    if (image_has_rdev(ret_image->mode))
+    if (inode_record_has_rdev(ret_image->mode))
         ret_image->rdev = decode_varint(decode);
-    else if (image_has_value(ret_image->mode) && !ret_image->is_rope)
+    else if (inode_record_has_value(ret_image->mode) && !ret_image->is_rope)
         ret_image->value = decode_bytes(decode);
-    if (more & ~(unsigned)MORE_ALL || (more & MORE_NAMES && ret_image->names == 1) ||
-        (ret_image->is_rope && !image_has_value(ret_image->mode)))
+    if (more & ~(unsigned)MORE_ALL || (more & MORE_NAMES && ret_image->name_count == 1) ||
+        (ret_image->is_rope && !inode_record_has_value(ret_image->mode)))
         decode->bad = true;
     set_base(base, ret_image);
 }

@@ -34,7 +34,7 @@ struct image_base {
 size_t image_bytes_max(const struct node *node);
 /* Writes a node with up to IMAGE_NAMES_MAX names; *ret_next is the first name left out. Returns the address behind the
  * record. */
-char *image_put(char *at, struct image_base *base, const struct node *node, const struct image *image,
+char *image_put(char *at, struct image_base *base, const struct node *node, const struct inode_record *image,
                 const struct link **ret_next);
 /* Writes up to IMAGE_NAMES_MAX more names from *next on. Takes at most 2 bytes, and IMAGE_NAME_BYTES_MAX for each
  * name. */
@@ -52,7 +52,7 @@ struct image_chunk {
 unsigned image_get_kind(struct decode *decode);
 /* Reads a node, whose name and value are borrowed. If it does not have exactly one name, min(names, IMAGE_NAMES_MAX)
  * names follow. Then, with has_xattrs, follow the number of xattrs (image_get_count) and the xattrs. */
-void image_get_node(struct decode *decode, struct image_base *base, struct image *ret_image);
+void image_get_node(struct decode *decode, struct image_base *base, struct inode_record *ret_image);
 void image_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name);
 uint64_t image_get_count(struct decode *decode, uint64_t max);
 void image_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value);

@@ -181,15 +181,15 @@ int blocks_put_slots(struct blocks *blocks, const uint64_t next_sequence[SLOTS],
 
 int blocks_put_node(struct blocks *blocks, const struct node *node)
 {
-    struct image image;
+    struct inode_record image;
     const struct link *more;
     char *at = make_room(blocks, image_bytes_max(node));
     if (!at)
         return blocks->error;
-    image_of(node, &image);
+    inode_record_fill(node, &image);
     commit(blocks, image_put(at, &blocks->base, node, &image, &more));
     blocks->counts.nodes++;
-    blocks->counts.names += image.names;
+    blocks->counts.names += image.name_count;
     while (more) {
         at = make_room(blocks, VARINT_BYTES_MAX + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX);
         if (!at)

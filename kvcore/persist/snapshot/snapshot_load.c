@@ -13,7 +13,7 @@ static int wrong(struct load *load, const char *why)
     return -EBADMSG;
 }
 
-static int judged(struct load *load, int rc) { return rc == -EBADMSG ? wrong(load, load->build->wrong) : rc; }
+static int judged(struct load *load, int rc) { return rc == -EBADMSG ? wrong(load, load->build->error) : rc; }
 
 static int load_names(struct load *load, struct decode *decode, uint64_t count)
 {
@@ -24,7 +24,7 @@ static int load_names(struct load *load, struct decode *decode, uint64_t count)
         image_get_name(decode, &dir, &name);
         load->counts.names++;
         if (load->build && !decode->bad)
-            rc = build_name(load->build, dir, name);
+            rc = tree_loader_add_name(load->build, dir, name);
     }
     return judged(load, rc);
 }
@@ -37,23 +37,23 @@ static int load_xattrs(struct load *load, struct decode *decode)
     for (; count && rc == 0 && !decode->bad; count--) {
         image_get_xattr(decode, &name, &value);
         if (load->build && !decode->bad)
-            rc = build_xattr(load->build, name, value);
+            rc = tree_loader_add_xattr(load->build, name, value);
     }
     return judged(load, rc);
 }
 
 static int load_node(struct load *load, struct decode *decode, struct image_base *base)
 {
-    struct image image;
+    struct inode_record image;
     image_get_node(decode, base, &image);
     if (decode->bad)
         return 0;
     load->counts.nodes++;
-    int rc = load->build ? judged(load, build_node(load->build, &image)) : 0;
-    if (image.names == 1)
+    int rc = load->build ? judged(load, tree_loader_add_inode(load->build, &image)) : 0;
+    if (image.name_count == 1)
         load->counts.names++;
     else if (rc == 0)
-        rc = load_names(load, decode, image.names < IMAGE_NAMES_MAX ? image.names : IMAGE_NAMES_MAX);
+        rc = load_names(load, decode, image.name_count < IMAGE_NAMES_MAX ? image.name_count : IMAGE_NAMES_MAX);
     return rc == 0 && image.has_xattrs ? load_xattrs(load, decode) : rc;
 }
 
@@ -64,7 +64,7 @@ static int load_chunk(struct load *load, struct decode *decode)
     load->counts.chunks++;
     if (!load->build || decode->bad)
         return 0;
-    return judged(load, build_chunk(load->build, chunk.id, chunk.number, chunk.data));
+    return judged(load, tree_loader_add_chunk(load->build, chunk.id, chunk.number, chunk.data));
 }
 
 int load_nodes(struct load *load, struct bytes payload)
@@ -93,7 +93,7 @@ int load_counts(struct load *load, struct bytes payload)
     if (counts.nodes != load->counts.nodes || counts.names != load->counts.names ||
         counts.chunks != load->counts.chunks)
         return wrong(load, "there are more or fewer nodes, names or chunks than the last block says");
-    return load->build ? judged(load, build_end(load->build)) : 0;
+    return load->build ? judged(load, tree_loader_end(load->build)) : 0;
 }
 
 static int load_block(struct load *load, struct tree *tree, enum block_kind kind, struct bytes payload)
@@ -145,16 +145,16 @@ int snapshot_load(struct disk *disk, const char *name, struct log_progress *prog
                   struct snapshot_info *ret_info, struct log_corruption *ret_damage)
 {
     struct snapshot_reader reader;
-    struct build build = {0};
+    struct tree_loader build = {0};
     struct load load = {.build = &build};
     int rc = snapshot_reader_open(&reader, disk, name, ret_damage);
     if (rc < 0)
         return rc;
     struct tree *tree = tree_new(reader.header.hash_seed, 0, 0, 0, 0);
-    rc = tree ? build_begin(&build, tree) : -ENOMEM;
+    rc = tree ? tree_loader_begin(&build, tree) : -ENOMEM;
     if (rc == 0)
         rc = load_blocks(&load, tree, &reader, progress);
-    build_close(&build);
+    tree_loader_close(&build);
     if (rc == 0) {
         *ret_info = info_of(&reader, &load);
         *ret_tree = tree;

@@ -7,7 +7,7 @@
 #include "kvcore/tree/mutate/tree_loader.h"
 
 struct load {
-    struct build *build; /* NULL: only check */
+    struct tree_loader *build; /* NULL: only check */
     struct snapshot_counts counts;
     const char *wrong; /* static */
 };

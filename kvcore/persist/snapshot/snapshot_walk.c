@@ -73,7 +73,7 @@ static int save(struct walk *walk, const struct node *node)
     return rc == 0 && has_long_value(node) ? keep_value(walk, node, 0) : rc;
 }
 
-static void before_change(struct tree_watcher *watcher, const struct node *node)
+static void before_change(struct cow_hook *watcher, const struct node *node)
 {
     struct walk *walk = (struct walk *)watcher;
     int rc = 0;
@@ -90,7 +90,7 @@ static void before_change(struct tree_watcher *watcher, const struct node *node)
 }
 
 /* Counts the node as saved, so that the walk leaves it out. */
-static void before_arrival(struct tree_watcher *watcher, uint64_t id)
+static void before_arrival(struct cow_hook *watcher, uint64_t id)
 {
     struct walk *walk = (struct walk *)watcher;
     if (walk->blocks->error || is_newborn(walk, id) || is_behind(walk, id))
@@ -189,7 +189,7 @@ int walk_start(struct walk *walk, struct tree *tree, struct blocks *blocks)
     CHECK(!tree->cow_hook);
     walk->tree = tree;
     walk->blocks = blocks;
-    walk->watcher = (struct tree_watcher){before_change, before_arrival};
+    walk->watcher = (struct cow_hook){before_change, before_arrival};
     for (unsigned slot = 0; slot < SLOTS; slot++)
         walk->next_sequence[slot] = tree->slots[slot].next_sequence;
     tree->cow_hook = &walk->watcher;

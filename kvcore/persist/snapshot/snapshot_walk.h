@@ -29,7 +29,7 @@ struct kept_value {
 };
 
 struct walk {
-    struct tree_watcher watcher; /* first */
+    struct cow_hook watcher; /* first */
     struct tree *tree;
     struct blocks *blocks;
     unsigned slot; /* the cursor: the next id to look at */

@@ -1,5 +1,5 @@
-/* tree_apply: each effect finds its nodes, checks the rules of POSIX that depend on the tree, shows the nodes to the
- * watcher, and changes them. At the end it updates times and versions, which cannot fail.
+/* Implements tree_apply. Each effect looks up its inodes, checks the POSIX rules that depend on the tree, passes the
+ * inodes to the copy-on-write hook, and modifies them. Times and versions are updated last, which cannot fail.
  */
 #include "kvcore/tree/mutate/apply.h"
 
@@ -12,32 +12,32 @@
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
 
-static bool leaves_alone(const struct effect *effect, const struct node *node)
+static bool preserves_times(const struct effect *effect, const struct node *inode)
 {
-    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && node->id == ROOT_ID);
+    return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && inode->id == ROOT_ID);
 }
 
-/* Updates mtime and ctime after a change of contents or names. */
-static void touch(struct node *node, const struct effect *effect)
+/* Updates the mtime, ctime and version after a change to the contents or entries. */
+static void touch(struct node *inode, const struct effect *effect)
 {
-    if (leaves_alone(effect, node))
+    if (preserves_times(effect, inode))
         return;
-    node->mtime_ns = effect->time_ns;
-    node->version = effect->version;
-    if (node->flags & NODE_EXT)
-        node_ext(node)->ctime_ns = effect->time_ns;
+    inode->mtime_ns = effect->time_ns;
+    inode->version = effect->version;
+    if (inode->flags & NODE_EXT)
+        node_ext(inode)->ctime_ns = effect->time_ns;
 }
 
-/* Updates ctime alone, after a change of attributes. The node must have an ext. */
-static void touch_attr(struct node *node, const struct effect *effect)
+/* Updates the ctime and version after a change to the attributes. The inode must have an extension. */
+static void touch_attr(struct node *inode, const struct effect *effect)
 {
-    if (leaves_alone(effect, node))
+    if (preserves_times(effect, inode))
         return;
-    node->version = effect->version;
-    node_ext(node)->ctime_ns = effect->time_ns;
+    inode->version = effect->version;
+    node_ext(inode)->ctime_ns = effect->time_ns;
 }
 
-/* Finds a directory that can take names: one that exists and was not removed. */
+/* Looks up a directory to which entries can be added, which excludes an unlinked directory. */
 static int find_dir(const struct tree *tree, uint64_t id, struct node **ret_dir)
 {
     struct node *dir = tree_find(tree, id);
@@ -51,7 +51,7 @@ static int find_dir(const struct tree *tree, uint64_t id, struct node **ret_dir)
     return 0;
 }
 
-/* Finds a name, also in a detached directory. */
+/* Looks up a dentry. The directory may be detached. */
 static int find_dentry(const struct tree *tree, uint64_t dir_id, struct bytes name, struct dentry **ret_dentry)
 {
     const struct node *dir = tree_find(tree, dir_id);
@@ -66,37 +66,37 @@ static int find_dentry(const struct tree *tree, uint64_t dir_id, struct bytes na
     return 0;
 }
 
-/* The node that the effect changes; NULL: there is none. */
-static struct node *find_node(const struct tree *tree, const struct effect *effect)
+/* Returns the inode that the effect modifies, or NULL if it does not exist. */
+static struct node *find_inode(const struct tree *tree, const struct effect *effect)
 {
     CHECK(!effect->cached_inode || effect->cached_inode->id == effect->id);
     return effect->cached_inode ? effect->cached_inode : tree_find(tree, effect->id);
 }
 
-/* Only regular files have a value that can be read and written. `node` NULL: there is no such node. */
-static int check_file(const struct node *node)
+/* Checks that `inode`, which may be NULL, is a regular file, the only type whose value can be read and written. */
+static int check_file(const struct node *inode)
 {
-    if (!node)
+    if (!inode)
         return -ENOENT;
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return -EISDIR;
-    return node_is_file(node) ? 0 : -EINVAL;
+    return node_is_file(inode) ? 0 : -EINVAL;
 }
 
 static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
-/* Adds to a new node what node_new does not make: its value, a directory's index, a device's number. */
-static int equip(struct tree *tree, struct node **node, const struct effect *effect)
+/* Initializes the type-specific part of a new inode: its value, directory index or device number. */
+static int init_contents(struct tree *tree, struct node **inode, const struct effect *effect)
 {
     if (has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX) {
         if (effect->value.len)
-            memcpy(node_inline(*node), effect->value.data, effect->value.len);
+            memcpy(node_inline(*inode), effect->value.data, effect->value.len);
         return 0;
     }
-    struct node *extended = node_extend(*node, &tree->mem);
+    struct node *extended = node_extend(*inode, &tree->mem);
     if (!extended)
         return -ENOMEM;
-    *node = extended;
+    *inode = extended;
     struct node_ext *ext = node_ext(extended);
     if (has_value(effect->mode)) {
         extended->flags |= NODE_ROPE;
@@ -112,52 +112,52 @@ static int equip(struct tree *tree, struct node **node, const struct effect *eff
     return 0;
 }
 
-/* Makes the node that the effect describes, without entering it anywhere. */
-static int make_node(struct tree *tree, const struct effect *effect, struct node **ret_node)
+/* Allocates the inode that the effect describes, without adding it to any index. */
+static int make_inode(struct tree *tree, const struct effect *effect, struct node **ret_inode)
 {
-    struct bytes inside = effect->name;
+    struct bytes embedded = effect->name;
     if (S_ISDIR(effect->mode)) /* a directory's name is a separate link */
-        inside.len = 0;
+        embedded.len = 0;
     bool is_inline = has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX;
-    struct node *node =
-        node_new(&tree->mem, effect->id, (uint16_t)effect->mode, inside, is_inline ? effect->value.len : 0);
-    if (!node)
+    struct node *inode =
+        node_new(&tree->mem, effect->id, (uint16_t)effect->mode, embedded, is_inline ? effect->value.len : 0);
+    if (!inode)
         return -ENOMEM;
-    node->uid = effect->uid;
-    node->gid = effect->gid;
-    node->mtime_ns = node->btime_ns = effect->time_ns;
-    node->version = effect->version;
-    int rc = equip(tree, &node, effect);
+    inode->uid = effect->uid;
+    inode->gid = effect->gid;
+    inode->mtime_ns = inode->btime_ns = effect->time_ns;
+    inode->version = effect->version;
+    int rc = init_contents(tree, &inode, effect);
     if (rc < 0) {
-        node_free(node, &tree->mem);
+        node_free(inode, &tree->mem);
         return rc;
     }
-    *ret_node = node;
+    *ret_inode = inode;
     return 0;
 }
 
-/* As open(2) with O_TMPFILE: the directory only determines the slot in which the node is created, and is not
- * changed. */
-static int create_unnamed(struct tree *tree, struct effect *effect)
+/* Creates an unlinked inode, like open(2) with O_TMPFILE. The directory only determines the origin slot, and is not
+ * modified. */
+static int create_tmpfile(struct tree *tree, struct effect *effect)
 {
-    struct node *node, *dir = tree_find(tree, effect->dir);
+    struct node *inode, *dir = tree_find(tree, effect->dir);
     if (!dir)
         return -ENOENT;
     if (!node_is_dir(dir))
         return -ENOTDIR;
-    if (S_ISDIR(effect->mode)) /* a directory without a name would be useless, since it cannot be linked */
+    if (S_ISDIR(effect->mode)) /* an unlinked directory would be useless, because it cannot be linked */
         return -EPERM;
     effect->name.len = 0;
-    int rc = make_node(tree, effect, &node);
+    int rc = make_inode(tree, effect, &inode);
     if (rc < 0)
         return rc;
-    rc = names_enter_unnamed(tree, &node);
+    rc = names_insert_tmpfile(tree, &inode);
     if (rc < 0) {
-        node_free(node, &tree->mem);
+        node_free(inode, &tree->mem);
         return rc;
     }
-    effect->ret_inode = node;
-    effect->ret_held = node->id;
+    effect->ret_inode = inode;
+    effect->ret_held = inode->id;
     return 0;
 }
 
@@ -165,10 +165,10 @@ static int apply_create(struct tree *tree, struct effect *effect)
 {
     CHECK(!S_ISLNK(effect->mode) || (effect->value.len > 0 && effect->value.len <= SYMLINK_BYTES_MAX));
     if (effect->flags & EFFECT_MIGRATING && tree->cow_hook && !tree_find(tree, effect->id))
-        tree->cow_hook->before_arrival(tree->cow_hook, effect->id);
+        tree->cow_hook->before_import(tree->cow_hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
-        return create_unnamed(tree, effect);
-    struct node *dir, *node;
+        return create_tmpfile(tree, effect);
+    struct node *dir, *inode;
     int rc = find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
@@ -176,55 +176,55 @@ static int apply_create(struct tree *tree, struct effect *effect)
         return -EEXIST;
     if (S_ISDIR(effect->mode) && node_ext(dir)->nlink >= LINKS_MAX)
         return -EMLINK;
-    rc = make_node(tree, effect, &node);
+    rc = make_inode(tree, effect, &inode);
     if (rc < 0)
         return rc;
-    watcher_before(tree, dir);
-    rc = names_enter(tree, node, dir, effect->name);
+    cow_hook_notify(tree, dir);
+    rc = names_insert(tree, inode, dir, effect->name);
     if (rc < 0) {
-        node_free(node, &tree->mem);
+        node_free(inode, &tree->mem);
         return rc;
     }
     touch(dir, effect);
-    effect->ret_inode = node;
+    effect->ret_inode = inode;
     return 0;
 }
 
 static int apply_link(struct tree *tree, struct effect *effect)
 {
-    struct node *dir, *node = find_node(tree, effect);
-    if (!node || (node_nlink(node) == 0 && !(node->flags & NODE_TMPFILE)))
+    struct node *dir, *inode = find_inode(tree, effect);
+    if (!inode || (node_nlink(inode) == 0 && !(inode->flags & NODE_TMPFILE)))
         return -ENOENT;
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return -EPERM;
     int rc = find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
     if (dir_find(node_dir(dir), effect->name))
         return -EEXIST;
-    if (node_nlink(node) >= LINKS_MAX)
+    if (node_nlink(inode) >= LINKS_MAX)
         return -EMLINK;
-    watcher_before(tree, dir);
-    watcher_before(tree, node);
-    rc = names_link(tree, &node, dir, effect->name);
+    cow_hook_notify(tree, dir);
+    cow_hook_notify(tree, inode);
+    rc = names_link(tree, &inode, dir, effect->name);
     if (rc < 0)
         return rc;
     touch(dir, effect);
-    touch_attr(node, effect);
-    effect->ret_inode = node;
+    touch_attr(inode, effect);
+    effect->ret_inode = inode;
     return 0;
 }
 
-/* After a node has lost a name: updates its ctime and returns the node. NULL: the node is gone. */
-static struct node *find_left(const struct tree *tree, uint64_t id, struct effect *effect)
+/* Updates the ctime of an inode that has lost a name. Returns the inode, or NULL if it was freed. */
+static struct node *touch_survivor(const struct tree *tree, uint64_t id, struct effect *effect)
 {
-    struct node *left = tree_find(tree, id);
-    if (!left)
+    struct node *survivor = tree_find(tree, id);
+    if (!survivor)
         return NULL;
-    touch_attr(left, effect);
-    if (node_nlink(left) == 0)
+    touch_attr(survivor, effect);
+    if (node_nlink(survivor) == 0)
         effect->ret_held = id;
-    return left;
+    return survivor;
 }
 
 static int apply_unlink(struct tree *tree, struct effect *effect)
@@ -233,26 +233,26 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
     int rc = find_dentry(tree, effect->dir, effect->name, &dentry);
     if (rc < 0)
         return rc;
-    struct node *dir = dentry->dir, *node = dentry_node(dentry);
+    struct node *dir = dentry->dir, *inode = dentry_node(dentry);
     bool detaches = effect->kind == EFFECT_DETACH;
-    if (node_is_dir(node) != (effect->kind != EFFECT_UNLINK))
-        return node_is_dir(node) ? -EISDIR : -ENOTDIR;
-    if (effect->kind == EFFECT_RMDIR && dir_count(node_dir(node)))
+    if (node_is_dir(inode) != (effect->kind != EFFECT_UNLINK))
+        return node_is_dir(inode) ? -EISDIR : -ENOTDIR;
+    if (effect->kind == EFFECT_RMDIR && dir_count(node_dir(inode)))
         return -ENOTEMPTY;
-    uint64_t id = node->id;
-    watcher_before(tree, dir);
-    watcher_before(tree, node);
+    uint64_t id = inode->id;
+    cow_hook_notify(tree, dir);
+    cow_hook_notify(tree, inode);
     rc = names_remove(tree, dentry, detaches || effect->flags & EFFECT_HOLD);
     if (rc < 0)
         return rc;
     touch(dir, effect);
     effect->ret_other = id;
-    effect->ret_inode = find_left(tree, id, effect);
+    effect->ret_inode = touch_survivor(tree, id, effect);
     return 0;
 }
 
-/* Is `dir` the directory `top`, or below it? */
-static bool is_below(const struct node *dir, const struct node *top)
+/* Returns whether `dir` is `top` or a descendant of `top`. */
+static bool is_in_subtree(const struct node *dir, const struct node *top)
 {
     while (dir != top) {
         struct dentry *dentry = node_dir_dentry(dir);
@@ -263,43 +263,43 @@ static bool is_below(const struct node *dir, const struct node *top)
     return true;
 }
 
-/* The two ends of a rename. */
-struct move {
+/* The resolved source and target of a rename. */
+struct rename_args {
     struct dentry *source;
-    struct dentry *target; /* NULL: the new name is free */
+    struct dentry *target; /* NULL if the new name does not exist */
     struct node *from_dir;
     struct node *to_dir;
 };
 
-static int find_move(const struct tree *tree, const struct effect *effect, struct move *ret_move)
+static int resolve_rename(const struct tree *tree, const struct effect *effect, struct rename_args *ret_args)
 {
-    struct move move;
-    int rc = find_dentry(tree, effect->dir, effect->name, &move.source);
+    struct rename_args args;
+    int rc = find_dentry(tree, effect->dir, effect->name, &args.source);
     if (rc == 0)
-        rc = find_dir(tree, effect->to_dir, &move.to_dir);
+        rc = find_dir(tree, effect->to_dir, &args.to_dir);
     if (rc < 0)
         return rc;
-    move.from_dir = move.source->dir;
-    move.target = dir_find(node_dir(move.to_dir), effect->to_name);
-    *ret_move = move;
+    args.from_dir = args.source->dir;
+    args.target = dir_find(node_dir(args.to_dir), effect->to_name);
+    *ret_args = args;
     return 0;
 }
 
-/* May the source take the target's place (rename(2))? 1: both names belong to one node, and nothing is to be done. */
-static int check_move(const struct move *move, uint32_t flags)
+/* Checks the rules of rename(2). Returns 1 if both names refer to the same inode, which makes the rename a no-op. */
+static int check_rename(const struct rename_args *args, uint32_t flags)
 {
-    const struct node *source = dentry_node(move->source);
-    const struct node *target = move->target ? dentry_node(move->target) : NULL;
+    const struct node *source = dentry_node(args->source);
+    const struct node *target = args->target ? dentry_node(args->target) : NULL;
     if (flags & EFFECT_EXCHANGE && !target)
         return -ENOENT;
     if (flags & EFFECT_NOREPLACE && target)
         return -EEXIST;
     if (source == target)
         return 1;
-    if (node_is_dir(source) && is_below(move->to_dir, source))
+    if (node_is_dir(source) && is_in_subtree(args->to_dir, source))
         return -EINVAL;
     if (flags & EFFECT_EXCHANGE)
-        return node_is_dir(target) && is_below(move->from_dir, target) ? -EINVAL : 0;
+        return node_is_dir(target) && is_in_subtree(args->from_dir, target) ? -EINVAL : 0;
     if (!target)
         return 0;
     if (node_is_dir(target) != node_is_dir(source))
@@ -307,213 +307,213 @@ static int check_move(const struct move *move, uint32_t flags)
     return node_is_dir(target) && dir_count(node_dir(target)) ? -ENOTEMPTY : 0;
 }
 
-static void watch_move(const struct tree *tree, const struct move *move)
+static void notify_rename(const struct tree *tree, const struct rename_args *args)
 {
-    watcher_before(tree, move->from_dir);
-    watcher_before(tree, move->to_dir);
-    watcher_before(tree, dentry_node(move->source));
-    if (move->target)
-        watcher_before(tree, dentry_node(move->target));
+    cow_hook_notify(tree, args->from_dir);
+    cow_hook_notify(tree, args->to_dir);
+    cow_hook_notify(tree, dentry_node(args->source));
+    if (args->target)
+        cow_hook_notify(tree, dentry_node(args->target));
 }
 
-/* Gives the moved nodes an ext, since their ctime will change. That may move a node in memory, so its dentry is looked
- * up again. */
-static int extend_moved(struct tree *tree, const struct effect *effect, struct move *move)
+/* Adds an extension to the renamed inodes, because their ctime will change. This may reallocate them, so the dentries
+ * are looked up again. */
+static int extend_renamed(struct tree *tree, const struct effect *effect, struct rename_args *args)
 {
-    struct node *source = dentry_node(move->source);
+    struct node *source = dentry_node(args->source);
     bool both = effect->flags & EFFECT_EXCHANGE;
     if (source->flags & NODE_EXT && !both)
         return 0;
     int rc = value_extend(tree, &source);
     if (rc == 0 && both) {
-        struct node *target = dentry_node(move->target);
+        struct node *target = dentry_node(args->target);
         rc = value_extend(tree, &target);
     }
-    return rc < 0 ? rc : find_move(tree, effect, move);
+    return rc < 0 ? rc : resolve_rename(tree, effect, args);
 }
 
-static int exchange(struct tree *tree, struct effect *effect, const struct move *move)
+static int exchange(struct tree *tree, struct effect *effect, const struct rename_args *args)
 {
-    int rc = names_exchange(tree, move->source, move->target);
+    int rc = names_exchange(tree, args->source, args->target);
     if (rc < 0)
         return rc;
-    struct node *other = tree_lookup(move->from_dir, effect->name);
+    struct node *other = tree_lookup(args->from_dir, effect->name);
     touch_attr(other, effect);
     effect->ret_other = other->id;
-    effect->ret_inode = tree_lookup(move->to_dir, effect->to_name);
+    effect->ret_inode = tree_lookup(args->to_dir, effect->to_name);
     return 0;
 }
 
-static int move_over(struct tree *tree, struct effect *effect, const struct move *move)
+static int move_name(struct tree *tree, struct effect *effect, const struct rename_args *args)
 {
-    uint64_t target_id = move->target ? dentry_node(move->target)->id : 0;
-    int rc = names_move(tree, move->source, move->to_dir, effect->to_name, move->target, effect->flags & EFFECT_HOLD,
+    uint64_t target_id = args->target ? dentry_node(args->target)->id : 0;
+    int rc = names_move(tree, args->source, args->to_dir, effect->to_name, args->target, effect->flags & EFFECT_HOLD,
                         &effect->ret_inode);
     if (rc < 0)
         return rc;
     effect->ret_other = target_id;
     if (target_id)
-        find_left(tree, target_id, effect);
+        touch_survivor(tree, target_id, effect);
     return 0;
 }
 
 static int apply_rename(struct tree *tree, struct effect *effect)
 {
-    struct move move;
-    int rc = find_move(tree, effect, &move);
+    struct rename_args args;
+    int rc = resolve_rename(tree, effect, &args);
     if (rc < 0)
         return rc;
-    rc = check_move(&move, effect->flags);
+    rc = check_rename(&args, effect->flags);
     if (rc == 1) {
-        effect->ret_inode = dentry_node(move.source);
+        effect->ret_inode = dentry_node(args.source);
         return 0;
     }
     if (rc < 0)
         return rc;
-    watch_move(tree, &move);
-    rc = extend_moved(tree, effect, &move);
+    notify_rename(tree, &args);
+    rc = extend_renamed(tree, effect, &args);
     if (rc < 0)
         return rc;
-    rc = effect->flags & EFFECT_EXCHANGE ? exchange(tree, effect, &move) : move_over(tree, effect, &move);
+    rc = effect->flags & EFFECT_EXCHANGE ? exchange(tree, effect, &args) : move_name(tree, effect, &args);
     if (rc < 0)
         return rc;
     touch_attr(effect->ret_inode, effect);
-    touch(move.from_dir, effect);
-    touch(move.to_dir, effect);
+    touch(args.from_dir, effect);
+    touch(args.to_dir, effect);
     return 0;
 }
 
-static int copy_from_source(struct tree *tree, struct node **node, const struct effect *effect)
+static int copy_from_source(struct tree *tree, struct node **inode, const struct effect *effect)
 {
     const struct node *source = tree_find(tree, effect->source);
     int rc = check_file(source);
-    return rc < 0 ? rc : value_copy(tree, node, effect->offset, source, effect->source_offset, effect->length);
+    return rc < 0 ? rc : value_copy(tree, inode, effect->offset, source, effect->source_offset, effect->length);
 }
 
-static int change_value(struct tree *tree, struct node **node, const struct effect *effect)
+static int change_value(struct tree *tree, struct node **inode, const struct effect *effect)
 {
     switch (effect->kind) {
     case EFFECT_SET:
-        return value_set(tree, node, effect->value);
+        return value_set(tree, inode, effect->value);
     case EFFECT_WRITE:
-        return value_write(tree, node, effect->offset, effect->value);
+        return value_write(tree, inode, effect->offset, effect->value);
     case EFFECT_TRUNCATE:
-        return value_truncate(tree, node, effect->offset);
+        return value_truncate(tree, inode, effect->offset);
     case EFFECT_PUNCH:
-        return value_punch(tree, node, effect->offset, effect->length, effect->flags & EFFECT_EXTEND);
+        return value_punch(tree, inode, effect->offset, effect->length, effect->flags & EFFECT_EXTEND);
     default: /* EFFECT_COPY */
-        return copy_from_source(tree, node, effect);
+        return copy_from_source(tree, inode, effect);
     }
 }
 
 static int apply_value(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    int rc = check_file(node);
+    struct node *inode = find_inode(tree, effect);
+    int rc = check_file(inode);
     if (rc < 0)
         return rc;
-    watcher_before(tree, node);
-    rc = change_value(tree, &node, effect);
+    cow_hook_notify(tree, inode);
+    rc = change_value(tree, &inode, effect);
     if (rc < 0)
         return rc;
-    touch(node, effect);
-    effect->ret_inode = node;
+    touch(inode, effect);
+    effect->ret_inode = inode;
     return 0;
 }
 
 static int apply_attr(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    if (!node)
+    struct node *inode = find_inode(tree, effect);
+    if (!inode)
         return -ENOENT;
-    watcher_before(tree, node);
-    int rc = value_extend(tree, &node);
+    cow_hook_notify(tree, inode);
+    int rc = value_extend(tree, &inode);
     if (rc < 0)
         return rc;
     if (effect->mask & EFFECT_MODE)
-        node->mode = (uint16_t)((node->mode & S_IFMT) | (effect->mode & 07777));
+        inode->mode = (uint16_t)((inode->mode & S_IFMT) | (effect->mode & 07777));
     if (effect->mask & EFFECT_UID)
-        node->uid = effect->uid;
+        inode->uid = effect->uid;
     if (effect->mask & EFFECT_GID)
-        node->gid = effect->gid;
+        inode->gid = effect->gid;
     if (effect->mask & EFFECT_ATIME)
-        node_ext(node)->atime_ns = effect->atime_ns;
+        node_ext(inode)->atime_ns = effect->atime_ns;
     if (effect->mask & EFFECT_MTIME)
-        node->mtime_ns = effect->mtime_ns;
-    touch_attr(node, effect);
-    effect->ret_inode = node;
+        inode->mtime_ns = effect->mtime_ns;
+    touch_attr(inode, effect);
+    effect->ret_inode = inode;
     return 0;
 }
 
 static int apply_xattr(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    if (!node)
+    struct node *inode = find_inode(tree, effect);
+    if (!inode)
         return -ENOENT;
-    if (effect->kind == EFFECT_REMOVE_XATTR && !node_ext(node))
+    if (effect->kind == EFFECT_REMOVE_XATTR && !node_ext(inode))
         return -ENODATA;
-    watcher_before(tree, node);
-    int rc = value_extend(tree, &node);
+    cow_hook_notify(tree, inode);
+    int rc = value_extend(tree, &inode);
     if (rc < 0)
         return rc;
-    struct xattrs **xattrs = &node_ext(node)->xattrs;
+    struct xattrs **xattrs = &node_ext(inode)->xattrs;
     rc = effect->kind == EFFECT_SET_XATTR ? xattrs_set(xattrs, &tree->mem, effect->name, effect->value)
                                           : xattrs_remove(xattrs, &tree->mem, effect->name);
     if (rc < 0)
         return rc;
     if (dir_policy_is_setting(effect->name))
         dir_path_invalidate(tree);
-    dir_policy_index(tree, node);
-    touch_attr(node, effect);
-    effect->ret_inode = node;
+    dir_policy_index(tree, inode);
+    touch_attr(inode, effect);
+    effect->ret_inode = inode;
     return 0;
 }
 
 static int apply_expire(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    if (!node)
+    struct node *inode = find_inode(tree, effect);
+    if (!inode)
         return -ENOENT;
-    if (node == tree->root)
+    if (inode == tree->root)
         return -EBUSY;
-    /* A node without a name has nothing that an expiry could remove. */
-    if (effect->expires_ns != INT64_MAX && node_nlink(node) == 0)
+    /* Expiry removes names, and an unlinked inode has none. */
+    if (effect->expires_ns != INT64_MAX && node_nlink(inode) == 0)
         return -ENOENT;
-    watcher_before(tree, node);
-    int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &node);
+    cow_hook_notify(tree, inode);
+    int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &inode);
     if (rc == 0)
-        rc = expiry_set(tree, node, effect->expires_ns);
+        rc = expiry_set(tree, inode, effect->expires_ns);
     if (rc < 0)
         return rc;
-    if (!leaves_alone(effect, node))
-        node->version = effect->version;
-    effect->ret_inode = node;
+    if (!preserves_times(effect, inode))
+        inode->version = effect->version;
+    effect->ret_inode = inode;
     return 0;
 }
 
-static int apply_stamp(struct tree *tree, struct effect *effect)
+static int apply_restore_times(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    if (!node)
+    struct node *inode = find_inode(tree, effect);
+    if (!inode)
         return -ENOENT;
-    watcher_before(tree, node);
+    cow_hook_notify(tree, inode);
     bool is_plain = effect->time_ns == effect->mtime_ns && effect->atime_ns == effect->btime_ns;
-    int rc = is_plain ? 0 : value_extend(tree, &node);
+    int rc = is_plain ? 0 : value_extend(tree, &inode);
     if (rc < 0)
         return rc;
-    node->version = effect->version;
-    node->mtime_ns = effect->mtime_ns;
-    node->btime_ns = effect->btime_ns;
-    if (node->flags & NODE_EXT) {
-        node_ext(node)->ctime_ns = effect->time_ns;
-        node_ext(node)->atime_ns = effect->atime_ns;
+    inode->version = effect->version;
+    inode->mtime_ns = effect->mtime_ns;
+    inode->btime_ns = effect->btime_ns;
+    if (inode->flags & NODE_EXT) {
+        node_ext(inode)->ctime_ns = effect->time_ns;
+        node_ext(inode)->atime_ns = effect->atime_ns;
     }
-    effect->ret_inode = node;
+    effect->ret_inode = inode;
     return 0;
 }
 
-/* The origin only ever falls, so that the earlier records of the log still apply to a tree that begins with it. A tree
- * with nodes keeps its own: it has been aligned before, and no shard gives ids below the first one's origin. */
+/* The base sequence never increases, so that earlier AOF records still apply to a tree that starts with the new value.
+ * A non-empty tree keeps its base: it was aligned earlier, and no shard allocates ids below the first shard's base. */
 static int apply_align(struct tree *tree, const struct effect *effect)
 {
     if (tree->hash_seed != effect->offset || (tree->base_sequence > effect->length && tree->inode_count == 1)) {
@@ -533,13 +533,13 @@ static int apply_align(struct tree *tree, const struct effect *effect)
 
 static int apply_release(struct tree *tree, struct effect *effect)
 {
-    struct node *node = find_node(tree, effect);
-    if (!node || !node_ext(node) || node_ext(node)->holds == 0)
+    struct node *inode = find_inode(tree, effect);
+    if (!inode || !node_ext(inode) || node_ext(inode)->holds == 0)
         return -ENOENT;
-    if (node_ext(node)->holds == 1 && node_nlink(node) == 0 && node_is_dir(node) && dir_count(node_dir(node)))
+    if (node_ext(inode)->holds == 1 && node_nlink(inode) == 0 && node_is_dir(inode) && dir_count(node_dir(inode)))
         return -ENOTEMPTY;
-    watcher_before(tree, node);
-    names_release(tree, node);
+    cow_hook_notify(tree, inode);
+    names_release(tree, inode);
     return 0;
 }
 
@@ -574,7 +574,7 @@ int tree_apply(struct tree *tree, struct effect *effect)
     case EFFECT_RELEASE:
         return apply_release(tree, effect);
     case EFFECT_RESTORE_TIMES:
-        return apply_stamp(tree, effect);
+        return apply_restore_times(tree, effect);
     case EFFECT_ALIGN:
         return apply_align(tree, effect);
     case EFFECT_SLOT_OWNERSHIP:

@@ -1,23 +1,23 @@
-/* Lets a snapshot see nodes as they are before they change. A tree has at most one watcher. Without one, this costs
- * each change one branch.
+/* A copy-on-write hook, through which a snapshot in progress saves inodes before they are modified. A tree has at most
+ * one hook. Without a hook, the cost is one branch per change.
  */
 #ifndef KV_TREE_MUTATE_COW_HOOK_H
 #define KV_TREE_MUTATE_COW_HOOK_H
 
 #include "kvcore/tree/tree.h"
 
-struct tree_watcher {
-    /* The node may be about to change or to go; the change can still fail. Called at least once for each existing node
-     * whose attributes, names, value or xattrs a change touches. Must not change the tree. */
-    void (*before_change)(struct tree_watcher *watcher, const struct node *node);
-    /* A node from another shard may be about to be created. Its id may be older than others in this tree. */
-    void (*before_arrival)(struct tree_watcher *watcher, uint64_t id);
+struct cow_hook {
+    /* Called before an inode is modified or freed, although the change may still fail. Called at least once for each
+     * existing inode whose attributes, names, value or xattrs are affected. Must not modify the tree. */
+    void (*before_change)(struct cow_hook *hook, const struct node *inode);
+    /* Called before an inode from another shard is created. Its id may be lower than existing ids in this tree. */
+    void (*before_import)(struct cow_hook *hook, uint64_t id);
 };
 
-static inline void watcher_before(const struct tree *tree, const struct node *node)
+static inline void cow_hook_notify(const struct tree *tree, const struct node *inode)
 {
     if (__builtin_expect(tree->cow_hook != NULL, 0))
-        tree->cow_hook->before_change(tree->cow_hook, node);
+        tree->cow_hook->before_change(tree->cow_hook, inode);
 }
 
 #endif

@@ -1,14 +1,14 @@
-/* AN EFFECT'S BYTES
+/* The encoding of an effect:
  *
- *   head      1 byte: kind | MORE_FLAGS | MORE_VERSION | MORE_TIME
- *   flags     varint, with MORE_FLAGS
- *   version   varint, with MORE_VERSION: it is not the record's
- *   time      zigzag varint, with MORE_TIME: likewise
- *   fields    those of `fields_of` its kind, in the order of `enum field`; no others are kept
+ *   header    1 byte: kind | HAS_FLAGS | HAS_VERSION | HAS_TIME
+ *   flags     varint, if HAS_FLAGS
+ *   version   varint, if HAS_VERSION: differs from the record's
+ *   time      zigzag varint, if HAS_TIME: differs from the record's
+ *   fields    those in fields_of[kind], in the order of enum field; no others are stored
  *
- * An id is two varints, slot of birth and sequence, because its high bits alone would make each ten bytes long. The
- * last fields of CREATE and ATTR depend on earlier ones: a node's mode says whether it has a value or a device number,
- * and the mask says which attributes follow.
+ * An id is encoded as two varints, origin slot and sequence number, because its high bits would make a single varint
+ * ten bytes long. The last fields of CREATE and ATTR depend on earlier ones: the mode determines whether a value or a
+ * device number follows, and the mask determines which attributes follow.
  */
 #include "kvcore/tree/mutate/effect_codec.h"
 
@@ -20,7 +20,7 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/tree/tree.h"
 
-enum { KIND_BITS = 0x1f, MORE_FLAGS = 0x20, MORE_VERSION = 0x40, MORE_TIME = 0x80 };
+enum { KIND_BITS = 0x1f, HAS_FLAGS = 0x20, HAS_VERSION = 0x40, HAS_TIME = 0x80 };
 
 enum field {
     FIELD_DIR = 1 << 0,
@@ -31,8 +31,8 @@ enum field {
     FIELD_LENGTH = 1 << 5,
     FIELD_SOURCE = 1 << 6, /* source, source_offset */
     FIELD_EXPIRES = 1 << 7,
-    FIELD_NODE = 1 << 8, /* mode, uid, gid; then rdev or value */
-    FIELD_ATTR = 1 << 9, /* mask; then the attributes that it names */
+    FIELD_INODE = 1 << 8, /* mode, uid, gid; then rdev or value */
+    FIELD_ATTR = 1 << 9,  /* mask, then the attributes that it selects */
     FIELD_XATTR_NAME = 1 << 10,
     FIELD_VALUE = 1 << 11,
     FIELD_TIMES = 1 << 12,    /* mtime, atime, btime */
@@ -40,7 +40,7 @@ enum field {
 };
 
 static const uint16_t fields_of[] = {
-    [EFFECT_CREATE] = FIELD_DIR | FIELD_NAME | FIELD_ID | FIELD_NODE,
+    [EFFECT_CREATE] = FIELD_DIR | FIELD_NAME | FIELD_ID | FIELD_INODE,
     [EFFECT_LINK] = FIELD_DIR | FIELD_NAME | FIELD_ID,
     [EFFECT_UNLINK] = FIELD_DIR | FIELD_NAME,
     [EFFECT_RMDIR] = FIELD_DIR | FIELD_NAME,
@@ -63,18 +63,18 @@ static const uint16_t fields_of[] = {
 
 #define KINDS (sizeof fields_of / sizeof fields_of[0])
 
-/* The most that head, flags, version, time and all numbers of one effect take. */
+/* Upper bound on the encoded size of an effect, excluding its names and value. */
 enum { NUMBERS_BYTES = 1 + 16 * VARINT_BYTES_MAX };
 
 static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 static bool has_rdev(uint32_t mode) { return !has_value(mode) && !S_ISDIR(mode); }
 
-static bool is_unnamed(const struct effect *effect)
+static bool is_tmpfile(const struct effect *effect)
 {
     return effect->kind == EFFECT_CREATE && effect->flags & EFFECT_HOLD;
 }
 
-/* --- writing --- */
+/* --- encoding --- */
 
 static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id_slot(id)), id_sequence(id)); }
 
@@ -86,7 +86,7 @@ static char *put_bytes(char *at, struct bytes bytes)
     return at + bytes.len;
 }
 
-static char *put_node(char *at, const struct effect *effect)
+static char *put_inode(char *at, const struct effect *effect)
 {
     at = put_varint(at, effect->mode);
     at = put_varint(at, effect->uid);
@@ -112,20 +112,20 @@ static char *put_attr(char *at, const struct effect *effect)
     return at;
 }
 
-static char *put_head(char *at, const struct effect_base *base, const struct effect *effect)
+static char *put_header(char *at, const struct effect_base *base, const struct effect *effect)
 {
-    char *head = at++;
-    *head = (char)effect->kind;
+    char *header = at++;
+    *header = (char)effect->kind;
     if (effect->flags) {
-        *head |= MORE_FLAGS;
+        *header |= HAS_FLAGS;
         at = put_varint(at, effect->flags);
     }
     if (effect->version != base->version) {
-        *head |= MORE_VERSION;
+        *header |= HAS_VERSION;
         at = put_varint(at, effect->version);
     }
     if (effect->time_ns != base->time_ns) {
-        *head |= (char)MORE_TIME;
+        *header |= (char)HAS_TIME;
         at = put_varint(at, zigzag(effect->time_ns));
     }
     return at;
@@ -136,7 +136,7 @@ static char *put_fields(char *at, unsigned fields, const struct effect *effect)
     if (fields & FIELD_DIR)
         at = put_id(at, effect->dir);
     if (fields & FIELD_NAME)
-        at = put_bytes(at, is_unnamed(effect) ? (struct bytes){0} : effect->name);
+        at = put_bytes(at, is_tmpfile(effect) ? (struct bytes){0} : effect->name);
     if (fields & FIELD_TO)
         at = put_bytes(put_id(at, effect->to_dir), effect->to_name);
     if (fields & FIELD_ID)
@@ -149,8 +149,8 @@ static char *put_fields(char *at, unsigned fields, const struct effect *effect)
         at = put_varint(put_id(at, effect->source), effect->source_offset);
     if (fields & FIELD_EXPIRES)
         at = put_varint(at, zigzag(effect->expires_ns));
-    if (fields & FIELD_NODE)
-        at = put_node(at, effect);
+    if (fields & FIELD_INODE)
+        at = put_inode(at, effect);
     if (fields & FIELD_ATTR)
         at = put_attr(at, effect);
     if (fields & FIELD_XATTR_NAME)
@@ -171,28 +171,28 @@ int effect_encode(struct buf *out, const struct effect_base *base, const struct 
     int rc = buf_reserve(out, NUMBERS_BYTES + effect->name.len + effect->to_name.len + effect->value.len);
     if (rc < 0)
         return rc;
-    char *at = put_head(out->data + out->len, base, effect);
+    char *at = put_header(out->data + out->len, base, effect);
     at = put_fields(at, fields_of[effect->kind], effect);
     out->len = (size_t)(at - out->data);
     return 0;
 }
 
-/* --- reading --- */
+/* --- decoding --- */
 
-static uint64_t take_id(struct decode *decode)
+static uint64_t read_id(struct decode *decode)
 {
     uint64_t slot = decode_varint_to(decode, SLOTS - 1);
     return id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX));
 }
 
-static struct bytes take_name(struct decode *decode)
+static struct bytes read_name(struct decode *decode)
 {
     struct bytes name = decode_bytes(decode);
     decode->bad = decode->bad || name_check(name, NULL) < 0;
     return name;
 }
 
-static void take_node(struct decode *decode, struct effect *effect)
+static void read_inode(struct decode *decode, struct effect *effect)
 {
     effect->mode = (uint32_t)decode_varint_to(decode, UINT16_MAX);
     effect->uid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
@@ -209,7 +209,7 @@ static void take_node(struct decode *decode, struct effect *effect)
         decode->bad = true;
 }
 
-static void take_attr(struct decode *decode, struct effect *effect)
+static void read_attr(struct decode *decode, struct effect *effect)
 {
     effect->mask = (uint32_t)decode_varint_to(decode, 2 * EFFECT_MTIME - 1);
     if (effect->mask & EFFECT_MODE)
@@ -224,7 +224,7 @@ static void take_attr(struct decode *decode, struct effect *effect)
         effect->mtime_ns = unzigzag(decode_varint(decode));
 }
 
-static void take_xattr_name(struct decode *decode, struct effect *effect)
+static void read_xattr_name(struct decode *decode, struct effect *effect)
 {
     effect->name = decode_bytes(decode);
     if (effect->name.len == 0 || effect->name.len > XATTR_NAME_BYTES_MAX ||
@@ -232,36 +232,36 @@ static void take_xattr_name(struct decode *decode, struct effect *effect)
         decode->bad = true;
 }
 
-static void take_fields(struct decode *decode, unsigned fields, struct effect *effect)
+static void read_fields(struct decode *decode, unsigned fields, struct effect *effect)
 {
     if (fields & FIELD_DIR)
-        effect->dir = take_id(decode);
-    if (fields & FIELD_NAME && is_unnamed(effect))
+        effect->dir = read_id(decode);
+    if (fields & FIELD_NAME && is_tmpfile(effect))
         decode->bad = decode_bytes(decode).len > 0 || decode->bad;
     else if (fields & FIELD_NAME)
-        effect->name = take_name(decode);
+        effect->name = read_name(decode);
     if (fields & FIELD_TO) {
-        effect->to_dir = take_id(decode);
-        effect->to_name = take_name(decode);
+        effect->to_dir = read_id(decode);
+        effect->to_name = read_name(decode);
     }
     if (fields & FIELD_ID)
-        effect->id = take_id(decode);
+        effect->id = read_id(decode);
     if (fields & FIELD_OFFSET)
         effect->offset = decode_varint(decode);
     if (fields & FIELD_LENGTH)
         effect->length = decode_varint(decode);
     if (fields & FIELD_SOURCE) {
-        effect->source = take_id(decode);
+        effect->source = read_id(decode);
         effect->source_offset = decode_varint(decode);
     }
     if (fields & FIELD_EXPIRES)
         effect->expires_ns = unzigzag(decode_varint(decode));
-    if (fields & FIELD_NODE)
-        take_node(decode, effect);
+    if (fields & FIELD_INODE)
+        read_inode(decode, effect);
     if (fields & FIELD_ATTR)
-        take_attr(decode, effect);
+        read_attr(decode, effect);
     if (fields & FIELD_XATTR_NAME)
-        take_xattr_name(decode, effect);
+        read_xattr_name(decode, effect);
     if (fields & FIELD_VALUE)
         effect->value = decode_bytes(decode);
     if (fields & FIELD_TIMES) {
@@ -279,17 +279,17 @@ int effect_decode(struct bytes bytes, size_t *at, const struct effect_base *base
 {
     CHECK(*at < bytes.len);
     struct decode decode = {bytes.data + *at, bytes.data + bytes.len, false};
-    uint8_t head = (uint8_t)*decode.at++;
-    struct effect effect = {.kind = head & KIND_BITS, .version = base->version, .time_ns = base->time_ns};
+    uint8_t header = (uint8_t)*decode.at++;
+    struct effect effect = {.kind = header & KIND_BITS, .version = base->version, .time_ns = base->time_ns};
     if (effect.kind == 0 || (unsigned)effect.kind >= KINDS)
         return -EBADMSG;
-    if (head & MORE_FLAGS)
+    if (header & HAS_FLAGS)
         effect.flags = (uint32_t)decode_varint_to(&decode, UINT32_MAX);
-    if (head & MORE_VERSION)
+    if (header & HAS_VERSION)
         effect.version = decode_varint(&decode);
-    if (head & MORE_TIME)
+    if (header & HAS_TIME)
         effect.time_ns = unzigzag(decode_varint(&decode));
-    take_fields(&decode, fields_of[effect.kind], &effect);
+    read_fields(&decode, fields_of[effect.kind], &effect);
     if (decode.bad)
         return -EBADMSG;
     *at = (size_t)(decode.at - bytes.data);

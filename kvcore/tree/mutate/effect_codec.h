@@ -1,22 +1,22 @@
-/* Encodes and decodes one effect inside a record. docs/reference/formats.md has the bytes. */
+/* Encodes and decodes one effect within an AOF record. docs/reference/formats.md specifies the format. */
 #ifndef KV_TREE_MUTATE_EFFECT_CODEC_H
 #define KV_TREE_MUTATE_EFFECT_CODEC_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/tree/effect.h"
 
-/* The record's version and time, which an effect has unless it says otherwise. */
+/* The enclosing record's version and time. An effect encodes its own only if they differ. */
 struct effect_base {
     uint64_t version;
     int64_t time_ns;
 };
 
-/* Appends an effect of a valid kind. -ENOMEM: nothing is appended. If value.data is NULL, value.len bytes are left
- * uninitialized; they are the last ones of a CREATE, SET or WRITE. */
+/* Appends an effect, whose kind must be valid. Returns -ENOMEM, with nothing appended, on failure. If value.data is
+ * NULL, reserves value.len uninitialized bytes, which for CREATE, SET and WRITE are the last bytes appended. */
 int effect_encode(struct buf *out, const struct effect_base *base, const struct effect *effect);
 
-/* Reads the effect at bytes[*at] and moves *at behind it. The effect can be passed to tree_apply: everything that
- * effect.h requires of its maker is checked here. Borrows from the bytes. -EBADMSG. */
+/* Decodes the effect at offset *at, and advances *at past it. Checks all preconditions listed in effect.h, so the
+ * result is safe to pass to tree_apply. The effect borrows from `bytes`. Returns -EBADMSG for invalid input. */
 int effect_decode(struct bytes bytes, size_t *at, const struct effect_base *base, struct effect *ret_effect);
 
 #endif

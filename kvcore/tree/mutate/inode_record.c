@@ -2,40 +2,40 @@
 
 #include "kvcore/base/limits.h"
 
-static uint64_t count_names(const struct node *node)
+static uint64_t count_names(const struct node *inode)
 {
-    if (node_is_dir(node)) /* a directory's nlink counts subdirectories */
-        return node_ext(node)->links ? 1 : 0;
-    return node_nlink(node);
+    if (node_is_dir(inode)) /* a directory's nlink counts subdirectories */
+        return node_ext(inode)->links ? 1 : 0;
+    return node_nlink(inode);
 }
 
-void image_of(const struct node *node, struct image *ret_image)
+void inode_record_fill(const struct node *inode, struct inode_record *ret_record)
 {
-    const struct node_ext *ext = node_ext(node);
-    struct image image = {.id = node->id, .version = node->version, .mode = node->mode};
-    image.uid = node->uid;
-    image.gid = node->gid;
-    image.mtime_ns = node->mtime_ns;
-    image.btime_ns = node->btime_ns;
-    image.ctime_ns = node_ctime_ns(node);
-    image.atime_ns = node_atime_ns(node);
-    image.expires_ns = node_expires_ns(node);
-    image.holds = ext ? ext->holds : 0;
-    image.has_xattrs = ext && ext->xattrs;
-    image.is_unnamed = node->flags & NODE_TMPFILE;
-    image.names = count_names(node);
-    if (image.names == 1) {
-        const struct dentry *dentry = node_first_dentry(node);
-        image.dir = dentry->dir->id;
-        image.name = dentry_name(dentry);
+    const struct node_ext *ext = node_ext(inode);
+    struct inode_record record = {.id = inode->id, .version = inode->version, .mode = inode->mode};
+    record.uid = inode->uid;
+    record.gid = inode->gid;
+    record.mtime_ns = inode->mtime_ns;
+    record.btime_ns = inode->btime_ns;
+    record.ctime_ns = node_ctime_ns(inode);
+    record.atime_ns = node_atime_ns(inode);
+    record.expires_ns = node_expires_ns(inode);
+    record.holds = ext ? ext->holds : 0;
+    record.has_xattrs = ext && ext->xattrs;
+    record.is_tmpfile = inode->flags & NODE_TMPFILE;
+    record.name_count = count_names(inode);
+    if (record.name_count == 1) {
+        const struct dentry *dentry = node_first_dentry(inode);
+        record.dir = dentry->dir->id;
+        record.name = dentry_name(dentry);
     }
-    if (node->flags & NODE_ROPE) {
-        image.is_rope = true;
-        image.size = ext->rope.size;
-    } else if (image_has_value(node->mode)) {
-        image.value = bytes_make(node_inline(node), node->inline_len);
-    } else if (image_has_rdev(node->mode)) {
-        image.rdev = ext->rdev;
+    if (inode->flags & NODE_ROPE) {
+        record.is_rope = true;
+        record.size = ext->rope.size;
+    } else if (inode_record_has_value(inode->mode)) {
+        record.value = bytes_make(node_inline(inode), inode->inline_len);
+    } else if (inode_record_has_rdev(inode->mode)) {
+        record.rdev = ext->rdev;
     }
-    *ret_image = image;
+    *ret_record = record;
 }

@@ -1,37 +1,38 @@
-/* Everything about a node except its place in memory: the form in which a snapshot saves it. Three things are not in
- * the image and are walked beside it: a value that is a rope, the xattrs, and the names of a node that does not have
- * exactly one. Names are saved with their node, not with their directory. So a directory of a million entries is no
- * larger than an empty one, and a change of a name changes few images.
+/* An inode's state in the form in which a snapshot stores it, independent of the in-memory layout.
  *
- * nlink and memory sizes are left out, since they follow from the rest. So is the heat (evict.h).
+ * Three things are not part of the record and are iterated separately: a value stored as a rope, the xattrs, and the
+ * names of an inode that does not have exactly one. Names are stored with their inode, not with their directory, so a
+ * directory with a million entries has no larger a record than an empty one, and a rename changes few records.
+ *
+ * nlink and memory sizes are derived from the rest, and are omitted. The LRU/LFU counter (evict.h) is omitted too.
  */
 #ifndef KV_TREE_MUTATE_INODE_RECORD_H
 #define KV_TREE_MUTATE_INODE_RECORD_H
 
 #include "kvcore/tree/node.h"
 
-struct image {
+struct inode_record {
     uint64_t id, version;
     int64_t mtime_ns, btime_ns, ctime_ns, atime_ns;
-    int64_t expires_ns; /* INT64_MAX: never */
+    int64_t expires_ns; /* INT64_MAX if the inode does not expire */
     uint32_t mode, uid, gid;
     uint32_t holds;
-    uint64_t names;    /* number of names */
-    uint64_t dir;      /* if there is one name: its directory, ... */
-    struct bytes name; /* ... and the name itself */
+    uint64_t name_count;
+    uint64_t dir;      /* the parent directory, if name_count is 1 */
+    struct bytes name; /* the name, if name_count is 1 */
     bool is_rope;
     bool has_xattrs;
-    bool is_unnamed;    /* without a name: the flag NODE_TMPFILE */
-    uint64_t size;      /* size of a value that is a rope */
-    struct bytes value; /* value of a file or symlink that is not a rope */
-    uint64_t rdev;      /* of devices, fifos and sockets */
+    bool is_tmpfile;    /* the flag NODE_TMPFILE; only if name_count is 0 */
+    uint64_t size;      /* size of the value, if is_rope */
+    struct bytes value; /* inline value of a file or symlink, if !is_rope */
+    uint64_t rdev;      /* device number, for devices, FIFOs and sockets */
 };
 
-/* Does a node of this mode have a value, or a device number? A directory has neither. */
-static inline bool image_has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
-static inline bool image_has_rdev(uint32_t mode) { return !image_has_value(mode) && !S_ISDIR(mode); }
+/* Return whether an inode of this mode has a value, or a device number. A directory has neither. */
+static inline bool inode_record_has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
+static inline bool inode_record_has_rdev(uint32_t mode) { return !inode_record_has_value(mode) && !S_ISDIR(mode); }
 
-/* Fills the image, which borrows from the node. */
-void image_of(const struct node *node, struct image *ret_image);
+/* Fills the record, which borrows from the inode. */
+void inode_record_fill(const struct node *inode, struct inode_record *ret_record);
 
 #endif

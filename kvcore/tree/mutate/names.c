@@ -7,75 +7,76 @@
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/mutate/value.h"
 
-/* A dentry that has been made but is in no directory yet: a struct link, or a copy of a node with its name inside. */
-struct fresh {
-    struct node *copy; /* NULL: a link */
+/* An allocated dentry that is not in a directory yet: either a struct link, or embedded in a copy of the inode. */
+struct staged_dentry {
+    struct node *copy; /* NULL for a link */
     struct dentry *dentry;
 };
 
-static int fresh_make(struct tree *tree, struct node *node, struct node *dir, struct bytes name, struct fresh *ret)
+static int stage_dentry(struct tree *tree, struct node *inode, struct node *dir, struct bytes name,
+                        struct staged_dentry *ret)
 {
-    if (node->flags & NODE_LINKED) {
-        struct link *link = link_new(&tree->mem, node, dir, name);
+    if (inode->flags & NODE_LINKED) {
+        struct link *link = link_new(&tree->mem, inode, dir, name);
         if (!link)
             return -ENOMEM;
-        *ret = (struct fresh){NULL, &link->dentry};
+        *ret = (struct staged_dentry){NULL, &link->dentry};
         return 0;
     }
-    struct node *copy = node_copy(node, &tree->mem, dir, name);
+    struct node *copy = node_copy(inode, &tree->mem, dir, name);
     if (!copy)
         return -ENOMEM;
-    *ret = (struct fresh){copy, &copy->dentry};
+    *ret = (struct staged_dentry){copy, &copy->dentry};
     return 0;
 }
 
-static void fresh_drop(struct tree *tree, const struct fresh *fresh)
+static void discard_staged(struct tree *tree, const struct staged_dentry *staged)
 {
-    mem_free(&tree->mem, fresh->copy ? (void *)fresh->copy : (void *)link_of(fresh->dentry));
+    mem_free(&tree->mem, staged->copy ? (void *)staged->copy : (void *)link_of(staged->dentry));
 }
 
-static void id_map_replace(struct tree *tree, struct node *node) { CHECK(id_map_set(tree, node) == 0); }
+static void id_map_replace(struct tree *tree, struct node *inode) { CHECK(id_map_set(tree, inode) == 0); }
 
-static void push_link(struct node *node, struct link *link) { link_insert(&node_ext(node)->links, link); }
+static void push_link(struct node *inode, struct link *link) { link_insert(&node_ext(inode)->links, link); }
 
-/* Moves the node from its old dentry, which is no longer in a directory, to the fresh one, which now is. Returns the
- * node. */
-static struct node *fresh_commit(struct tree *tree, struct dentry *old, const struct fresh *fresh)
+/* Switches the inode from its old dentry, already removed from its directory, to the staged one, already inserted.
+ * Returns the inode's address. */
+static struct node *commit_staged(struct tree *tree, struct dentry *old, const struct staged_dentry *staged)
 {
-    struct node *node = dentry_node(old);
-    if (fresh->copy) {
-        id_map_replace(tree, fresh->copy);
-        mem_free(&tree->mem, node);
-        return fresh->copy;
+    struct node *inode = dentry_node(old);
+    if (staged->copy) {
+        id_map_replace(tree, staged->copy);
+        mem_free(&tree->mem, inode);
+        return staged->copy;
     }
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         dir_path_invalidate(tree);
     link_free(link_of(old), &tree->mem);
-    push_link(node, link_of(fresh->dentry));
-    return node;
+    push_link(inode, link_of(staged->dentry));
+    return inode;
 }
 
-static int enter_dentry(struct tree *tree, struct node *dir, struct dentry *dentry)
+static int insert_dentry(struct tree *tree, struct node *dir, struct dentry *dentry)
 {
     bulk_before_insert(tree, dir);
     return dir_insert(node_dir(dir), &tree->mem, dentry);
 }
 
-/* Updates the directory's nlink for a subdirectory. A directory without a name has an nlink of 0, which stays. */
-static void count_subdir(struct node *dir, const struct node *child, int change)
+/* Updates the directory's nlink if `child` is a subdirectory. An unlinked directory keeps an nlink of 0. */
+static void adjust_parent_nlink(struct node *dir, const struct node *child, int change)
 {
     if (node_is_dir(child) && node_ext(dir)->nlink)
         node_ext(dir)->nlink += (uint32_t)change;
 }
 
-static int enter_id(struct tree *tree, struct node *node)
+static int insert_id(struct tree *tree, struct node *inode)
 {
-    if (tree_find(tree, node->id))
+    if (tree_find(tree, inode->id))
         return -EEXIST;
-    return id_map_set(tree, node);
+    return id_map_set(tree, inode);
 }
 
-/* Counts a new node that has been entered, and marks its id as used. */
+/* Counts a newly inserted inode, and marks its id as allocated. */
 static void count_new(struct tree *tree, uint64_t id)
 {
     struct tree_slot *slot = &tree->slots[id_slot(id)];
@@ -84,41 +85,41 @@ static void count_new(struct tree *tree, uint64_t id)
     tree->inode_count++;
 }
 
-int names_enter(struct tree *tree, struct node *node, struct node *dir, struct bytes name)
+int names_insert(struct tree *tree, struct node *inode, struct node *dir, struct bytes name)
 {
     struct link *link = NULL;
-    if (node_is_dir(node)) { /* a directory never moves, so its name is a separate link */
-        link = link_new(&tree->mem, node, dir, name);
+    if (node_is_dir(inode)) { /* a directory is never reallocated, so its name is a separate link */
+        link = link_new(&tree->mem, inode, dir, name);
         if (!link)
             return -ENOMEM;
     }
-    int rc = enter_id(tree, node);
+    int rc = insert_id(tree, inode);
     if (rc < 0)
         goto err_link;
-    node->dentry.dir = link ? NULL : dir;
-    rc = enter_dentry(tree, dir, link ? &link->dentry : &node->dentry);
+    inode->dentry.dir = link ? NULL : dir;
+    rc = insert_dentry(tree, dir, link ? &link->dentry : &inode->dentry);
     if (rc < 0)
         goto err_id;
     if (link)
-        push_link(node, link);
-    count_new(tree, node->id);
-    count_subdir(dir, node, 1);
+        push_link(inode, link);
+    count_new(tree, inode->id);
+    adjust_parent_nlink(dir, inode, 1);
     return 0;
 
 err_id:
-    id_map_remove(tree, node->id);
+    id_map_remove(tree, inode->id);
 err_link:
     mem_free(&tree->mem, link);
     return rc;
 }
 
-int names_enter_unnamed(struct tree *tree, struct node **node)
+int names_insert_tmpfile(struct tree *tree, struct node **inode)
 {
-    struct node *extended = (*node)->flags & NODE_EXT ? *node : node_extend(*node, &tree->mem);
+    struct node *extended = (*inode)->flags & NODE_EXT ? *inode : node_extend(*inode, &tree->mem);
     if (!extended)
         return -ENOMEM;
-    *node = extended;
-    int rc = enter_id(tree, extended);
+    *inode = extended;
+    int rc = insert_id(tree, extended);
     if (rc < 0)
         return rc;
     extended->flags |= NODE_LINKED | NODE_TMPFILE;
@@ -128,90 +129,90 @@ int names_enter_unnamed(struct tree *tree, struct node **node)
     return 0;
 }
 
-/* Replaces the name inside a node by a link, so that the node can have more names. */
-static int to_linked(struct tree *tree, struct node **node)
+/* Replaces the embedded dentry with a separate link, so that the inode can have several names. */
+static int to_linked(struct tree *tree, struct node **inode)
 {
-    if ((*node)->flags & NODE_LINKED)
+    if ((*inode)->flags & NODE_LINKED)
         return 0;
-    int rc = value_extend(tree, node);
+    int rc = value_extend(tree, inode);
     if (rc < 0)
         return rc;
-    struct dentry *inside = &(*node)->dentry;
-    struct link *link = link_new(&tree->mem, *node, inside->dir, dentry_name(inside));
+    struct dentry *embedded = &(*inode)->dentry;
+    struct link *link = link_new(&tree->mem, *inode, embedded->dir, dentry_name(embedded));
     if (!link)
         return -ENOMEM;
-    dir_replace(node_dir(inside->dir), inside, &link->dentry);
-    inside->dir = NULL;
-    (*node)->flags |= NODE_LINKED;
-    push_link(*node, link);
+    dir_replace(node_dir(embedded->dir), embedded, &link->dentry);
+    embedded->dir = NULL;
+    (*inode)->flags |= NODE_LINKED;
+    push_link(*inode, link);
     return 0;
 }
 
-int names_link(struct tree *tree, struct node **node, struct node *dir, struct bytes name)
+int names_link(struct tree *tree, struct node **inode, struct node *dir, struct bytes name)
 {
-    int rc = to_linked(tree, node);
+    int rc = to_linked(tree, inode);
     if (rc < 0)
         return rc;
-    struct link *link = link_new(&tree->mem, *node, dir, name);
+    struct link *link = link_new(&tree->mem, *inode, dir, name);
     if (!link)
         return -ENOMEM;
-    rc = enter_dentry(tree, dir, &link->dentry);
+    rc = insert_dentry(tree, dir, &link->dentry);
     if (rc < 0) {
         mem_free(&tree->mem, link);
         return rc;
     }
-    push_link(*node, link);
-    node_ext(*node)->nlink++;
-    (*node)->flags &= (uint8_t)~NODE_TMPFILE;
+    push_link(*inode, link);
+    node_ext(*inode)->nlink++;
+    (*inode)->flags &= (uint8_t)~NODE_TMPFILE;
     return 0;
 }
 
-static void free_node(struct tree *tree, struct node *node)
+static void free_inode(struct tree *tree, struct node *inode)
 {
-    if (node->flags & NODE_EXPIRES)
-        expiry_set(tree, node, INT64_MAX);
-    if (node_is_dir(node))
-        radix_remove(&tree->emptied, &tree->mem, node->id);
-    if (tree->path->dir == node)
+    if (inode->flags & NODE_EXPIRES)
+        expiry_set(tree, inode, INT64_MAX);
+    if (node_is_dir(inode))
+        radix_remove(&tree->emptied, &tree->mem, inode->id);
+    if (tree->path->dir == inode)
         dir_path_invalidate(tree);
-    CHECK(id_map_remove(tree, node->id) == node);
-    node_free(node, &tree->mem);
+    CHECK(id_map_remove(tree, inode->id) == inode);
+    node_free(inode, &tree->mem);
     tree->inode_count--;
 }
 
-/* Prepares a node to be held if `dentry` is its last name, so that removing the dentry cannot fail. */
+/* Adds the extension that holding the inode requires, so that removing `dentry` cannot fail afterwards. */
 static int prepare_hold(struct tree *tree, struct dentry **dentry)
 {
-    struct node *node = dentry_node(*dentry);
+    struct node *inode = dentry_node(*dentry);
     if ((*dentry)->kind == DENTRY_LINK)
         return 0;
-    int rc = value_extend(tree, &node);
-    *dentry = &node->dentry;
+    int rc = value_extend(tree, &inode);
+    *dentry = &inode->dentry;
     return rc;
 }
 
-/* Removes a dentry that is in no directory any more from its node. After the last name the node is freed, or if held
- * kept without a name and without an expiry. */
+/* Detaches from its inode a dentry that was already removed from its directory. After the last name the inode is freed
+ * or, if held, stays unlinked and loses its TTL. */
 static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
 {
-    struct node *node = dentry_node(dentry);
-    struct node_ext *ext = node_ext(node);
-    bool last = node_is_dir(node) || node_nlink(node) == 1;
-    bool kept = hold || (ext && ext->holds); /* the node may have been held since before it had a name */
-    if (node_is_dir(node))
-        dir_path_unlink(tree, node);
+    struct node *inode = dentry_node(dentry);
+    struct node_ext *ext = node_ext(inode);
+    bool last = node_is_dir(inode) || node_nlink(inode) == 1;
+    bool kept = hold || (ext && ext->holds); /* an O_TMPFILE inode may still have its initial hold */
+    if (node_is_dir(inode))
+        dir_path_unlink(tree, inode);
     if (dentry->kind == DENTRY_LINK)
         link_free(link_of(dentry), &tree->mem);
     if (!last) {
         ext->nlink--;
     } else if (kept) {
-        expiry_set(tree, node, INT64_MAX);
-        node->flags |= NODE_LINKED;
-        node->dentry.dir = NULL;
+        expiry_set(tree, inode, INT64_MAX);
+        inode->flags |= NODE_LINKED;
+        inode->dentry.dir = NULL;
         ext->nlink = 0;
         ext->holds += hold;
     } else {
-        free_node(tree, node);
+        free_inode(tree, inode);
     }
 }
 
@@ -221,65 +222,65 @@ int names_remove(struct tree *tree, struct dentry *dentry, bool hold)
     if (rc < 0)
         return rc;
     struct node *dir = dentry->dir;
-    count_subdir(dir, dentry_node(dentry), -1);
+    adjust_parent_nlink(dir, dentry_node(dentry), -1);
     dir_remove(node_dir(dir), &tree->mem, dentry);
     drop_dentry(tree, dentry, hold);
     return 0;
 }
 
 int names_move(struct tree *tree, struct dentry *source, struct node *to_dir, struct bytes to_name,
-               struct dentry *target, bool hold, struct node **ret_node)
+               struct dentry *target, bool hold, struct node **ret_inode)
 {
-    struct fresh fresh;
+    struct staged_dentry staged;
     struct node *from_dir = source->dir;
     int rc = target && hold ? prepare_hold(tree, &target) : 0;
     if (rc == 0)
-        rc = fresh_make(tree, dentry_node(source), to_dir, to_name, &fresh);
+        rc = stage_dentry(tree, dentry_node(source), to_dir, to_name, &staged);
     if (rc < 0)
         return rc;
     if (target) {
-        count_subdir(to_dir, dentry_node(target), -1);
-        dir_replace(node_dir(to_dir), target, fresh.dentry);
+        adjust_parent_nlink(to_dir, dentry_node(target), -1);
+        dir_replace(node_dir(to_dir), target, staged.dentry);
         drop_dentry(tree, target, hold);
     } else {
-        rc = enter_dentry(tree, to_dir, fresh.dentry);
+        rc = insert_dentry(tree, to_dir, staged.dentry);
         if (rc < 0) {
-            fresh_drop(tree, &fresh);
+            discard_staged(tree, &staged);
             return rc;
         }
     }
     dir_remove(node_dir(from_dir), &tree->mem, source);
-    count_subdir(from_dir, dentry_node(source), -1);
-    *ret_node = fresh_commit(tree, source, &fresh);
-    count_subdir(to_dir, *ret_node, 1);
+    adjust_parent_nlink(from_dir, dentry_node(source), -1);
+    *ret_inode = commit_staged(tree, source, &staged);
+    adjust_parent_nlink(to_dir, *ret_inode, 1);
     return 0;
 }
 
 int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b)
 {
-    struct fresh for_a, for_b; /* a's node in b's place, and b's node in a's */
+    struct staged_dentry for_a, for_b; /* a's inode under b's name, and b's inode under a's name */
     struct node *dir_a = a->dir, *dir_b = b->dir;
-    int rc = fresh_make(tree, dentry_node(a), dir_b, dentry_name(b), &for_a);
+    int rc = stage_dentry(tree, dentry_node(a), dir_b, dentry_name(b), &for_a);
     if (rc < 0)
         return rc;
-    rc = fresh_make(tree, dentry_node(b), dir_a, dentry_name(a), &for_b);
+    rc = stage_dentry(tree, dentry_node(b), dir_a, dentry_name(a), &for_b);
     if (rc < 0) {
-        fresh_drop(tree, &for_a);
+        discard_staged(tree, &for_a);
         return rc;
     }
     dir_replace(node_dir(dir_b), b, for_a.dentry);
     dir_replace(node_dir(dir_a), a, for_b.dentry);
-    count_subdir(dir_a, dentry_node(a), -1);
-    count_subdir(dir_b, dentry_node(b), -1);
-    count_subdir(dir_b, fresh_commit(tree, a, &for_a), 1);
-    count_subdir(dir_a, fresh_commit(tree, b, &for_b), 1);
+    adjust_parent_nlink(dir_a, dentry_node(a), -1);
+    adjust_parent_nlink(dir_b, dentry_node(b), -1);
+    adjust_parent_nlink(dir_b, commit_staged(tree, a, &for_a), 1);
+    adjust_parent_nlink(dir_a, commit_staged(tree, b, &for_b), 1);
     return 0;
 }
 
-void names_release(struct tree *tree, struct node *node)
+void names_release(struct tree *tree, struct node *inode)
 {
-    struct node_ext *ext = node_ext(node);
+    struct node_ext *ext = node_ext(inode);
     CHECK(ext && ext->holds > 0);
     if (--ext->holds == 0 && ext->nlink == 0)
-        free_node(tree, node);
+        free_inode(tree, inode);
 }

@@ -8,31 +8,31 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Enters a new node under its name in `dir`, and in the id map. The node comes from node_new, with its name inside; a
- * directory has its ext and index already. -EEXIST: the id is taken; -ENOMEM. After an error the node still belongs to
- * the caller. */
-int names_enter(struct tree *tree, struct node *node, struct node *dir, struct bytes name);
+/* Inserts a new inode into `dir` and the id map. The inode comes from node_new, with its name embedded; a directory
+ * must already have its extension and index. Returns -EEXIST if the id is in use. On error the caller still owns the
+ * inode. */
+int names_insert(struct tree *tree, struct node *inode, struct node *dir, struct bytes name);
 
-/* Enters a new node without a name, which gets one hold. Not for directories. After an error the node still belongs to
- * the caller, but may have moved. */
-int names_enter_unnamed(struct tree *tree, struct node **node);
+/* Inserts a new unlinked inode, with one hold, into the id map. Not for directories. On error the caller still owns the
+ * inode, which may have been reallocated. */
+int names_insert_tmpfile(struct tree *tree, struct node **inode);
 
-/* Gives one more name to a node that is not a directory. */
-int names_link(struct tree *tree, struct node **node, struct node *dir, struct bytes name);
+/* Adds a hard link to a non-directory. */
+int names_link(struct tree *tree, struct node **inode, struct node *dir, struct bytes name);
 
-/* Removes a name. A node without names left is freed, or with `hold` kept; a node to be kept must have an ext, as every
- * node with several names has. A directory with entries must be held. */
+/* Removes a name. After its last name the inode is freed, or is kept with a hold if `hold` is set. A kept inode must
+ * have an extension, as every inode with several names does. A non-empty directory requires `hold`. */
 int names_remove(struct tree *tree, struct dentry *dentry, bool hold);
 
-/* Moves `source` to (to_dir, to_name). `target` is the dentry that has this name now, or NULL; it is removed as by
- * names_remove. */
+/* Renames `source` to `to_name` in `to_dir`. `target` is the dentry that currently has that name, or NULL; it is
+ * removed as by names_remove. */
 int names_move(struct tree *tree, struct dentry *source, struct node *to_dir, struct bytes to_name,
-               struct dentry *target, bool hold, struct node **ret_node);
+               struct dentry *target, bool hold, struct node **ret_inode);
 
-/* Exchanges the nodes of two dentries. */
+/* Exchanges the inodes of two dentries. */
 int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b);
 
-/* Removes one hold of a node. A nameless node without holds is freed. */
-void names_release(struct tree *tree, struct node *node);
+/* Drops one hold. Frees the inode if it is unlinked and no holds remain. */
+void names_release(struct tree *tree, struct node *inode);
 
 #endif

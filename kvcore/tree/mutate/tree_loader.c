@@ -1,10 +1,10 @@
-/* Each node is made directly in its final place: a small file takes one allocation, and an entry in the id map. Only
- * its name takes a detour. Finding a name's place in a large directory waits for memory three times. So that memory is
- * loaded step by step while the next nodes come (dir_prefetch), and the name is entered BUILD_AHEAD names later. The
- * order by name is made at the end (tree_bulk_end).
+/* Each inode is allocated in its final form: a small file takes one allocation and one entry in the id map. Only the
+ * insertion of its name is deferred. Inserting into a large directory takes three cache misses, so the dentry waits in
+ * a queue of TREE_LOADER_QUEUE_MAX names while that memory is prefetched (dir_prefetch). The name indexes are built at
+ * the end (tree_bulk_end).
  *
- * Directories are also kept in a list, for the checks at the end. Nothing else uses a directory's heat, so it holds the
- * state of these checks.
+ * Directories are also recorded in a list for the final checks. Their LRU/LFU counter is unused during the load, so it
+ * stores the state of these checks.
  */
 #include "kvcore/tree/mutate/tree_loader.h"
 
@@ -17,17 +17,17 @@
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/id_map.h"
 
-enum { DIR_CAME, DIR_AWAITED, DIR_CONNECTED };
+enum { DIR_LOADED, DIR_PLACEHOLDER, DIR_CONNECTED };
 
-static int wrong(struct build *build, const char *why)
+static int fail_corrupt(struct tree_loader *loader, const char *reason)
 {
-    build->wrong = why;
+    loader->error = reason;
     return -EBADMSG;
 }
 
-static struct mem *mem_of(const struct build *build) { return &build->tree->mem; }
+static struct mem *mem_of(const struct tree_loader *loader) { return &loader->tree->mem; }
 
-static bool is_id(const struct tree *tree, uint64_t id)
+static bool is_allocated_id(const struct tree *tree, uint64_t id)
 {
     uint64_t sequence = id_sequence(id);
     if (id != ROOT_ID && sequence < tree->base_sequence)
@@ -35,89 +35,89 @@ static bool is_id(const struct tree *tree, uint64_t id)
     return sequence > 0 && sequence < tree->slots[id_slot(id)].next_sequence;
 }
 
-static int enter_id(struct build *build, struct node *node)
+static int insert_id(struct tree_loader *loader, struct node *inode)
 {
-    struct tree *tree = build->tree;
-    int rc = id_map_set(tree, node);
+    struct tree *tree = loader->tree;
+    int rc = id_map_set(tree, inode);
     if (rc == 0)
         tree->inode_count++;
     return rc;
 }
 
-/* --- names that are not in their directories yet --- */
+/* --- the queue of names to insert --- */
 
-static struct dentry *entering(const struct build *build, uint64_t number)
+static struct dentry *queued_dentry(const struct tree_loader *loader, uint64_t number)
 {
-    return build->entering[number % BUILD_AHEAD];
+    return loader->queue[number % TREE_LOADER_QUEUE_MAX];
 }
 
-static void fetch(const struct build *build, unsigned back, unsigned steps_left)
+static void prefetch_queued(const struct tree_loader *loader, unsigned back, unsigned steps_left)
 {
-    if (build->arrived - build->entered < back)
+    if (loader->queued - loader->inserted < back)
         return;
-    const struct dentry *dentry = entering(build, build->arrived - back);
+    const struct dentry *dentry = queued_dentry(loader, loader->queued - back);
     dir_prefetch(node_dir(dentry->dir), dentry_name(dentry), steps_left);
 }
 
-static int enter_oldest(struct build *build)
+static int insert_oldest(struct tree_loader *loader)
 {
-    struct dentry *dentry = entering(build, build->entered++);
+    struct dentry *dentry = queued_dentry(loader, loader->inserted++);
     struct dir *dir = node_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
-        return wrong(build, "two nodes have the same name in one directory");
-    bulk_before_insert(build->tree, dentry->dir);
-    return dir_insert(dir, mem_of(build), dentry);
+        return fail_corrupt(loader, "duplicate name in a directory");
+    bulk_before_insert(loader->tree, dentry->dir);
+    return dir_insert(dir, mem_of(loader), dentry);
 }
 
-static int enter(struct build *build, struct dentry *dentry)
+static int enqueue_dentry(struct tree_loader *loader, struct dentry *dentry)
 {
-    if (build->arrived - build->entered == BUILD_AHEAD) {
-        int rc = enter_oldest(build);
+    if (loader->queued - loader->inserted == TREE_LOADER_QUEUE_MAX) {
+        int rc = insert_oldest(loader);
         if (rc < 0)
             return rc;
     }
-    build->entering[build->arrived++ % BUILD_AHEAD] = dentry;
-    fetch(build, 1, 3);
-    fetch(build, BUILD_AHEAD / 3, 2);
-    fetch(build, BUILD_AHEAD / 3 * 2, 1);
+    loader->queue[loader->queued++ % TREE_LOADER_QUEUE_MAX] = dentry;
+    prefetch_queued(loader, 1, 3);
+    prefetch_queued(loader, TREE_LOADER_QUEUE_MAX / 3, 2);
+    prefetch_queued(loader, TREE_LOADER_QUEUE_MAX / 3 * 2, 1);
     return 0;
 }
 
 /* --- directories --- */
 
-static int remember_dir(struct build *build, struct node *dir)
+static int track_dir(struct tree_loader *loader, struct node *dir)
 {
-    if (build->dir_count == build->dir_capacity) {
-        size_t capacity = build->dir_capacity ? 2 * build->dir_capacity : 64;
-        struct node **dirs = mem_realloc(mem_of(build), build->dirs, capacity * sizeof *dirs);
+    if (loader->dir_count == loader->dir_capacity) {
+        size_t capacity = loader->dir_capacity ? 2 * loader->dir_capacity : 64;
+        struct node **dirs = mem_realloc(mem_of(loader), loader->dirs, capacity * sizeof *dirs);
         if (!dirs)
             return -ENOMEM;
-        build->dirs = dirs;
-        build->dir_capacity = capacity;
+        loader->dirs = dirs;
+        loader->dir_capacity = capacity;
     }
-    build->dirs[build->dir_count++] = dir;
-    dir->dentry.lrulfu = DIR_AWAITED;
-    build->awaited++;
+    loader->dirs[loader->dir_count++] = dir;
+    dir->dentry.lrulfu = DIR_PLACEHOLDER;
+    loader->placeholder_count++;
     return 0;
 }
 
-/* Makes an empty directory of which only the id is known so far. */
-static int make_dir(struct build *build, uint64_t id, struct node **ret_dir)
+/* Creates an empty placeholder for a directory of which only the id is known. */
+static int make_placeholder_dir(struct tree_loader *loader, uint64_t id, struct node **ret_dir)
 {
-    if (!is_id(build->tree, id))
-        return wrong(build, "a directory has an id that was never given");
-    struct node *dir = node_new(mem_of(build), id, S_IFDIR, (struct bytes){0}, 0);
-    struct node *extended = dir ? node_extend(dir, mem_of(build)) : NULL;
+    if (!is_allocated_id(loader->tree, id))
+        return fail_corrupt(loader, "a directory has an id that was never allocated");
+    struct node *dir = node_new(mem_of(loader), id, S_IFDIR, (struct bytes){0}, 0);
+    struct node *extended = dir ? node_extend(dir, mem_of(loader)) : NULL;
     if (!extended)
         goto err_dir;
     dir = extended;
     dir->flags |= NODE_LINKED;
     node_ext(dir)->nlink = 2;
-    node_ext(dir)->dir = dir_new(mem_of(build), build->tree->hash_seed);
-    if (!node_ext(dir)->dir || remember_dir(build, dir) < 0)
+    node_ext(dir)->dir = dir_new(mem_of(loader), loader->tree->hash_seed);
+    if (!node_ext(dir)->dir || track_dir(loader, dir) < 0)
         goto err_dir;
-    if (enter_id(build, dir) < 0) {
-        build->dir_count--;
+    if (insert_id(loader, dir) < 0) {
+        loader->dir_count--;
         goto err_dir;
     }
     *ret_dir = dir;
@@ -125,272 +125,273 @@ static int make_dir(struct build *build, uint64_t id, struct node **ret_dir)
 
 err_dir:
     if (dir)
-        node_free(dir, mem_of(build));
+        node_free(dir, mem_of(loader));
     return -ENOMEM;
 }
 
-/* Finds the directory of a name, which is usually that of the last name. */
-static int find_dir(struct build *build, uint64_t id, struct node **ret_dir)
+/* Finds or creates the parent directory of a name. It is usually the same as for the previous name. */
+static int find_dir(struct tree_loader *loader, uint64_t id, struct node **ret_dir)
 {
-    if (!build->dir || build->dir->id != id) {
-        struct node *dir = tree_find(build->tree, id);
+    if (!loader->dir || loader->dir->id != id) {
+        struct node *dir = tree_find(loader->tree, id);
         if (dir && !node_is_dir(dir))
-            return wrong(build, "a name lies in a node that is no directory");
-        int rc = dir ? 0 : make_dir(build, id, &dir);
+            return fail_corrupt(loader, "an entry's parent is not a directory");
+        int rc = dir ? 0 : make_placeholder_dir(loader, id, &dir);
         if (rc < 0)
             return rc;
-        build->dir = dir;
+        loader->dir = dir;
     }
-    *ret_dir = build->dir;
+    *ret_dir = loader->dir;
     return 0;
 }
 
-/* --- nodes --- */
+/* --- inodes --- */
 
-static int check_image(struct build *build, const struct image *image)
+static int check_record(struct tree_loader *loader, const struct inode_record *record)
 {
-    bool is_dir = S_ISDIR(image->mode);
-    if (build->names)
-        return wrong(build, "a node lacks some of its names");
-    if (!is_id(build->tree, image->id))
-        return wrong(build, "a node has an id that was never given");
-    if (image->mode >> 16 || !(is_dir || image_has_value(image->mode) || S_ISCHR(image->mode) || S_ISBLK(image->mode) ||
-                               S_ISFIFO(image->mode) || S_ISSOCK(image->mode)))
-        return wrong(build, "a node is of no type that there is");
-    if (image->names > (is_dir ? 1 : LINKS_MAX) || (image->id == ROOT_ID && (image->names || !is_dir)))
-        return wrong(build, "a node has more names than it may");
-    if (image->names == 0 && image->id != ROOT_ID && (image->holds == 0 || image->expires_ns != INT64_MAX))
-        return wrong(build, "a node has neither a name nor a hold");
-    if (image->is_unnamed && (image->names || is_dir))
-        return wrong(build, "a node that has never had a name has one, or is a directory");
-    if (image->expires_ns != INT64_MAX && image->id == ROOT_ID)
-        return wrong(build, "the root has an expiry");
-    uint64_t size = image->is_rope ? image->size : image->value.len;
-    if (S_ISLNK(image->mode) ? size == 0 || size > SYMLINK_BYTES_MAX : size > VALUE_BYTES_MAX)
-        return wrong(build, "a value has a length that none can have");
-    if (!image->is_rope && size > INLINE_BYTES_MAX)
-        return wrong(build, "a value lies in its node and is too long for that");
+    bool is_dir = S_ISDIR(record->mode);
+    if (loader->names_left)
+        return fail_corrupt(loader, "an inode has fewer names than declared");
+    if (!is_allocated_id(loader->tree, record->id))
+        return fail_corrupt(loader, "an inode has an id that was never allocated");
+    if (record->mode >> 16 || !(is_dir || inode_record_has_value(record->mode) || S_ISCHR(record->mode) ||
+                                S_ISBLK(record->mode) || S_ISFIFO(record->mode) || S_ISSOCK(record->mode)))
+        return fail_corrupt(loader, "an inode has an invalid file type");
+    if (record->name_count > (is_dir ? 1 : LINKS_MAX) || (record->id == ROOT_ID && (record->name_count || !is_dir)))
+        return fail_corrupt(loader, "an inode has too many names");
+    if (record->name_count == 0 && record->id != ROOT_ID && (record->holds == 0 || record->expires_ns != INT64_MAX))
+        return fail_corrupt(loader, "an unlinked inode has no hold, or has a TTL");
+    if (record->is_tmpfile && (record->name_count || is_dir))
+        return fail_corrupt(loader, "an O_TMPFILE inode has a name or is a directory");
+    if (record->expires_ns != INT64_MAX && record->id == ROOT_ID)
+        return fail_corrupt(loader, "the root has a TTL");
+    uint64_t size = record->is_rope ? record->size : record->value.len;
+    if (S_ISLNK(record->mode) ? size == 0 || size > SYMLINK_BYTES_MAX : size > VALUE_BYTES_MAX)
+        return fail_corrupt(loader, "a value has an invalid length");
+    if (!record->is_rope && size > INLINE_BYTES_MAX)
+        return fail_corrupt(loader, "an inline value is too long");
     return 0;
 }
 
-static bool needs_ext(const struct image *image)
+static bool needs_ext(const struct inode_record *record)
 {
-    return image->is_rope || image->names != 1 || image->holds || image->has_xattrs || image->expires_ns != INT64_MAX ||
-           image->ctime_ns != image->mtime_ns || image->atime_ns != image->btime_ns || !image_has_value(image->mode);
+    return record->is_rope || record->name_count != 1 || record->holds || record->has_xattrs ||
+           record->expires_ns != INT64_MAX || record->ctime_ns != record->mtime_ns ||
+           record->atime_ns != record->btime_ns || !inode_record_has_value(record->mode);
 }
 
-static void set_attributes(struct node *node, const struct image *image)
+static void set_attributes(struct node *inode, const struct inode_record *record)
 {
-    node->mode = (uint16_t)image->mode;
-    node->uid = image->uid;
-    node->gid = image->gid;
-    node->version = image->version;
-    node->mtime_ns = image->mtime_ns;
-    node->btime_ns = image->btime_ns;
-    struct node_ext *ext = node_ext(node);
+    inode->mode = (uint16_t)record->mode;
+    inode->uid = record->uid;
+    inode->gid = record->gid;
+    inode->version = record->version;
+    inode->mtime_ns = record->mtime_ns;
+    inode->btime_ns = record->btime_ns;
+    struct node_ext *ext = node_ext(inode);
     if (!ext)
         return;
-    ext->ctime_ns = image->ctime_ns;
-    ext->atime_ns = image->atime_ns;
-    ext->holds = image->holds;
+    ext->ctime_ns = record->ctime_ns;
+    ext->atime_ns = record->atime_ns;
+    ext->holds = record->holds;
 }
 
-/* Sets the other fields of a node's ext. Not for directories. */
-static int equip(struct build *build, struct node *node, const struct image *image)
+/* Initializes the remaining fields of a non-directory's extension. */
+static int init_contents(struct tree_loader *loader, struct node *inode, const struct inode_record *record)
 {
-    struct node_ext *ext = node_ext(node);
-    ext->nlink = image->names == 1;
-    if (image->names != 1)
-        node->flags |= NODE_LINKED;
-    if (image->is_unnamed)
-        node->flags |= NODE_TMPFILE;
-    if (image_has_rdev(image->mode))
-        ext->rdev = image->rdev;
-    if (!image->is_rope)
+    struct node_ext *ext = node_ext(inode);
+    ext->nlink = record->name_count == 1;
+    if (record->name_count != 1)
+        inode->flags |= NODE_LINKED;
+    if (record->is_tmpfile)
+        inode->flags |= NODE_TMPFILE;
+    if (inode_record_has_rdev(record->mode))
+        ext->rdev = record->rdev;
+    if (!record->is_rope)
         return 0;
-    node->flags |= NODE_ROPE;
-    return rope_truncate(&ext->rope, mem_of(build), image->size);
+    inode->flags |= NODE_ROPE;
+    return rope_truncate(&ext->rope, mem_of(loader), record->size);
 }
 
-/* Makes a file, symlink, fifo, socket or device, without entering it anywhere. */
-static int make_node(struct build *build, const struct image *image, struct node **ret_node)
+/* Allocates a file, symlink, FIFO, socket or device, without adding it to any index. */
+static int make_inode(struct tree_loader *loader, const struct inode_record *record, struct node **ret_inode)
 {
-    struct bytes inside = image->names == 1 ? image->name : (struct bytes){0};
-    struct node *node = node_new(mem_of(build), image->id, (uint16_t)image->mode, inside, image->value.len);
-    if (!node)
+    struct bytes embedded = record->name_count == 1 ? record->name : (struct bytes){0};
+    struct node *inode = node_new(mem_of(loader), record->id, (uint16_t)record->mode, embedded, record->value.len);
+    if (!inode)
         return -ENOMEM;
-    if (image->value.len)
-        memcpy(node_inline(node), image->value.data, image->value.len);
+    if (record->value.len)
+        memcpy(node_inline(inode), record->value.data, record->value.len);
     int rc = 0;
-    if (needs_ext(image)) {
-        struct node *extended = node_extend(node, mem_of(build));
-        node = extended ? extended : node;
-        rc = extended ? equip(build, node, image) : -ENOMEM;
+    if (needs_ext(record)) {
+        struct node *extended = node_extend(inode, mem_of(loader));
+        inode = extended ? extended : inode;
+        rc = extended ? init_contents(loader, inode, record) : -ENOMEM;
     }
     if (rc < 0) {
-        node_free(node, mem_of(build));
+        node_free(inode, mem_of(loader));
         return rc;
     }
-    set_attributes(node, image);
-    *ret_node = node;
+    set_attributes(inode, record);
+    *ret_inode = inode;
     return 0;
 }
 
-static int add_node(struct build *build, const struct image *image)
+static int add_non_dir(struct tree_loader *loader, const struct inode_record *record)
 {
-    struct node *node = NULL, *dir = NULL;
-    int rc = image->names == 1 ? find_dir(build, image->dir, &dir) : 0;
-    /* Checked after find_dir, which may have made a directory with this id. */
-    if (rc == 0 && tree_find(build->tree, image->id))
-        rc = wrong(build, "a node comes twice");
+    struct node *inode = NULL, *dir = NULL;
+    int rc = record->name_count == 1 ? find_dir(loader, record->dir, &dir) : 0;
+    /* This check must follow find_dir, which may have created a placeholder with this id. */
+    if (rc == 0 && tree_find(loader->tree, record->id))
+        rc = fail_corrupt(loader, "duplicate inode id");
     if (rc == 0)
-        rc = make_node(build, image, &node);
+        rc = make_inode(loader, record, &inode);
     if (rc < 0)
         return rc;
-    rc = enter_id(build, node);
+    rc = insert_id(loader, inode);
     if (rc < 0) {
-        node_free(node, mem_of(build));
+        node_free(inode, mem_of(loader));
         return rc;
     }
-    build->node = node;
-    if (image->names != 1) {
-        build->names = image->names;
-        build->tail = &node_ext(node)->links;
+    loader->inode = inode;
+    if (record->name_count != 1) {
+        loader->names_left = record->name_count;
+        loader->tail = &node_ext(inode)->links;
     }
-    node->dentry.dir = dir;
-    if (image->expires_ns != INT64_MAX)
-        rc = expiry_set(build->tree, node, image->expires_ns);
-    return rc == 0 && dir ? enter(build, &node->dentry) : rc;
+    inode->dentry.dir = dir;
+    if (record->expires_ns != INT64_MAX)
+        rc = expiry_set(loader->tree, inode, record->expires_ns);
+    return rc == 0 && dir ? enqueue_dentry(loader, &inode->dentry) : rc;
 }
 
-static int add_dir(struct build *build, const struct image *image)
+static int add_dir(struct tree_loader *loader, const struct inode_record *record)
 {
-    struct node *dir = tree_find(build->tree, image->id);
-    if (dir && (!node_is_dir(dir) || dir->dentry.lrulfu != DIR_AWAITED))
-        return wrong(build, "a node comes twice");
-    int rc = dir ? 0 : make_dir(build, image->id, &dir);
+    struct node *dir = tree_find(loader->tree, record->id);
+    if (dir && (!node_is_dir(dir) || dir->dentry.lrulfu != DIR_PLACEHOLDER))
+        return fail_corrupt(loader, "duplicate inode id");
+    int rc = dir ? 0 : make_placeholder_dir(loader, record->id, &dir);
     if (rc < 0)
         return rc;
-    set_attributes(dir, image);
-    dir->dentry.lrulfu = DIR_CAME;
-    build->awaited--;
-    build->node = dir;
-    build->names = image->names;
-    build->tail = &node_ext(dir)->links;
-    if (image->expires_ns != INT64_MAX && (rc = expiry_set(build->tree, dir, image->expires_ns)) < 0)
+    set_attributes(dir, record);
+    dir->dentry.lrulfu = DIR_LOADED;
+    loader->placeholder_count--;
+    loader->inode = dir;
+    loader->names_left = record->name_count;
+    loader->tail = &node_ext(dir)->links;
+    if (record->expires_ns != INT64_MAX && (rc = expiry_set(loader->tree, dir, record->expires_ns)) < 0)
         return rc;
-    return image->names ? build_name(build, image->dir, image->name) : 0;
+    return record->name_count ? tree_loader_add_name(loader, record->dir, record->name) : 0;
 }
 
-int build_begin(struct build *build, struct tree *tree)
+int tree_loader_begin(struct tree_loader *loader, struct tree *tree)
 {
-    *build = (struct build){.tree = tree};
+    *loader = (struct tree_loader){.tree = tree};
     CHECK(tree->inode_count == 1 && dir_count(node_dir(tree->root)) == 0);
     int rc = tree_bulk_begin(tree);
-    return rc < 0 ? rc : remember_dir(build, tree->root);
+    return rc < 0 ? rc : track_dir(loader, tree->root);
 }
 
-int build_node(struct build *build, const struct image *image)
+int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record *record)
 {
-    int rc = check_image(build, image);
-    if (rc == 0 && image->names == 1)
-        rc = name_check(image->name, NULL) < 0 ? wrong(build, "a name is none") : 0;
+    int rc = check_record(loader, record);
+    if (rc == 0 && record->name_count == 1)
+        rc = name_check(record->name, NULL) < 0 ? fail_corrupt(loader, "invalid file name") : 0;
     if (rc < 0)
         return rc;
-    return S_ISDIR(image->mode) ? add_dir(build, image) : add_node(build, image);
+    return S_ISDIR(record->mode) ? add_dir(loader, record) : add_non_dir(loader, record);
 }
 
-int build_name(struct build *build, uint64_t dir_id, struct bytes name)
+int tree_loader_add_name(struct tree_loader *loader, uint64_t dir_id, struct bytes name)
 {
-    struct node *dir, *node = build->node;
-    if (build->names == 0)
-        return wrong(build, "a node has more names than it says");
+    struct node *dir, *inode = loader->inode;
+    if (loader->names_left == 0)
+        return fail_corrupt(loader, "an inode has more names than declared");
     if (name_check(name, NULL) < 0)
-        return wrong(build, "a name is none");
-    int rc = find_dir(build, dir_id, &dir);
+        return fail_corrupt(loader, "invalid file name");
+    int rc = find_dir(loader, dir_id, &dir);
     if (rc < 0)
         return rc;
-    struct link *link = link_new(mem_of(build), node, dir, name);
+    struct link *link = link_new(mem_of(loader), inode, dir, name);
     if (!link)
         return -ENOMEM;
-    link_insert(build->tail, link);
-    build->tail = &link->next;
-    build->names--;
-    if (node_is_dir(node))
+    link_insert(loader->tail, link);
+    loader->tail = &link->next;
+    loader->names_left--;
+    if (node_is_dir(inode))
         node_ext(dir)->nlink++;
     else
-        node_ext(node)->nlink++;
-    return enter(build, &link->dentry);
+        node_ext(inode)->nlink++;
+    return enqueue_dentry(loader, &link->dentry);
 }
 
-int build_xattr(struct build *build, struct bytes name, struct bytes value)
+int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct bytes value)
 {
-    struct node_ext *ext = build->node ? node_ext(build->node) : NULL;
-    struct bytes there;
+    struct node_ext *ext = loader->inode ? node_ext(loader->inode) : NULL;
+    struct bytes existing;
     if (!ext || name.len == 0 || name.len > XATTR_NAME_BYTES_MAX || value.len > XATTR_VALUE_BYTES_MAX ||
-        xattrs_get(ext->xattrs, name, &there))
-        return wrong(build, "an xattr is none, or comes twice");
-    int rc = xattrs_set(&ext->xattrs, mem_of(build), name, value);
-    dir_policy_index(build->tree, build->node);
-    return rc == -ENOSPC ? wrong(build, "a node has more xattrs than it may") : rc;
+        xattrs_get(ext->xattrs, name, &existing))
+        return fail_corrupt(loader, "invalid or duplicate xattr");
+    int rc = xattrs_set(&ext->xattrs, mem_of(loader), name, value);
+    dir_policy_index(loader->tree, loader->inode);
+    return rc == -ENOSPC ? fail_corrupt(loader, "an inode's xattrs exceed the size limit") : rc;
 }
 
-int build_chunk(struct build *build, uint64_t id, uint64_t number, struct bytes data)
+int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t number, struct bytes data)
 {
-    struct node *node = build->node && build->node->id == id ? build->node : tree_find(build->tree, id);
-    if (!node || !(node->flags & NODE_ROPE))
-        return wrong(build, "a part of a value belongs to no node that has such");
-    int rc = rope_restore(&node_ext(node)->rope, mem_of(build), number, data);
-    return rc == -EINVAL ? wrong(build, "a part of a value lies where none can be") : rc;
+    struct node *inode = loader->inode && loader->inode->id == id ? loader->inode : tree_find(loader->tree, id);
+    if (!inode || !(inode->flags & NODE_ROPE))
+        return fail_corrupt(loader, "a chunk belongs to no inode with a chunked value");
+    int rc = rope_restore(&node_ext(inode)->rope, mem_of(loader), number, data);
+    return rc == -EINVAL ? fail_corrupt(loader, "a chunk has an invalid position or length") : rc;
 }
 
-/* Does every directory lead up to the root, or to one that is held? */
-static int check_connected(struct build *build)
+/* Checks that there are no cycles: every directory must lead up to the root or to an unlinked directory. */
+static int check_connected(struct tree_loader *loader)
 {
-    for (size_t i = 0; i < build->dir_count; i++) {
+    for (size_t i = 0; i < loader->dir_count; i++) {
         const struct dentry *up;
         size_t steps = 0;
-        struct node *top = build->dirs[i];
+        struct node *top = loader->dirs[i];
         for (; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
-            if (steps++ > build->dir_count)
-                return wrong(build, "a directory lies in itself");
-        for (top = build->dirs[i]; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
+            if (steps++ > loader->dir_count)
+                return fail_corrupt(loader, "a directory is its own ancestor");
+        for (top = loader->dirs[i]; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
             top->dentry.lrulfu = DIR_CONNECTED;
     }
     return 0;
 }
 
-/* A directory without a name may have entries (EFFECT_DETACH), but its nlink is 0. */
-static void settle_held(struct build *build)
+/* Resets the borrowed LRU/LFU counters. An unlinked directory may have entries (EFFECT_DETACH), but its nlink is 0. */
+static void finalize_dirs(struct tree_loader *loader)
 {
-    for (size_t i = 0; i < build->dir_count; i++) {
-        struct node *dir = build->dirs[i];
+    for (size_t i = 0; i < loader->dir_count; i++) {
+        struct node *dir = loader->dirs[i];
         dir->dentry.lrulfu = 0;
         if (!node_dir_dentry(dir) && dir->id != ROOT_ID)
             node_ext(dir)->nlink = 0;
     }
 }
 
-int build_end(struct build *build)
+int tree_loader_end(struct tree_loader *loader)
 {
     int rc = 0;
-    while (rc == 0 && build->entered < build->arrived)
-        rc = enter_oldest(build);
-    if (rc == 0 && build->names)
-        rc = wrong(build, "a node lacks some of its names");
-    if (rc == 0 && build->awaited)
-        rc = wrong(build, "a directory that has entries is missing");
+    while (rc == 0 && loader->inserted < loader->queued)
+        rc = insert_oldest(loader);
+    if (rc == 0 && loader->names_left)
+        rc = fail_corrupt(loader, "an inode has fewer names than declared");
+    if (rc == 0 && loader->placeholder_count)
+        rc = fail_corrupt(loader, "a directory that has entries is missing");
     if (rc == 0)
-        rc = check_connected(build);
+        rc = check_connected(loader);
     if (rc < 0)
         return rc;
-    settle_held(build);
-    return tree_bulk_end(build->tree);
+    finalize_dirs(loader);
+    return tree_bulk_end(loader->tree);
 }
 
-void build_close(struct build *build)
+void tree_loader_close(struct tree_loader *loader)
 {
-    if (build->tree)
-        mem_free(mem_of(build), build->dirs);
-    *build = (struct build){0};
+    if (loader->tree)
+        mem_free(mem_of(loader), loader->dirs);
+    *loader = (struct tree_loader){0};
 }

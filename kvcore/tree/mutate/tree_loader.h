@@ -1,12 +1,12 @@
-/* Builds a tree from the images of its nodes, in any order and without effects. Snapshots are loaded in this way.
+/* Builds a tree from inode records in any order, without going through effects. Used to load snapshots.
  *
- *   build_begin ─> [ build_node ─> build_name..., build_xattr... | build_chunk ]... ─> build_end
+ *   begin ─> [ add_inode ─> add_name..., add_xattr... | add_chunk ]... ─> end
  *
- * build_name and build_xattr belong to the last build_node. If a directory's entries come before the directory, an
- * empty directory is made, and its image is awaited.
+ * add_name and add_xattr apply to the most recently added inode. If a directory's entries precede its own record, an
+ * empty placeholder directory is created until the record arrives.
  *
- * Images are not trusted, since they may come from anywhere. -EBADMSG: they do not make a valid tree, and `wrong` says
- * why. -ENOMEM. After an error the caller must close the build and free the tree.
+ * Records are untrusted input. The functions return -EBADMSG, with the reason in `error`, if the records do not form a
+ * valid tree, and -ENOMEM if out of memory. After an error the caller must close the loader and free the tree.
  */
 #ifndef KV_TREE_MUTATE_TREE_LOADER_H
 #define KV_TREE_MUTATE_TREE_LOADER_H
@@ -14,39 +14,39 @@
 #include "kvcore/tree/mutate/inode_record.h"
 #include "kvcore/tree/tree.h"
 
-enum { BUILD_AHEAD = 16 };
+enum { TREE_LOADER_QUEUE_MAX = 16 };
 
-struct build {
+struct tree_loader {
     struct tree *tree;
-    const char *wrong;  /* with -EBADMSG: what is wrong; static */
-    struct node *node;  /* of the last build_node; no longer moves */
-    struct node *dir;   /* the directory of the last name */
-    struct link **tail; /* where the node's next name is linked */
-    uint64_t names;     /* how many names the node still lacks */
-    uint64_t awaited;   /* directories that have entries, but no image yet */
+    const char *error;          /* the reason for -EBADMSG; a static string */
+    struct node *inode;         /* the most recently added inode, which will not be reallocated */
+    struct node *dir;           /* the directory of the most recently added name */
+    struct link **tail;         /* where to append the inode's next link */
+    uint64_t names_left;        /* names that the inode has yet to receive */
+    uint64_t placeholder_count; /* directories that have entries but no record yet */
     struct node **dirs;
     size_t dir_count, dir_capacity;
-    struct dentry *entering[BUILD_AHEAD]; /* a ring of names that are not in their directory yet */
-    uint64_t entered, arrived;
+    struct dentry *queue[TREE_LOADER_QUEUE_MAX]; /* ring buffer of dentries waiting to be inserted */
+    uint64_t inserted, queued;
 };
 
-/* `tree` must be new (tree_new); its root gets the attributes of its image. Set next_sequence of each slot before the
- * first node. -ENOMEM. */
-int build_begin(struct build *build, struct tree *tree);
+/* Starts loading into `tree`, which must be new (tree_new). The root takes its attributes from its record. The caller
+ * must set each slot's next_sequence before adding the first inode. */
+int tree_loader_begin(struct tree_loader *loader, struct tree *tree);
 
-/* Adds a node. The image includes the name if there is exactly one; otherwise all names follow by build_name, in
- * order. */
-int build_node(struct build *build, const struct image *image);
-int build_name(struct build *build, uint64_t dir, struct bytes name);
-int build_xattr(struct build *build, struct bytes name, struct bytes value);
+/* Adds an inode. If it has exactly one name, the record includes that name; otherwise all its names must follow, in
+ * order, through tree_loader_add_name. */
+int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record *record);
+int tree_loader_add_name(struct tree_loader *loader, uint64_t dir, struct bytes name);
+int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct bytes value);
 
-/* Adds the bytes of one chunk to the rope of a node that was added before. */
-int build_chunk(struct build *build, uint64_t id, uint64_t number, struct bytes data);
+/* Adds one chunk to the rope of a previously added inode. */
+int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t number, struct bytes data);
 
-/* Call it after the last image: sorts the directories, and checks what only the whole tree can show. */
-int build_end(struct build *build);
+/* Finishes the load after the last record: sorts the directories, and runs the checks that need the whole tree. */
+int tree_loader_end(struct tree_loader *loader);
 
-/* Frees all memory but the tree's, whether or not build_end was called. */
-void build_close(struct build *build);
+/* Frees the loader's own memory, but not the tree. May be called without tree_loader_end. */
+void tree_loader_close(struct tree_loader *loader);
 
 #endif

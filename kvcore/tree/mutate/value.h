@@ -8,24 +8,24 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Gives the node an ext. -ENOMEM. */
-int value_extend(struct tree *tree, struct node **node);
+/* Adds an extension (struct node_ext) to the inode, unless it has one. */
+int value_extend(struct tree *tree, struct node **inode);
 
-/* Replaces the whole value. -ENOMEM. */
-int value_set(struct tree *tree, struct node **node, struct bytes value);
+/* Replaces the whole value. */
+int value_set(struct tree *tree, struct node **inode, struct bytes value);
 
-/* Writes at an offset, growing the value if needed. -ENOMEM; -EFBIG: beyond VALUE_BYTES_MAX. */
-int value_write(struct tree *tree, struct node **node, uint64_t offset, struct bytes data);
+/* Writes at an offset, extending the value if needed. */
+int value_write(struct tree *tree, struct node **inode, uint64_t offset, struct bytes data);
 
-/* Cuts the value, or extends it by a hole. -ENOMEM; -EFBIG. */
-int value_truncate(struct tree *tree, struct node **node, uint64_t size);
+/* Truncates the value, or extends it with a hole. */
+int value_truncate(struct tree *tree, struct node **inode, uint64_t size);
 
-/* Makes a range a hole; with `extend` the size becomes at least the range's end. -ENOMEM; -EFBIG. */
-int value_punch(struct tree *tree, struct node **node, uint64_t offset, uint64_t length, bool extend);
+/* Punches a hole. If `extend` is set, also extends the value to at least the end of the range. */
+int value_punch(struct tree *tree, struct node **inode, uint64_t offset, uint64_t length, bool extend);
 
-/* Copies bytes from another file or within this one. -ENOMEM; -EFBIG; -EINVAL: the source is too short, or the two
- * ranges overlap. */
-int value_copy(struct tree *tree, struct node **node, uint64_t offset, const struct node *source,
+/* Copies bytes from another file or within this one. Returns -EINVAL if the source is too short or the ranges
+ * overlap. */
+int value_copy(struct tree *tree, struct node **inode, uint64_t offset, const struct node *source,
                uint64_t source_offset, uint64_t length);
 
 #endif

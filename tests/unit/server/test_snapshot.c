@@ -738,13 +738,13 @@ static void a_file_that_lies_in_itself_is_refused(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
-    struct build build;
-    const struct image image = {
-        .id = 3, .dir = 3, .names = 1, .name = bytes_of("x"), .mode = S_IFREG, .expires_ns = INT64_MAX};
-    assert_int_equal(build_begin(&build, tree), 0);
+    struct tree_loader build;
+    const struct inode_record image = {
+        .id = 3, .dir = 3, .name_count = 1, .name = bytes_of("x"), .mode = S_IFREG, .expires_ns = INT64_MAX};
+    assert_int_equal(tree_loader_begin(&build, tree), 0);
     tree->slots[0].next_sequence = 10;
-    assert_int_equal(build_node(&build, &image), -EBADMSG);
-    build_close(&build);
+    assert_int_equal(tree_loader_add_inode(&build, &image), -EBADMSG);
+    tree_loader_close(&build);
     tree_free(tree); /* which checks that nothing is left */
 }
 
