@@ -1,5 +1,5 @@
 /* The file `timeline` in the data directory: the anchor by which a restart goes on with the timeline that keys expire
- * by (kvcore/store/state/timeline.h). docs/reference/formats.md has the bytes.
+ * by (kvcore/store/state/expiry_clock.h). docs/reference/formats.md has the bytes.
  *
  * The file is written at each start, and when somebody has set the wall clock. It is not synced: after a reboot, when
  * it may be missing or torn, the wall clock alone has to do.
@@ -8,7 +8,7 @@
 #define KV_ENGINE_ANCHOR_H
 
 #include "kvcore/os/disk.h"
-#include "kvcore/store/state/timeline.h"
+#include "kvcore/store/state/expiry_clock.h"
 
 #define ANCHOR_NAME "timeline"
 

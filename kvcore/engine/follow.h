@@ -83,8 +83,8 @@ void engine_stand_alone(struct engine *engine);
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
                    void (*on_loaded)(void *user, int rc, const char *why), void *user);
 
-/* Keys expire by the primary's clock (kvcore/store/state/timeline.h). It tells what engine_time_ns returns, and its replicas
- * go by that, so that a key lives as long as it should, whoever leads. */
+/* Keys expire by the primary's clock (kvcore/store/state/expiry_clock.h). It tells what engine_time_ns returns, and its
+ * replicas go by that, so that a key lives as long as it should, whoever leads. */
 int64_t engine_time_ns(const struct engine *engine);
 void engine_heed_time(struct engine *engine, int64_t time_ns);
 

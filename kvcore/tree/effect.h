@@ -47,7 +47,7 @@ enum effect_kind {
     /* offset (hash seed), length (base sequence), source_offset (lowest sequence for new ids): prepares a tree to
      * import inodes from another shard. A non-empty tree must already have that seed, and no higher base sequence. */
     EFFECT_ALIGN,
-    /* value: updates the shard's slot ownership (kvcore/store/state/placement.h), not the tree */
+    /* value: updates the shard's slot ownership (kvcore/store/state/slot_ownership.h), not the tree */
     EFFECT_SLOT_OWNERSHIP,
 };
 

@@ -34,7 +34,7 @@ struct exec {
     struct kv_reply *reply;
     struct store_outcome *outcome; /* NULL for the store's own doings */
     int64_t now_ns;                /* time of this request's changes */
-    int64_t timeline_ns;           /* the present on the timeline (timeline.h), which decides what has expired */
+    int64_t timeline_ns;           /* the present on the timeline (expiry_clock.h), which decides what has expired */
     uint64_t index;                /* of this request's record, if it changes anything */
     uint64_t seen;                 /* version of the newest change that the request has read, or a later one */
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
@@ -200,8 +200,8 @@ size_t exec_release_held(struct exec *exec, struct radix *held, size_t max);
 void exec_release_session(struct exec *exec, struct session *session);
 /* May the request's session know of this node? */
 bool exec_may_see(const struct exec *exec, const struct node *node);
-/* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name (reach.h).
- * The file does not move. */
+/* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name
+ * (effective_perm.h). The file does not move. */
 void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir);
 void exec_forget_maker(struct exec *exec, const struct node *file);
 /* exec_apply for an effect that removes a name (UNLINK, RMDIR, DETACH, RENAME). The node lives on while other mounts

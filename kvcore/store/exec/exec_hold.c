@@ -16,7 +16,7 @@
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/permission.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 /* For admission: the approximate memory of a node without its value, and the size of a release's record. */
 enum { NODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
@@ -131,7 +131,7 @@ void store_end_reservations(struct store *store, int64_t now_ms)
     }
 }
 
-/* --- the last key (reach.h) --- */
+/* --- the last key (effective_perm.h) --- */
 
 bool exec_may_see(const struct exec *exec, const struct node *node)
 {

@@ -1,7 +1,7 @@
 #include "kvcore/store/exec/permission.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 /* The server is not told of an open. A mount may have the node open until it has answered the question about it
  * (farewells.h), or after a restart until it has claimed what it had. */

@@ -125,7 +125,7 @@ static uint64_t record_bytes(const struct kv_request *request)
     for (size_t i = 0; i < request->node_count; i++) {
         struct bytes name, parent = key_parent(request->nodes[i].name, &name);
         bytes += ref_bytes(&request->nodes[i]);
-        /* Shared parents are created once. An unlinked inode may keep the beginning of its key (reach.h). */
+        /* Shared parents are created once. An unlinked inode may keep the beginning of its key (effective_perm.h). */
         if (bytes_equal(parent, previous))
             bytes -= parent.len * RECORD_KEY_FACTOR - (parent.len < PREFIX_BYTES_MAX ? parent.len : PREFIX_BYTES_MAX);
         previous = parent;

@@ -5,7 +5,7 @@
  *
  * store_execute runs one request to its end, in the store's only thread. Every write request gets the next index, which
  * becomes the version of the nodes that it changes. It also gets a time later than that of the request before, so that
- * no two changes have the same mtime (timeline.h). Nothing else runs between the effects of one request.
+ * no two changes have the same mtime (expiry_clock.h). Nothing else runs between the effects of one request.
  *
  * READING CHANGES NOTHING. An expired node is hidden from every request. The engine's timer removes it (store_expire),
  * and so does a writing request that needs its name or its memory. A program that has the file open still reaches it by
@@ -32,10 +32,10 @@
 #include "kvcore/store/exec/eviction.h"
 #include "kvcore/store/exec/open_inodes.h"
 #include "kvcore/store/exec/touched.h"
-#include "kvcore/store/state/cluster.h"
 #include "kvcore/store/state/deferred.h"
+#include "kvcore/store/state/expiry_clock.h"
+#include "kvcore/store/state/shard_runtime.h"
 #include "kvcore/store/state/state.h"
-#include "kvcore/store/state/timeline.h"
 #include "kvcore/tree/evict.h"
 #include "kvcore/tree/walk_cache.h"
 

@@ -7,7 +7,7 @@
  */
 #include "kvcore/store/exec/view.h"
 
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 #include <errno.h>
 #include <math.h>

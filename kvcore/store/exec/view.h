@@ -1,5 +1,5 @@
-/* What a restricted user sees of a directory on the way to their prefixes (passages.h): only the entries that lead to
- * or lie in these, and attributes that tell nothing of the others. Internal to the store. */
+/* What a restricted user sees of a directory on the way to their prefixes (traverse_dirs.h): only the entries that lead
+ * to or lie in these, and attributes that tell nothing of the others. Internal to the store. */
 #ifndef KV_STORE_EXEC_VIEW_H
 #define KV_STORE_EXEC_VIEW_H
 

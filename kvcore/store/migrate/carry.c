@@ -1,7 +1,7 @@
 #include "kvcore/store/migrate/carry.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/state/placement.h"
+#include "kvcore/store/state/slot_ownership.h"
 #include "kvcore/topology/peer_codec.h"
 
 int carry_encode(struct buf *out, const struct carry *carry)

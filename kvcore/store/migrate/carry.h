@@ -25,7 +25,7 @@ struct carry {
     uint64_t position;
     uint64_t version;     /* the source's: the target's are higher from now on */
     int64_t timeline_ns;  /* the source's present, by which its expiries are meant */
-    struct bytes effects; /* parcel.h */
+    struct bytes effects; /* inode_stream.h */
     struct bytes companions;
     /* FILE. Its positions are 0 before the node has been made, then 1 more than the offset of its next bytes. */
     uint64_t id;   /* 0: the source only asks what has become of the intent */

@@ -11,7 +11,7 @@ int store_freeze(struct store *store);
 /* Lets parked requests run again, although the placement has not changed. */
 void store_wake(struct store *store);
 
-/* Applies a note of placement.h that was written with the result `rc`, and frees it. */
+/* Applies a note of slot_ownership.h that was written with the result `rc`, and frees it. */
 int exec_note(struct exec *exec, int rc, struct buf *note);
 void cluster_info(const struct store *store, struct kv_fields *fields);
 

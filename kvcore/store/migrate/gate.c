@@ -2,7 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/transfer.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
 

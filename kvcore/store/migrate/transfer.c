@@ -9,7 +9,7 @@
 #include "kvcore/store/migrate/sweep.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/state/export.h"
-#include "kvcore/store/state/parcel.h"
+#include "kvcore/store/state/inode_stream.h"
 
 #include <stdio.h>
 

@@ -1,8 +1,8 @@
 /* The operation `carry`, and the target's side of a move (replica/migrate/mover.h).
  *
- * The target applies the source's stream to its own tree, where nobody sees it (cluster.h), and answers as it does any
- * change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and remembers
- * its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
+ * The target applies the source's stream to its own tree, where nobody sees it (shard_runtime.h), and answers as it
+ * does any change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and
+ * remembers its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
  */
 #include "kvcore/store/ops/exec_carry.h"
 
@@ -12,7 +12,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/ops/handlers.h"
-#include "kvcore/store/state/parcel.h"
+#include "kvcore/store/state/inode_stream.h"
 
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
 {

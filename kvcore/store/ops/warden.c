@@ -7,7 +7,7 @@
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/migrate/transfer.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 /* --- the table --- */
 

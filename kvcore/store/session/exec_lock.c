@@ -7,7 +7,7 @@
 #include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/logins.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 #include <stdlib.h>
 

@@ -5,7 +5,7 @@
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/store/session/watches.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 /* Stands in for a user who is no longer in the table. */
 static const struct user removed_user = {.name = "(removed)"};

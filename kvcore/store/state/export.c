@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/store/state/parcel.h"
+#include "kvcore/store/state/inode_stream.h"
 
 #include <stdio.h>
 #include <stdlib.h>

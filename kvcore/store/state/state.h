@@ -9,9 +9,9 @@
 #define KV_STORE_STATE_STATE_H
 
 #include "kvcore/store/state/history.h"
-#include "kvcore/store/state/passages.h"
-#include "kvcore/store/state/placement.h"
 #include "kvcore/store/state/sessions.h"
+#include "kvcore/store/state/slot_ownership.h"
+#include "kvcore/store/state/traverse_dirs.h"
 #include "kvcore/tree/tree.h"
 
 struct store_state {

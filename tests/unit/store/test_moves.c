@@ -2,7 +2,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/persist/snapshot/snapshot.h"
-#include "kvcore/store/state/parcel.h"
+#include "kvcore/store/state/inode_stream.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/seed.h"
 #include "tests/support/tree_dump.h"

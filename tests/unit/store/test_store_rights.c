@@ -3,7 +3,7 @@
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/session/logins.h"
 #include "kvcore/store/session/role.h"
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 #include "tests/support/rights_fixture.h"
 
 #include <time.h>

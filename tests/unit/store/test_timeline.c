@@ -1,5 +1,5 @@
 /* The time by which keys expire, while people set the wall clock. */
-#include "kvcore/store/state/timeline.h"
+#include "kvcore/store/state/expiry_clock.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

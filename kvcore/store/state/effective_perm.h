@@ -6,8 +6,8 @@
  * users writes it. A file from `tmpfile` has there the key of its directory, a NUL, and the name of the user who made
  * it. Of a long key only the beginning is kept (way_deciding_part), since one record may hold thousands of them.
  */
-#ifndef KV_STORE_STATE_REACH_H
-#define KV_STORE_STATE_REACH_H
+#ifndef KV_STORE_STATE_EFFECTIVE_PERM_H
+#define KV_STORE_STATE_EFFECTIVE_PERM_H
 
 #include "kvcore/auth/users.h"
 #include "kvcore/tree/node.h"

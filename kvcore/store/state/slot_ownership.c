@@ -1,4 +1,4 @@
-#include "kvcore/store/state/placement.h"
+#include "kvcore/store/state/slot_ownership.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/topology/peer_codec.h"

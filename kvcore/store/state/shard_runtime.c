@@ -1,4 +1,4 @@
-#include "kvcore/store/state/cluster.h"
+#include "kvcore/store/state/shard_runtime.h"
 
 void cluster_lead(struct cluster *cluster)
 {

@@ -1,6 +1,6 @@
-#include "kvcore/store/state/passages.h"
+#include "kvcore/store/state/traverse_dirs.h"
 
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 struct passage {
     struct passage *next; /* of the same directory */

@@ -1,4 +1,4 @@
-#include "kvcore/store/state/parcel.h"
+#include "kvcore/store/state/inode_stream.h"
 
 #include "kvcore/containers/chunk.h"
 #include "kvcore/containers/xattr.h"

@@ -5,8 +5,8 @@
  *
  * No record describes the table. After a restart, or at another node, a passage just seems to have changed.
  */
-#ifndef KV_STORE_STATE_PASSAGES_H
-#define KV_STORE_STATE_PASSAGES_H
+#ifndef KV_STORE_STATE_TRAVERSE_DIRS_H
+#define KV_STORE_STATE_TRAVERSE_DIRS_H
 
 #include "kvcore/auth/users.h"
 #include "kvcore/containers/radix.h"

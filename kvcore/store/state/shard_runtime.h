@@ -1,7 +1,7 @@
-/* A store as one shard of a cluster: what its primary keeps in memory about that, and what replica/migrate/mover.h does to it.
- * Pure. The parts:
+/* A store as one shard of a cluster: what its primary keeps in memory about that, and what replica/migrate/mover.h does
+ * to it. Pure. The parts:
  *
- *   placement.h   what the log knows: the slot map, the stage of a move, renames between shards
+ *   slot_ownership.h   what the log knows: the slot map, the stage of a move, renames between shards
  *   gate.h        which requests are served here, wait, or are sent elsewhere
  *   export.h      a move's source: the stream of the moving slots' nodes and changes
  *   transfer.h    a rename's source: the file's way to another shard
@@ -13,12 +13,12 @@
  * the move, little by little. No request reaches a node below a name whose slot is not open. So to open or close slots
  * costs the same for one key as for a million.
  */
-#ifndef KV_STORE_STATE_CLUSTER_H
-#define KV_STORE_STATE_CLUSTER_H
+#ifndef KV_STORE_STATE_SHARD_RUNTIME_H
+#define KV_STORE_STATE_SHARD_RUNTIME_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/limits.h"
-#include "kvcore/store/state/placement.h"
+#include "kvcore/store/state/slot_ownership.h"
 
 struct exporter;
 

@@ -17,8 +17,8 @@
  *
  * INTENTS AND RECEIPTS are the two ends of a rename between shards (transfer.h).
  */
-#ifndef KV_STORE_STATE_PLACEMENT_H
-#define KV_STORE_STATE_PLACEMENT_H
+#ifndef KV_STORE_STATE_SLOT_OWNERSHIP_H
+#define KV_STORE_STATE_SLOT_OWNERSHIP_H
 
 #include "kvcore/rpc/request.h"
 #include "kvcore/topology/slot_map.h"

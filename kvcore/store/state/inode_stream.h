@@ -3,8 +3,8 @@
  * A value of more than one piece is only given its size; its bytes follow by parcel_put_bytes, as far apart as the
  * caller likes. None of these effects changes the times of another node.
  */
-#ifndef KV_STORE_STATE_PARCEL_H
-#define KV_STORE_STATE_PARCEL_H
+#ifndef KV_STORE_STATE_INODE_STREAM_H
+#define KV_STORE_STATE_INODE_STREAM_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/tree/tree.h"

@@ -1,4 +1,4 @@
-#include "kvcore/store/state/timeline.h"
+#include "kvcore/store/state/expiry_clock.h"
 
 #include <stdlib.h>
 

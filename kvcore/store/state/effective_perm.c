@@ -1,4 +1,4 @@
-#include "kvcore/store/state/reach.h"
+#include "kvcore/store/state/effective_perm.h"
 
 #include "kvcore/base/id.h"
 #include "kvcore/containers/xattr.h"

@@ -15,8 +15,8 @@
  *
  * The times of changes (mtime, ctime) are the wall clock's, since people and programs compare them with it.
  */
-#ifndef KV_STORE_STATE_TIMELINE_H
-#define KV_STORE_STATE_TIMELINE_H
+#ifndef KV_STORE_STATE_EXPIRY_CLOCK_H
+#define KV_STORE_STATE_EXPIRY_CLOCK_H
 
 #include <stdbool.h>
 #include <stdint.h>
