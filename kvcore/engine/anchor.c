@@ -9,7 +9,7 @@ enum { AT_RUN = 8, AT_OFFSET = 16, AT_AHEAD = 24, AT_INDEX = 32, AT_CRC = 44, AN
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'T', 'I', 'M', 'E'};
 
-bool anchor_load(struct disk *disk, struct timeline_anchor *ret_anchor)
+bool anchor_load(struct disk *disk, struct expiry_checkpoint *ret_anchor)
 {
     char bytes[ANCHOR_BYTES];
     struct disk_file *file;
@@ -20,21 +20,21 @@ bool anchor_load(struct disk *disk, struct timeline_anchor *ret_anchor)
     if (len != ANCHOR_BYTES || memcmp(bytes, magic, sizeof magic) != 0 ||
         crc32c(0, bytes, AT_CRC) != get_u32(bytes + AT_CRC))
         return false;
-    ret_anchor->run = get_u64(bytes + AT_RUN);
-    ret_anchor->timeline.offset_ns = (int64_t)get_u64(bytes + AT_OFFSET);
-    ret_anchor->timeline.ahead_ns = (int64_t)get_u64(bytes + AT_AHEAD);
+    ret_anchor->boot_id = get_u64(bytes + AT_RUN);
+    ret_anchor->clock.offset_ns = (int64_t)get_u64(bytes + AT_OFFSET);
+    ret_anchor->clock.wall_offset_ns = (int64_t)get_u64(bytes + AT_AHEAD);
     ret_anchor->index = get_u64(bytes + AT_INDEX);
     return true;
 }
 
-void anchor_save(struct disk *disk, const struct timeline_anchor *anchor)
+void anchor_save(struct disk *disk, const struct expiry_checkpoint *anchor)
 {
     char bytes[ANCHOR_BYTES] = {0};
     struct disk_file *file;
     memcpy(bytes, magic, sizeof magic);
-    put_u64(bytes + AT_RUN, anchor->run);
-    put_u64(bytes + AT_OFFSET, (uint64_t)anchor->timeline.offset_ns);
-    put_u64(bytes + AT_AHEAD, (uint64_t)anchor->timeline.ahead_ns);
+    put_u64(bytes + AT_RUN, anchor->boot_id);
+    put_u64(bytes + AT_OFFSET, (uint64_t)anchor->clock.offset_ns);
+    put_u64(bytes + AT_AHEAD, (uint64_t)anchor->clock.wall_offset_ns);
     put_u64(bytes + AT_INDEX, anchor->index);
     put_u32(bytes + AT_CRC, crc32c(0, bytes, AT_CRC));
     if (disk_open(disk, ANCHOR_NAME, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &file) < 0)

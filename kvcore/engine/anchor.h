@@ -13,9 +13,9 @@
 #define ANCHOR_NAME "timeline"
 
 /* False: there is no sound file. */
-bool anchor_load(struct disk *disk, struct timeline_anchor *ret_anchor);
+bool anchor_load(struct disk *disk, struct expiry_checkpoint *ret_anchor);
 
 /* Failures are ignored, as an anchor that is lost. */
-void anchor_save(struct disk *disk, const struct timeline_anchor *anchor);
+void anchor_save(struct disk *disk, const struct expiry_checkpoint *anchor);
 
 #endif

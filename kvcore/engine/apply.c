@@ -20,9 +20,9 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     tree_skip_ids(state->tree, sequence);
     history_skip(&state->history, state_version(state, before), state_version(state, record->head.index));
     if (epoch_flags(record) & EPOCH_TAKEN_OVER)
-        sessions_forget_hosts(&state->sessions);
+        sessions_clear_same_host(&state->sessions);
     if (!(epoch_flags(record) & EPOCH_SCOPES_VALID))
-        sessions_forget_covers(&state->sessions);
+        sessions_invalidate_scopes(&state->sessions);
     return 0;
 }
 

@@ -42,10 +42,10 @@ void engine_mind_clock(struct engine *engine)
 {
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
-    timeline_look(&store->timeline, clock_mono_ms(clock), clock_real_ns(clock));
-    if (!engine->disk || store->loading || engine->anchor.timeline.ahead_ns == store->timeline.ahead_ns)
+    expiry_clock_update(&store->timeline, clock_mono_ms(clock), clock_real_ns(clock));
+    if (!engine->disk || store->loading || engine->anchor.clock.wall_offset_ns == store->timeline.wall_offset_ns)
         return;
-    engine->anchor.timeline = store->timeline;
+    engine->anchor.clock = store->timeline;
     engine->anchor.index = store->state.index;
     anchor_save(engine->disk, &engine->anchor);
 }

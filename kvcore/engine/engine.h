@@ -74,7 +74,7 @@ struct engine {
     bool borrows_disk, guards_slots;
     struct journal journal; /* valid if has_journal */
     struct marks marks;
-    struct timeline_anchor anchor; /* as it was saved last */
+    struct expiry_checkpoint anchor; /* as it was saved last */
     struct snapshots snapshots;
     struct follower follower; /* used by a member of a shard */
     bool has_journal, has_snapshots, closing;

@@ -217,7 +217,7 @@ static int apply_first(struct engine *engine, const struct record *record)
 {
     struct store *store = &engine->store;
     store->touched.count = 0;
-    history_want(&store->state.history); /* for watchers who come from the last primary */
+    history_expect_reader(&store->state.history); /* for watchers who come from the last primary */
     int rc = apply_record(&store->state, record, store->sinks);
     if (rc < 0)
         return spoil(engine, rc);
@@ -246,13 +246,13 @@ int engine_apply(struct engine *engine, uint64_t index)
 
 int64_t engine_time_ns(const struct engine *engine)
 {
-    return timeline_now_ns(&engine->store.timeline, clock_mono_ms(engine->store.options.clock));
+    return expiry_clock_now_ns(&engine->store.timeline, clock_mono_ms(engine->store.options.clock));
 }
 
 void engine_heed_time(struct engine *engine, int64_t time_ns)
 {
     struct store *store = &engine->store;
-    if (store->follows && timeline_heed(&store->timeline, time_ns, clock_mono_ms(store->options.clock)))
+    if (store->follows && expiry_clock_sync(&store->timeline, time_ns, clock_mono_ms(store->options.clock)))
         engine_mind_clock(engine);
 }
 

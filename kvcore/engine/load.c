@@ -52,7 +52,7 @@ static struct engine_loading *loading_of(struct recovery_target *target)
 static void take_notes(struct recovery_target *target, struct bytes notes)
 {
     struct engine_loading *loading = loading_of(target);
-    loading->placement_rc = placement_from_notes(&loading->state.placement, &notes);
+    loading->placement_rc = slot_ownership_load(&loading->state.ownership, &notes);
     (void)sessions_decode(&loading->state.sessions, notes);
 }
 
@@ -71,7 +71,7 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
     if (!state->tree) /* the first record tells where the history begins */
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
-    history_want(&state->history); /* for watchers from before the restart */
+    history_expect_reader(&state->history); /* for watchers from before the restart */
     uint64_t origin = tree->base_sequence;
     int rc = apply_record(state, record, NULL);
     if (tree->base_sequence != origin)
@@ -235,7 +235,7 @@ static void on_claim_timer(uv_timer_t *timer)
 
 void engine_begin_to_lead(struct engine *engine)
 {
-    size_t expected = engine->store.state.sessions.expected;
+    size_t expected = engine->store.state.sessions.awaiting_reclaim;
     if (expected)
         log_info("sessions of the last run that may come back: %zu", expected);
     engine->orphans = 0;
@@ -267,17 +267,17 @@ static void continue_timeline(struct engine *engine)
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
     const struct recovery *recovery = &engine->loading.recovery;
-    struct timeline_anchor *anchor = &engine->anchor;
+    struct expiry_checkpoint *anchor = &engine->anchor;
     uint64_t run = disk_run(engine->disk);
     if (anchor_load(engine->disk, anchor)) {
-        int64_t ahead_ns = anchor->timeline.ahead_ns, last_ns = recovery->time_ns;
+        int64_t ahead_ns = anchor->clock.wall_offset_ns, last_ns = recovery->time_ns;
         last_ns = recovery->index > anchor->index ? last_ns : INT64_MIN;
-        store->timeline = timeline_continue(anchor, run, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
-        if (last_ns == INT64_MIN || store->timeline.ahead_ns != ahead_ns)
+        store->timeline = expiry_clock_resume(anchor, run, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
+        if (last_ns == INT64_MIN || store->timeline.wall_offset_ns != ahead_ns)
             anchor->index = store->state.index;
     }
-    anchor->run = run;
-    anchor->timeline = store->timeline;
+    anchor->boot_id = run;
+    anchor->clock = store->timeline;
     anchor_save(engine->disk, anchor);
 }
 
@@ -322,7 +322,7 @@ static int take_over(struct engine *engine, struct errmsg *errmsg)
                           "cannot read the store's place in its cluster from the snapshot: %s",
                           error_text(loading->placement_rc));
     bool is_copy = loading->conf.is_copy || loading->is_new;
-    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.placement.map)
+    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.ownership.map)
         return errmsg_set(
             errmsg, -EPERM,
             "this data directory is a copy from a node of a cluster: it would serve slots that may have another "

@@ -147,7 +147,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
     struct parked_call *parked = deferred->owner;
     struct local *local = parked->local;
     struct kv_call *call = parked->call;
-    struct store_wait safe = deferred->safe;
+    struct store_wait safe = deferred->commit_wait;
     enum kv_op op = parked->op;
     free(parked);
     call->backend_state = NULL;
@@ -167,7 +167,7 @@ static const struct kv_reply *answer_deferred(struct local *local, enum kv_op op
         return &local->reply;
     }
     parked->deferred = deferred;
-    deferred->on_answer = answer_late;
+    deferred->on_reply = answer_late;
     deferred->owner = parked;
     return NULL;
 }
@@ -317,8 +317,8 @@ int local_open(uv_loop_t *loop, const char *dir, const struct store_config *conf
     rc = engine_load_now(&local->engine, errmsg);
     if (rc < 0)
         goto err_engine;
-    const struct placement *placement = &local->engine.store.state.placement;
-    if (placement->map && !placement->has_all) {
+    const struct slot_ownership *placement = &local->engine.store.state.ownership;
+    if (placement->map && !placement->is_only_shard) {
         errmsg_set(errmsg, -EINVAL,
                    "'%s' holds one shard of a cluster, so only a part of the tree: start kvcored on it, and mount its "
                    "address kv://HOST:PORT",

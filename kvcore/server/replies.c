@@ -26,7 +26,7 @@ void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply 
         repeated.len ? buf_append(&wait->answer, repeated.data, repeated.len) : outbox_encode(&wait->answer, id, reply);
     if (rc < 0)
         conn_close(&peer->conn, rc);
-    wait->owed_bytes = peer->session->member.joined ? 0 : wait->answer.len + HELD_ANSWER_BYTES;
+    wait->owed_bytes = peer->session->lease_client.joined ? 0 : wait->answer.len + HELD_ANSWER_BYTES;
     peer->conn.parked_bytes += wait->owed_bytes;
 }
 
@@ -47,8 +47,8 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
 {
     struct peer *peer = deferred->owner;
     struct coherence *coherence = peer->server->store->coherence;
-    struct wait *wait = deferred->news && coherence ? coherence_outstanding(coherence) : NULL;
-    struct store_wait safe = store_wait_least(peer->server->store, deferred->safe);
+    struct wait *wait = deferred->reports_writes && coherence ? coherence_outstanding(coherence) : NULL;
+    struct store_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
     peer->conn.apart = false;
     if (wait)
         replies_send_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);
@@ -59,7 +59,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
 
 void replies_defer(struct peer *peer, const struct message *message, struct deferred *deferred)
 {
-    deferred->on_answer = answer_late;
+    deferred->on_reply = answer_late;
     deferred->owner = peer;
     deferred->id = message->id;
     if (message->type != MESSAGE_REQUEST)
@@ -71,8 +71,8 @@ bool replies_send_deferred(struct server *server, bool is_bulk)
     struct store *store = server->store;
     int64_t start_ms = clock_mono_ms(store->options.clock);
     for (struct deferred *deferred; (deferred = deferred_queue_next_of(&store->deferred, is_bulk));) {
-        deferred_answer(deferred, &server->reply);
-        deferred->on_answer(deferred, &server->reply);
+        deferred_build_reply(deferred, &server->reply);
+        deferred->on_reply(deferred, &server->reply);
         deferred_free(deferred);
         if (clock_mono_ms(store->options.clock) - start_ms >= TIME_SLICE_MS)
             return true;
@@ -85,7 +85,7 @@ bool replies_send_deferred(struct server *server, bool is_bulk)
 /* NULL: the session has no connection. */
 static struct peer *peer_of_member(struct lease_client *member)
 {
-    return container_of(member, struct session, member)->connection;
+    return container_of(member, struct session, lease_client)->connection;
 }
 
 static void append(struct peer *peer, const struct buf *bytes)

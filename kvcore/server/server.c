@@ -270,7 +270,7 @@ static void drop_queued(struct peer *peer)
 
 /* Gives the peer a lasting session. If that session still has another connection, its client has given that up, and no
  * further request from there is carried out. */
-static void take_session(struct peer *peer, struct lasting *lasting)
+static void take_session(struct peer *peer, struct resumable_session *lasting)
 {
     struct store *store = peer->server->store;
     struct peer *before = lasting->session.connection;
@@ -328,7 +328,7 @@ static uint64_t number_of(const struct message *message)
 static void count_parked(struct server *server)
 {
     server->store->cluster.parked = server->parked.count;
-    server->store->cluster.is_crowded = server->parked.bytes >= PARKED_BYTES_MAX;
+    server->store->cluster.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
 }
 
 /* An error would be no true answer, since a rename may be under way. */
@@ -367,8 +367,8 @@ static void close_others(struct peer *peer)
 static bool execute(struct peer *peer, const struct message *message, bool may_yield)
 {
     struct server *server = peer->server;
-    const struct placement *placement = &server->store->state.placement;
-    bool is_part = placement->map && !placement->has_all;
+    const struct slot_ownership *placement = &server->store->state.ownership;
+    bool is_part = placement->map && !placement->is_only_shard;
     struct store_outcome outcome = {0};
     if (message->error) {
         server->reply.leased = false;
@@ -379,7 +379,7 @@ static bool execute(struct peer *peer, const struct message *message, bool may_y
         outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
         follow(peer, &outcome);
         /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
-        if ((message->request.op == KV_OP_LOCK || peer->session->locker.count) && !peer->session->member.joined)
+        if ((message->request.op == KV_OP_LOCK || peer->session->locker.count) && !peer->session->lease_client.joined)
             conn_set_peer_timeout(&peer->conn);
         if (peer->conn.apart && tells(message, &outcome))
             peer->conn.apart = false;
@@ -407,8 +407,8 @@ static void run_parked(void *owner, const struct message *message)
 {
     struct peer *peer = owner;
     peer->parked_count--;
-    peer->server->store->cluster.is_crowded = false; /* it has had its room */
-    if (peer->conn.closing)                          /* its session may have gone on over another connection */
+    peer->server->store->cluster.is_parking_full = false; /* it has had its room */
+    if (peer->conn.closing)                               /* its session may have gone on over another connection */
         return;
     if (message)
         execute(peer, message, false);
@@ -428,13 +428,13 @@ static bool has_lease_now(struct server *server)
 
 static bool has_parked_to_run(const struct server *server)
 {
-    return server->placed != server->store->state.placement.changes || parked_is_running(&server->parked);
+    return server->placed != server->store->state.ownership.generation || parked_is_running(&server->parked);
 }
 
 static void run_next_parked(struct server *server)
 {
     if (!parked_is_running(&server->parked)) {
-        server->placed = server->store->state.placement.changes;
+        server->placed = server->store->state.ownership.generation;
         parked_start_run(&server->parked);
     }
     if (parked_is_running(&server->parked))
@@ -483,7 +483,7 @@ static void resume_requests(struct server *server)
     if (!can_replay(server) || server->is_replay_paused || !has_lease_now(server))
         return;
     /* If a slot has opened since the last slice, the rest of the run must not overtake requests that parked again. */
-    if (parked_is_running(&server->parked) && server->slice_placed != store->state.placement.changes)
+    if (parked_is_running(&server->parked) && server->slice_placed != store->state.ownership.generation)
         parked_start_run(&server->parked);
     int64_t end_ms = clock_mono_ms(store->options.clock) + TIME_SLICE_MS;
     do {
@@ -492,7 +492,7 @@ static void resume_requests(struct server *server)
         else
             lease_queue_run_next(&server->lease_queue, run_queued);
     } while (can_replay(server) && clock_mono_ms(store->options.clock) < end_ms);
-    server->slice_placed = store->state.placement.changes;
+    server->slice_placed = store->state.ownership.generation;
     server->is_replay_paused = can_replay(server);
     if (server->is_replay_paused)
         schedule_late_work(server);
@@ -502,9 +502,9 @@ static void resume_requests(struct server *server)
 static int64_t note_activity(struct peer *peer)
 {
     struct store *store = peer->server->store;
-    if (peer->session->member.joined)
-        coherence_heard(store->coherence, &peer->session->member);
-    return peer->session->heard_ms = clock_mono_ms(store->options.clock);
+    if (peer->session->lease_client.joined)
+        coherence_heard(store->coherence, &peer->session->lease_client);
+    return peer->session->last_recv_ms = clock_mono_ms(store->options.clock);
 }
 
 static bool execute_again(struct conn *conn, const struct message *message)
@@ -565,7 +565,8 @@ static void on_session_timer(uv_timer_t *timer)
     store_review_covers(server->store);
     open_inodes_refresh(server->store);
     replies_send_recalls(server);
-    if (!server->store->coherence && !server->store->keeper && !sessions_any_away(&server->store->state.sessions))
+    if (!server->store->coherence && !server->store->keeper &&
+        !sessions_any_disconnected(&server->store->state.sessions))
         uv_timer_stop(timer);
 }
 
@@ -608,7 +609,7 @@ static void peer_leave(struct peer *peer)
 static void after_leaving(struct server *server)
 {
     replies_send_recalls(server);
-    if (sessions_any_away(&server->store->state.sessions))
+    if (sessions_any_disconnected(&server->store->state.sessions))
         session_timer_start(server);
 }
 
@@ -656,7 +657,7 @@ static void free_lingering_peers(struct server *server)
 static bool may_linger(const struct peer *peer)
 {
     const struct server *server = peer->server;
-    return peer->conn.is_closed_by_peer && peer->session && !peer->session->member.joined && !server->closing &&
+    return peer->conn.is_closed_by_peer && peer->session && !peer->session->lease_client.joined && !server->closing &&
            server->lingering_count < server->options.connections_max;
 }
 

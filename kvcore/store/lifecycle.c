@@ -16,7 +16,7 @@ int store_init(struct store *store, const struct store_options *options)
     TAILQ_INIT(&store->all_sessions);
     store->started_ms = clock_mono_ms(options->clock);
     store->state.last_time_ns = clock_real_ns(options->clock);
-    store->timeline = timeline_begin(store->started_ms, store->state.last_time_ns);
+    store->timeline = expiry_clock_start(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
     locks_init(&store->expired_locks);
     TAILQ_INIT(&store->early_locks);
@@ -33,7 +33,7 @@ void store_close(struct store *store)
     locks_close(&store->locks);
     locks_close(&store->expired_locks);
     eviction_close(&store->eviction);
-    buf_close(&store->cluster.verdicts);
+    buf_close(&store->cluster.rename_results);
     radix_close(&store->keepers, &store->state.tree->mem);
     radix_close(&store->parting, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
@@ -51,10 +51,10 @@ void store_adopt(struct store *store, struct store_state *from)
     CHECK(state->index == 0 && state->history.events == 0);
     tree_free(state->tree);
     history_close(&state->history);
-    passages_close(&state->passages);
+    traverse_dirs_close(&state->traverse_dirs);
     state->tree = from->tree;
     state->history = from->history;
-    state->placement = from->placement;
+    state->ownership = from->ownership;
     state->index = from->index;
     state->names_index = from->names_index;
     if (store->follows || from->last_time_ns > state->last_time_ns)
@@ -82,15 +82,15 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
         history_close(&history);
         return -ENOMEM;
     }
-    passages_close(&state->passages);
+    traverse_dirs_close(&state->traverse_dirs);
     state->history = history;
-    state->placement = (struct placement){0};
+    state->ownership = (struct slot_ownership){0};
     state->index = state->names_index = 0;
     state->last_time_ns = now_ns;
     state_init(ret_old);
     sessions_move(&ret_old->sessions, &state->sessions);
     ret_old->tree = old.tree;
     ret_old->history = old.history;
-    ret_old->placement = old.placement;
+    ret_old->ownership = old.ownership;
     return 0;
 }

@@ -190,7 +190,7 @@ bool replication_has_member_at(const struct replication *replication, const char
 /* Returns whether this node's shard currently belongs to a cluster. */
 static bool is_in_slot_map(const struct replication *replication)
 {
-    const struct placement *placement = &replication->engine->store.state.placement;
+    const struct slot_ownership *placement = &replication->engine->store.state.ownership;
     return placement->map && slot_map_shard(placement->map, placement->number);
 }
 
@@ -291,7 +291,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
             conn, message->id, -EBUSY,
             "replicaof: this node holds the slots of shard %u of a cluster; `kv cluster remove` moves them "
             "away first",
-            replication->engine->store.state.placement.number);
+            replication->engine->store.state.ownership.number);
         return;
     }
     if (engine_log_end(replication->engine).index && !force) {

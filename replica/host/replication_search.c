@@ -65,7 +65,7 @@ static void send_probes(struct replication *replication, int64_t now_ms)
 /* Returns the addresses that the slot map lists for this node's shard, or "" if the node is not in a cluster. */
 static const char *address_in_slot_map(const struct replication *replication)
 {
-    const struct placement *placement = &replication->engine->store.state.placement;
+    const struct slot_ownership *placement = &replication->engine->store.state.ownership;
     const struct map_shard *shard = placement->map ? slot_map_shard(placement->map, placement->number) : NULL;
     return shard ? shard->addresses : "";
 }
@@ -77,7 +77,7 @@ static void scan_if_lost(struct replication *replication, int64_t now_ms)
     if (now_ms < replication->scan_ms)
         return;
     replication->scan_ms = now_ms + LOCATOR_PROBE_MS;
-    peer_search_scan(&replication->search, replication->engine->store.state.placement.map, replication->member.in_shard,
+    peer_search_scan(&replication->search, replication->engine->store.state.ownership.map, replication->member.in_shard,
                      &replication->scan_cursor, now_ms);
 }
 
@@ -179,7 +179,7 @@ void replication_search_request(struct replication *replication, const struct co
         peer_search_hint(&replication->search, address, clock_now_ms());
     }
     if (replication->member.in_shard || !recorded[0] ||
-        status_request->invitation.registers_id != replication->engine->store.state.placement.map->group.registers_id)
+        status_request->invitation.registers_id != replication->engine->store.state.ownership.map->group.registers_id)
         return;
     replication->sentinel_group = status_request->invitation;
     if (!status_request->target_address[0] || strcmp(status_request->target_address, recorded) == 0)

@@ -48,7 +48,7 @@ void replication_start_suspension(struct replication *replication, bool has_shar
     disk_close(file);
     if (was_suspended || (!has_shard && !engine->store.state.index))
         replication->empty_since_ms = clock_now_ms();
-    if (was_suspended && !engine->store.state.placement.map)
+    if (was_suspended && !engine->store.state.ownership.map)
         suspend(replication);
 }
 
@@ -70,7 +70,7 @@ void replication_suspend_if_polled(struct replication *replication, const struct
     bool is_young = clock_now_ms() - replication->empty_since_ms < FIRST_POLL_MS;
     if (!replication->empty_since_ms || !membership->shard ||
         membership->shard == replication->member.file.membership.shard || status_request->leaving_node ||
-        store->state.placement.map || (store->last_write && !is_young && !store->suspended))
+        store->state.ownership.map || (store->last_write && !is_young && !store->suspended))
         return;
     if (replication->member.in_shard &&
         !(status_request->sender_is_serving && lists_a_replica(replication, membership)))

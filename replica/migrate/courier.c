@@ -85,18 +85,18 @@ static void locate(struct courier *courier)
 
 static void tell_log(struct courier *courier)
 {
-    const struct placement *placement = &courier->store->state.placement;
-    const struct cluster *cluster = &courier->store->cluster;
-    if (cluster->failed_move && cluster->failed_move != courier->logged_failure)
-        log_warning("the move of slots %llu is cancelled: %s", (unsigned long long)cluster->failed_move,
+    const struct slot_ownership *placement = &courier->store->state.ownership;
+    const struct shard_runtime *cluster = &courier->store->cluster;
+    if (cluster->failed_migration && cluster->failed_migration != courier->logged_failure)
+        log_warning("the move of slots %llu is cancelled: %s", (unsigned long long)cluster->failed_migration,
                     cluster->failure);
     if (placement->map && placement->since != courier->logged_since)
         log_info("shard %u of a cluster, with %u slots by map %llu", placement->number,
                  slot_set_count(&placement->owned), (unsigned long long)placement->since);
-    if (cluster->trouble[0] && !courier->logged_trouble)
-        log_warning("%s; its old name waits until it does", cluster->trouble);
-    courier->logged_trouble = cluster->trouble[0];
-    courier->logged_failure = cluster->failed_move;
+    if (cluster->rename_error[0] && !courier->logged_trouble)
+        log_warning("%s; its old name waits until it does", cluster->rename_error);
+    courier->logged_trouble = cluster->rename_error[0];
+    courier->logged_failure = cluster->failed_migration;
     courier->logged_since = placement->since;
 }
 
@@ -106,7 +106,7 @@ static void step(struct courier *courier)
     locate(courier);
     int64_t ms = mover_step(courier->mover, clock_now_ms());
     tell_log(courier);
-    int64_t look_ms = courier->store->state.placement.map ? LOOK_MS : LOOK_OUTSIDE_MS;
+    int64_t look_ms = courier->store->state.ownership.map ? LOOK_MS : LOOK_OUTSIDE_MS;
     ms = ms < look_ms ? ms : look_ms;
     if (ms == 0)
         wake(courier);
@@ -202,7 +202,7 @@ static void on_consulted(void *user, const struct kv_reply *reply)
 static int consult(void *user, uint64_t expected, const struct register_value *value)
 {
     struct courier *courier = user;
-    const struct sentinel_group *group = &courier->store->state.placement.map->group,
+    const struct sentinel_group *group = &courier->store->state.ownership.map->group,
                                 *own = &courier->replication->member.file.membership.group;
     if (member_is_monitored(&courier->replication->member) && own->registers_id == group->registers_id)
         group = own;

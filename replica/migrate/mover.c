@@ -29,7 +29,7 @@ struct mover *mover_new(struct store *store, const struct mover_io *io, uint64_t
                                 .io = io,
                                 .chance = chance,
                                 .frozen_limit_ms = MOVER_FROZEN_MS,
-                                .term = store->cluster.terms,
+                                .term = store->cluster.promotions,
                                 .consulted_ms = INT32_MIN,
                                 .swapped_ms = INT32_MIN};
     return mover;
@@ -42,10 +42,10 @@ static void forget(struct mover *mover)
     move_forget(mover);
     for (int i = 0; i < TRANSFERS_MAX; i++)
         sending_forget(&mover->sendings[i]);
-    mover->store->cluster.rests = false;
+    mover->store->cluster.renames_paused = false;
     mover->tells_left = 0;
     mover->consulted_ms = INT32_MIN;
-    mover->term = mover->store->cluster.terms;
+    mover->term = mover->store->cluster.promotions;
 }
 
 void mover_free(struct mover *mover)
@@ -69,8 +69,8 @@ void mover_locate(struct mover *mover, const char *addresses)
 static bool is_at_work(struct mover *mover)
 {
     const struct store *store = mover->store;
-    bool works = !store->follows && !store->loading && store->state.placement.map;
-    if (!works || mover->term != store->cluster.terms)
+    bool works = !store->follows && !store->loading && store->state.ownership.map;
+    if (!works || mover->term != store->cluster.promotions)
         forget(mover);
     return works;
 }
@@ -93,7 +93,7 @@ bool mover_may_send(struct mover *mover, const struct errand *errand)
 void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct carry *carry, bool with_map)
 {
     const struct store *store = mover->store;
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     const struct map_shard *shard = slot_map_shard(placement->map, to);
     struct buf map = {0}, message = {0};
     int rc = !shard ? -ENOENT : with_map ? slot_map_encode(&map, placement->map) : 0;
@@ -103,7 +103,7 @@ void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct 
     carry->map_version = placement->map->version;
     carry->map = buf_bytes(&map);
     carry->version = state_version(&store->state, store->state.index);
-    carry->timeline_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    carry->timeline_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
     if (rc == 0)
         rc = carry_encode(&message, carry);
     if (rc == 0)
@@ -153,7 +153,7 @@ void mover_carried(struct mover *mover, uint64_t tag, const struct kv_reply *rep
 
 static void tell_target(struct mover *mover)
 {
-    const struct map_migration *move = mover_placement(mover)->move;
+    const struct map_migration *move = mover_placement(mover)->migration;
     if (mover->move.number && (!move || move->number != mover->move.number)) {
         mover->told = mover->move.to;
         mover->tells_left = TELLS_MAX;
@@ -190,14 +190,14 @@ static void consult(struct mover *mover, const struct register_value *value)
 
 static bool has_other_addresses(const struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     const struct map_shard *own = slot_map_shard(placement->map, placement->number);
     return own && mover->addresses && strcmp(own->addresses, mover->addresses) != 0;
 }
 
 static void swap(struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     struct slot_map *next = slot_map_next(placement->map);
     struct buf bytes = {0};
     int rc = next ? 0 : -ENOMEM;
@@ -224,8 +224,8 @@ static bool is_due(struct mover *mover, int64_t at_ms)
 
 static void mind_register(struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
-    if (placement->stage == STAGE_ARRIVED && mover->stage != STAGE_ARRIVED)
+    const struct slot_ownership *placement = mover_placement(mover);
+    if (placement->stage == STAGE_IMPORTED && mover->stage != STAGE_IMPORTED)
         mover->consulted_ms = mover->now_ms;
     mover->stage = placement->stage;
     bool ends_move = mover->move.step >= MOVE_GIVING;
@@ -237,12 +237,13 @@ static void mind_register(struct mover *mover)
         }
         return;
     }
-    int64_t period_ms = placement->stage == STAGE_ARRIVED ? READ_ARRIVED_MS
-                        : mover->store->cluster.is_behind ? READ_BEHIND_MS
-                        : placement->move                 ? READ_MOVING_MS
-                                                          : MOVER_READ_MS;
-    if (mover->consults < (placement->move ? CONSULTS_MAX - 1 : 1) && is_due(mover, mover->consulted_ms + period_ms)) {
-        mover->store->cluster.is_behind = false;
+    int64_t period_ms = placement->stage == STAGE_IMPORTED   ? READ_ARRIVED_MS
+                        : mover->store->cluster.map_is_stale ? READ_BEHIND_MS
+                        : placement->migration               ? READ_MOVING_MS
+                                                             : MOVER_READ_MS;
+    if (mover->consults < (placement->migration ? CONSULTS_MAX - 1 : 1) &&
+        is_due(mover, mover->consulted_ms + period_ms)) {
+        mover->store->cluster.map_is_stale = false;
         consult(mover, NULL);
         mover_wake_in(mover, period_ms);
     }
@@ -253,8 +254,8 @@ static void mind_register(struct mover *mover)
  * serves none. */
 static int64_t sweep_pause_ms(const struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
-    bool is_target = placement->move && placement->move->to == placement->number;
+    const struct slot_ownership *placement = mover_placement(mover);
+    bool is_target = placement->migration && placement->migration->to == placement->number;
     return is_target || slot_set_count(&placement->owned) == 0 ? 0 : MOVER_POLL_MS;
 }
 
@@ -273,7 +274,7 @@ int64_t mover_step(struct mover *mover, int64_t now_ms)
     if (store_drop_stalled(store, now_ms))
         mover_wake_in(mover, STALLED_POLL_MS);
     mind_register(mover);
-    if (!store->cluster.is_swept)
+    if (!store->cluster.is_purged)
         mover_wake_in(mover, store_sweep(store, SWEEP_NODES) ? sweep_pause_ms(mover) : SWEEP_FULL_MS);
     return mover->wake_ms;
 }

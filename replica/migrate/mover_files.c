@@ -24,7 +24,7 @@ void sending_forget(struct sending *sending)
 static void end(struct mover *mover, struct sending *sending, int error, struct bytes text)
 {
     if (error == KV_BUSY || error == KV_MOVED) {
-        mover->store->cluster.rests = true;
+        mover->store->cluster.renames_paused = true;
         mover->rests_until_ms = mover->now_ms + (error == KV_BUSY ? REST_MS : MOVER_POLL_MS);
     }
     if (transfer_end(mover->store, sending->number, error, text) == 0)
@@ -35,14 +35,14 @@ static void end(struct mover *mover, struct sending *sending, int error, struct 
 
 static void pause_sending(struct mover *mover, struct sending *sending, struct bytes why)
 {
-    struct cluster *cluster = &mover->store->cluster;
+    struct shard_runtime *cluster = &mover->store->cluster;
     sending->pause_ms = sending->pause_ms ? 2 * sending->pause_ms : MOVER_POLL_MS;
     sending->errand.again_ms += sending->pause_ms;
     if (sending->pause_ms < PAUSE_MAX_MS / 2)
         return;
     sending->pause_ms = PAUSE_MAX_MS / 2;
-    snprintf(cluster->trouble, sizeof cluster->trouble, "shard %u does not take a file: %.*s",
-             placement_intent(mover_placement(mover), sending->number)->to, (int)why.len, why.data);
+    snprintf(cluster->rename_error, sizeof cluster->rename_error, "shard %u does not take a file: %.*s",
+             slot_ownership_intent(mover_placement(mover), sending->number)->to, (int)why.len, why.data);
 }
 
 void sending_answered(struct mover *mover, struct sending *sending, const struct carried *carried,
@@ -69,13 +69,13 @@ void sending_answered(struct mover *mover, struct sending *sending, const struct
         carried->text);
 }
 
-static int recall(struct mover *mover, const struct intent *intent, struct sending *sending)
+static int recall(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
 {
-    return store_recall(mover->store, &(struct leaving){.id = intent->id}, &sending->recalls);
+    return store_recall(mover->store, &(struct migrating_set){.id = intent->id}, &sending->recalls);
 }
 
 /* The place of an intent, which is taken if it has none yet. NULL: out of memory. */
-static struct sending *find_or_begin(struct mover *mover, const struct intent *intent)
+static struct sending *find_or_begin(struct mover *mover, const struct rename_intent *intent)
 {
     struct sending *free_one = NULL;
     for (struct sending *sending = mover->sendings; sending < mover->sendings + TRANSFERS_MAX; sending++) {
@@ -92,22 +92,23 @@ static struct sending *find_or_begin(struct mover *mover, const struct intent *i
     return free_one;
 }
 
-static bool is_ready(struct mover *mover, const struct intent *intent, struct sending *sending)
+static bool is_ready(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
 {
     struct store *store = mover->store;
     const struct exporter *exporter = mover->move.exporter;
-    locks_dismiss_leaving(store, &(struct leaving){.id = intent->id});
-    if (companions_hindrance(store, &(struct leaving){.id = intent->id})) /* it was waiting when the intent began */
+    locks_dismiss_leaving(store, &(struct migrating_set){.id = intent->id});
+    /* it was waiting when the intent began */
+    if (companions_hindrance(store, &(struct migrating_set){.id = intent->id}))
         sending->given_up = -EXDEV;
     if (!mover->io->is_safe(mover->io->user, sending->index) || sending->recalls)
         return false;
     if (exporter && export_progress(exporter).acknowledged < sending->position)
         return false;
-    return store_end_claims_if_due(store) || !sessions_may_claim_lock(&store->state.sessions, intent->id);
+    return store_end_claims_if_due(store) || !sessions_may_reclaim_lock(&store->state.sessions, intent->id);
 }
 
 /* Returns how many bytes it has packed. */
-static uint64_t send_file(struct mover *mover, const struct intent *intent, struct sending *sending)
+static uint64_t send_file(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
 {
     struct buf bytes = {0};
     struct carry carry = {.kind = CARRY_MAP};
@@ -133,23 +134,23 @@ static uint64_t send_file(struct mover *mover, const struct intent *intent, stru
 
 static void end_rest(struct mover *mover)
 {
-    struct cluster *cluster = &mover->store->cluster;
-    if (cluster->rests && mover->now_ms < mover->rests_until_ms) {
+    struct shard_runtime *cluster = &mover->store->cluster;
+    if (cluster->renames_paused && mover->now_ms < mover->rests_until_ms) {
         mover_wake_in(mover, mover->rests_until_ms - mover->now_ms);
-    } else if (cluster->rests) {
-        cluster->rests = false;
+    } else if (cluster->renames_paused) {
+        cluster->renames_paused = false;
         store_wake(mover->store);
     }
 }
 
 void sendings_step(struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     uint64_t packed = 0;
     if (!placement->intent_count)
-        mover->store->cluster.trouble[0] = '\0';
+        mover->store->cluster.rename_error[0] = '\0';
     for (uint32_t i = placement->intent_count; i-- > 0;) {
-        const struct intent *intent = &placement->intents[i];
+        const struct rename_intent *intent = &placement->intents[i];
         struct sending *sending = find_or_begin(mover, intent);
         if (sending && !mover_may_send(mover, &sending->errand))
             continue;

@@ -65,17 +65,17 @@ struct mover {
     /* the register */
     unsigned consults; /* without an answer */
     int64_t consulted_ms, swapped_ms;
-    enum stage stage; /* as last seen */
-    char *addresses;  /* of the shard's members; NULL: unknown */
+    enum migration_stage stage; /* as last seen */
+    char *addresses;            /* of the shard's members; NULL: unknown */
     /* the last move's target, which is told how that has ended */
     uint32_t told;
     unsigned tells_left;
     struct errand telling;
 };
 
-static inline const struct placement *mover_placement(const struct mover *mover)
+static inline const struct slot_ownership *mover_placement(const struct mover *mover)
 {
-    return &mover->store->state.placement;
+    return &mover->store->state.ownership;
 }
 
 /* --- mover.c --- */

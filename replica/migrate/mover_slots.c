@@ -19,11 +19,11 @@ enum {
 
 void move_forget(struct mover *mover)
 {
-    struct cluster *cluster = &mover->store->cluster;
+    struct shard_runtime *cluster = &mover->store->cluster;
     wait_disown_all(&mover->move.recalls);
     export_free(mover->move.exporter);
     cluster->exporter = NULL;
-    cluster->is_closing = false;
+    cluster->is_freezing = false;
     mover->move = (struct move){0};
     for (int i = 0; i < TRANSFERS_MAX; i++)
         mover->sendings[i].position = 0;
@@ -40,13 +40,13 @@ static void enter(struct mover *mover, enum move_step step)
 
 __attribute__((format(printf, 2, 3))) static void cancel(struct mover *mover, const char *format, ...)
 {
-    struct cluster *cluster = &mover->store->cluster;
+    struct shard_runtime *cluster = &mover->store->cluster;
     const struct move move = mover->move;
     va_list args;
     va_start(args, format);
     vsnprintf(cluster->failure, sizeof cluster->failure, format, args);
     va_end(args);
-    cluster->failed_move = move.number;
+    cluster->failed_migration = move.number;
     move_forget(mover);
     mover->move.number = move.number;
     mover->move.to = move.to;
@@ -64,7 +64,7 @@ static void begin(struct mover *mover, const struct map_migration *wanted)
                           .heard_ms = mover->now_ms,
                           .batch_bytes = 2 * WALK_BYTES};
     enter(mover, MOVE_SENDING);
-    if (store->state.placement.stage == STAGE_FROZEN)
+    if (store->state.ownership.stage == STAGE_FROZEN)
         cancel(mover, "the source has changed its primary meanwhile");
     else if (!(store->cluster.exporter = move->exporter = export_new(&store->state, &wanted->slots)))
         cancel(mover, "the source is out of memory");
@@ -91,7 +91,7 @@ static void send_batch(struct mover *mover)
     if (move->step == MOVE_DELIVERING && carry.position + carry.effects.len == progress.end) {
         carry.kind = CARRY_LAST;
         rc = companions_encode(&companions, mover->store,
-                               &(struct leaving){.slots = &mover_placement(mover)->move->slots});
+                               &(struct migrating_set){.slots = &mover_placement(mover)->migration->slots});
         carry.companions = buf_bytes(&companions);
     }
     move->is_last = carry.kind == CARRY_LAST;
@@ -138,9 +138,9 @@ void move_answered(struct mover *mover, const struct carried *carried, const str
 
 /* --- the freeze --- */
 
-static bool has_transfer(const struct mover *mover, const struct leaving *leaving)
+static bool has_transfer(const struct mover *mover, const struct migrating_set *leaving)
 {
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     for (uint32_t i = 0; i < placement->intent_count; i++)
         if (store_is_leaving(mover->store, leaving, placement->intents[i].id))
             return true;
@@ -161,12 +161,12 @@ static bool remove_expired(struct mover *mover)
 }
 
 /* What keeps the slots from being frozen now; NULL: nothing. */
-static const char *hindrance(struct mover *mover, const struct leaving *leaving, bool is_walked)
+static const char *hindrance(struct mover *mover, const struct migrating_set *leaving, bool is_walked)
 {
     struct export_progress progress = export_progress(mover->move.exporter);
     if (mover->move.recalls)
         return "a mount does not give up what it has cached";
-    if (!store_end_claims_if_due(mover->store) && sessions_may_claim_any(&mover->store->state.sessions))
+    if (!store_end_claims_if_due(mover->store) && sessions_may_reclaim_any(&mover->store->state.sessions))
         return "clients of the last primary are still expected back";
     if (!is_walked || progress.end - progress.acknowledged > mover->move.batch_bytes)
         return "the slots change faster than the target takes them";
@@ -177,7 +177,7 @@ static const char *hindrance(struct mover *mover, const struct leaving *leaving,
     return store_reaps(mover->store) ? "expired directories are still being removed" : NULL;
 }
 
-static void freeze(struct mover *mover, const struct leaving *leaving)
+static void freeze(struct mover *mover, const struct migrating_set *leaving)
 {
     struct store *store = mover->store;
     struct move *move = &mover->move;
@@ -194,7 +194,7 @@ static void freeze(struct mover *mover, const struct leaving *leaving)
     enter(mover, MOVE_FROZEN);
 }
 
-static void try_freeze(struct mover *mover, const struct leaving *leaving, bool is_walked)
+static void try_freeze(struct mover *mover, const struct migrating_set *leaving, bool is_walked)
 {
     const struct coherence *coherence = mover->store->coherence;
     int64_t waited_ms = mover->now_ms - mover->move.since_ms;
@@ -220,9 +220,9 @@ static void try_freeze(struct mover *mover, const struct leaving *leaving, bool 
 static void advance(struct mover *mover, bool is_walked)
 {
     struct move *move = &mover->move;
-    const struct leaving leaving = {.slots = &mover_placement(mover)->move->slots};
+    const struct migrating_set leaving = {.slots = &mover_placement(mover)->migration->slots};
     if (move->step == MOVE_SENDING && is_walked && move->is_taken) {
-        mover->store->cluster.is_closing = true;
+        mover->store->cluster.is_freezing = true;
         enter(mover, MOVE_RECALLING);
         if (store_recall(mover->store, &leaving, &move->recalls) < 0)
             cancel(mover, "the source is out of memory");
@@ -257,10 +257,10 @@ static void cancel_if_overdue(struct mover *mover)
 
 void move_step(struct mover *mover)
 {
-    const struct placement *placement = mover_placement(mover);
+    const struct slot_ownership *placement = mover_placement(mover);
     const struct map_migration *wanted =
-        placement->move && placement->move->from == placement->number ? placement->move : NULL;
-    struct cluster *cluster = &mover->store->cluster;
+        placement->migration && placement->migration->from == placement->number ? placement->migration : NULL;
+    struct shard_runtime *cluster = &mover->store->cluster;
     struct move *move = &mover->move;
     if (move->number != (wanted ? wanted->number : 0)) {
         move_forget(mover);
@@ -277,7 +277,7 @@ void move_step(struct mover *mover)
     size_t bytes = move->errand.tag ? 2 * WALK_BYTES : WALK_BYTES; /* the next batch is made while one is under way */
     bool is_walked = export_walk(move->exporter, bytes);
     struct export_progress progress = export_progress(move->exporter);
-    cluster->sent_nodes = progress.nodes;
+    cluster->sent_inodes = progress.inodes;
     cluster->sent_bytes = progress.acknowledged;
     if (progress.failure) {
         cancel(mover, "%s", progress.failure);

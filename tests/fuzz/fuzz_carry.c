@@ -57,36 +57,37 @@ static void read_map(struct bytes bytes)
     buf_close(&written);
 }
 
-static void check_in_snapshot(const struct placement *placement)
+static void check_in_snapshot(const struct slot_ownership *placement)
 {
-    struct placement again = {0};
+    struct slot_ownership again = {0};
     struct buf written = {0};
-    CHECK(placement_to_notes(placement, &written) == 0);
+    CHECK(slot_ownership_save(placement, &written) == 0);
     struct bytes notes = written.len ? buf_bytes(&written) : bytes_of("");
-    CHECK(placement_from_notes(&again, &notes) == 0 && notes.len == 0);
-    CHECK(again.number == placement->number && again.stage == placement->stage && again.lead == placement->lead);
+    CHECK(slot_ownership_load(&again, &notes) == 0 && notes.len == 0);
+    CHECK(again.number == placement->number && again.stage == placement->stage &&
+          again.version_offset == placement->version_offset);
     CHECK(again.intent_count == placement->intent_count);
-    placement_close(&again);
+    slot_ownership_close(&again);
     buf_close(&written);
 }
 
 static void read_log_notes(struct bytes bytes)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
-    struct placement placement = {0};
+    struct slot_ownership placement = {0};
     size_t len;
     for (char *note; (note = copy_next(&decode, &len)); free(note))
-        (void)placement_apply(&placement, bytes_make(note, len));
+        (void)slot_ownership_apply(&placement, bytes_make(note, len));
     check_in_snapshot(&placement);
-    placement_close(&placement);
+    slot_ownership_close(&placement);
 }
 
 static void read_snapshot_notes(struct bytes notes)
 {
-    struct placement placement = {0};
-    if (placement_from_notes(&placement, &notes) == 0)
+    struct slot_ownership placement = {0};
+    if (slot_ownership_load(&placement, &notes) == 0)
         check_in_snapshot(&placement);
-    placement_close(&placement);
+    slot_ownership_close(&placement);
 }
 
 /* --- the target of a move --- */
@@ -113,7 +114,7 @@ static int run(struct target *target, struct kv_request request)
 static void tidy(struct target *target)
 {
     struct store *store = &target->store;
-    for (int left = TIDY_ROUNDS_MAX; !store->cluster.is_swept; left--)
+    for (int left = TIDY_ROUNDS_MAX; !store->cluster.is_purged; left--)
         CHECK(left && store_sweep(store, TIDY_NODES));
     for (int left = TIDY_ROUNDS_MAX; store_expire(store, TIDY_NODES) + store_reap(store, TIDY_NODES); left--)
         CHECK(left);
@@ -142,9 +143,9 @@ static void join(struct target *target)
 static void end_move(struct store *store, bool done)
 {
     struct buf bytes = {0};
-    if (!store->state.placement.move || store->state.placement.map->version == UINT64_MAX)
+    if (!store->state.ownership.migration || store->state.ownership.map->version == UINT64_MAX)
         return;
-    struct slot_map *map = slot_map_next(store->state.placement.map);
+    struct slot_map *map = slot_map_next(store->state.ownership.map);
     CHECK(map);
     slot_map_end_migration(map, TARGET, done);
     CHECK(slot_map_encode(&bytes, map) == 0 && store_adopt_map(store, buf_bytes(&bytes)) == 0);
@@ -174,7 +175,7 @@ static void carry(struct bytes bytes, bool done)
     end_move(&target.store, done);
     target.now_ms += 3600000;
     tidy(&target);
-    check_in_snapshot(&target.store.state.placement);
+    check_in_snapshot(&target.store.state.ownership);
     store_session_end(&target.store, &target.session);
     store_close(&target.store);
 }

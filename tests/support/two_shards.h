@@ -173,7 +173,7 @@ static inline void pair_step(struct pair *pair)
 static inline bool side_is_calm(const struct side *side)
 {
     const struct store *store = &side->store;
-    return !store->state.placement.move && !store->state.placement.intent_count && store->cluster.is_swept &&
+    return !store->state.ownership.migration && !store->state.ownership.intent_count && store->cluster.is_purged &&
            !store_reaps(store);
 }
 
@@ -218,7 +218,7 @@ static inline int ask(struct pair *pair, struct kv_request request)
         struct side *side = &pair->sides[pair->map->owners[key_slot(request.node.name)] - 1];
         int rc = run_at(side, request);
         for (uint64_t changes; pair->outcome.parks; store_unparked(&side->store)) {
-            for (changes = side->store.state.placement.changes; changes == side->store.state.placement.changes;
+            for (changes = side->store.state.ownership.generation; changes == side->store.state.ownership.generation;
                  pair_step(pair))
                 assert_true(--left);
             rc = run_at(side, request);

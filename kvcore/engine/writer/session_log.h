@@ -14,10 +14,10 @@
 #include "kvcore/store/state/sessions.h"
 
 /* Appends the result of an event's record. -ENOMEM. */
-int session_event_encode(struct buf *out, enum session_event event, const struct lasting *lasting);
+int session_event_encode(struct buf *out, enum session_event event, const struct resumable_session *lasting);
 
 /* Appends a whole session, for a snapshot. -ENOMEM. */
-int session_encode(struct buf *out, const struct lasting *lasting);
+int session_encode(struct buf *out, const struct resumable_session *lasting);
 
 /* These restore the table: first the sessions of a snapshot, then each record behind it. Invalid sessions are skipped,
  * since the data do not depend on them: their clients have to begin anew. -ENOMEM. */

@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/engine/writer/session_log.h"
 
-static void save(struct session_walk *walk, struct lasting *lasting)
+static void save(struct session_walk *walk, struct resumable_session *lasting)
 {
     if (lasting->walk == walk->sessions->walks || walk->error < 0)
         return;
@@ -11,23 +11,23 @@ static void save(struct session_walk *walk, struct lasting *lasting)
     lasting->walk = walk->sessions->walks;
 }
 
-static void before_change(struct sessions_watcher *watcher, struct lasting *lasting)
+static void before_change(struct sessions_hook *watcher, struct resumable_session *lasting)
 {
     save((struct session_walk *)watcher, lasting);
 }
 
 void session_walk_start(struct session_walk *walk, struct sessions *sessions)
 {
-    CHECK(!sessions->watcher);
+    CHECK(!sessions->hook);
     *walk = (struct session_walk){.watcher = {before_change}, .sessions = sessions};
-    sessions->watcher = &walk->watcher;
+    sessions->hook = &walk->watcher;
     sessions->walks++;
 }
 
 int session_walk_slice(struct session_walk *walk, size_t bytes)
 {
     while (walk->error == 0 && walk->out.len < bytes) {
-        struct lasting *lasting = radix_next(&walk->sessions->by_id, walk->next_id, &walk->next_id);
+        struct resumable_session *lasting = radix_next(&walk->sessions->by_id, walk->next_id, &walk->next_id);
         if (!lasting)
             return 1;
         save(walk, lasting);
@@ -40,7 +40,7 @@ void session_walk_stop(struct session_walk *walk)
 {
     if (!walk->sessions)
         return;
-    walk->sessions->watcher = NULL;
+    walk->sessions->hook = NULL;
     buf_close(&walk->out);
     *walk = (struct session_walk){0};
 }

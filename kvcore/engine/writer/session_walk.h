@@ -11,8 +11,8 @@
 #include "kvcore/store/state/sessions.h"
 
 struct session_walk {
-    struct sessions_watcher watcher; /* first */
-    struct sessions *sessions;       /* NULL: the walk is over */
+    struct sessions_hook watcher; /* first */
+    struct sessions *sessions;    /* NULL: the walk is over */
     uint64_t next_id;
     struct buf out; /* the encoded sessions; the caller may take them at any time */
     int error;

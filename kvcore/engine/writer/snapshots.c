@@ -220,7 +220,7 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
         return rc;
     snapshot_begin_notes(snapshots->current);
     session_walk_start(&snapshots->sessions, &store->state.sessions);
-    snapshots->sessions.error = placement_to_notes(&store->state.placement, &snapshots->sessions.out);
+    snapshots->sessions.error = slot_ownership_save(&store->state.ownership, &snapshots->sessions.out);
     return 0;
 }
 

@@ -22,7 +22,7 @@ uint64_t snapshots_cost_max(const struct snapshots *snapshots)
 uint64_t snapshots_bytes_max(const struct snapshots *snapshots)
 {
     const struct store_state *state = &snapshots->store->state;
-    return snapshot_bytes_max(state->tree) + state->sessions.mem.used + state->sessions.answers * ANSWER_BYTES;
+    return snapshot_bytes_max(state->tree) + state->sessions.mem.used + state->sessions.reply_slots * ANSWER_BYTES;
 }
 
 /* The size of the older snapshots, and of the log behind them. */

@@ -32,45 +32,45 @@ void exec_reply_int(struct exec *exec, int64_t number)
 }
 
 /* The link count without expired names. */
-static uint32_t nlink_of(const struct exec *exec, const struct node *node)
+static uint32_t nlink_of(const struct exec *exec, const struct node *inode)
 {
-    if (node_nlink(node) == 0 || node_has_expired(node, exec->timeline_ns))
+    if (node_nlink(inode) == 0 || node_has_expired(inode, exec->timeline_ns))
         return 0; /* a detached directory may still have subdirectories */
     uint32_t hidden =
-        node_is_dir(node) ? expiry_due_subdirs(exec->tree, node, exec->timeline_ns, &exec->store->nlink_steps) : 0;
-    return node_nlink(node) - hidden;
+        node_is_dir(inode) ? expiry_due_subdirs(exec->tree, inode, exec->timeline_ns, &exec->store->nlink_steps) : 0;
+    return node_nlink(inode) - hidden;
 }
 
-void exec_fill_attr(const struct exec *exec, const struct node *node, struct kv_attr *ret_attr)
+void exec_fill_attr(const struct exec *exec, const struct node *inode, struct kv_attr *ret_attr)
 {
-    const struct node_ext *ext = node_ext(node);
-    bool expires = node->flags & NODE_EXPIRES && !node_has_expired(node, exec->timeline_ns);
-    bool device = S_ISBLK(node->mode) || S_ISCHR(node->mode);
+    const struct node_ext *ext = node_ext(inode);
+    bool expires = inode->flags & NODE_EXPIRES && !node_has_expired(inode, exec->timeline_ns);
+    bool device = S_ISBLK(inode->mode) || S_ISCHR(inode->mode);
     *ret_attr = (struct kv_attr){
-        .id = node->id,
-        .version = node->version,
-        .mode = node->mode,
-        .uid = node->uid,
-        .gid = node->gid,
-        .nlink = nlink_of(exec, node),
-        .size = node_size(node),
-        .stored = node_stored_bytes(node),
-        .atime_ns = node_atime_ns(node),
-        .mtime_ns = node->mtime_ns,
-        .ctime_ns = node_ctime_ns(node),
-        .btime_ns = node->btime_ns,
+        .id = inode->id,
+        .version = inode->version,
+        .mode = inode->mode,
+        .uid = inode->uid,
+        .gid = inode->gid,
+        .nlink = nlink_of(exec, inode),
+        .size = node_size(inode),
+        .stored = node_stored_bytes(inode),
+        .atime_ns = node_atime_ns(inode),
+        .mtime_ns = inode->mtime_ns,
+        .ctime_ns = node_ctime_ns(inode),
+        .btime_ns = inode->btime_ns,
         .rdev = device ? ext->rdev : 0,
-        .expires_ns = expires ? ext->expires_ns + exec->store->timeline.ahead_ns : 0,
-        .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(node),
+        .expires_ns = expires ? ext->expires_ns + exec->store->timeline.wall_offset_ns : 0,
+        .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
-    if (exec->user && node_is_dir(node))
-        view_attr(exec, node, ret_attr);
+    if (exec->user && node_is_dir(inode))
+        view_attr(exec, inode, ret_attr);
 }
 
-void exec_reply_attr(struct exec *exec, const struct node *node)
+void exec_reply_attr(struct exec *exec, const struct node *inode)
 {
     exec->reply->kind = KV_REPLY_ATTR;
-    exec_fill_attr(exec, node, &exec->reply->attr);
+    exec_fill_attr(exec, inode, &exec->reply->attr);
 }
 
 struct kv_fields exec_fields(struct exec *exec, struct bytes section)
@@ -93,9 +93,9 @@ struct kv_entry *exec_entries(struct exec *exec, size_t count)
     return scratch(exec, (count ? count : 1) * sizeof(struct kv_entry));
 }
 
-int exec_reply_value(struct exec *exec, const struct node *node, uint64_t offset, uint64_t length)
+int exec_reply_value(struct exec *exec, const struct node *inode, uint64_t offset, uint64_t length)
 {
-    uint64_t size = node_size(node), left = offset < size ? size - offset : 0;
+    uint64_t size = node_size(inode), left = offset < size ? size - offset : 0;
     length = length < left ? length : left;
     if (length > READ_BYTES_MAX)
         return kv_reply_fail(exec->reply, -EFBIG,
@@ -106,7 +106,7 @@ int exec_reply_value(struct exec *exec, const struct node *node, uint64_t offset
     if (!pieces)
         return -ENOMEM;
     exec->reply->kind = KV_REPLY_BYTES;
-    exec->reply->count = tree_value(node, offset, length, pieces, max, &exec->reply->bytes);
+    exec->reply->count = tree_value(inode, offset, length, pieces, max, &exec->reply->bytes);
     exec->reply->pieces = pieces;
     return 0;
 }

@@ -95,42 +95,42 @@ static int compare_ids(const void *a, const void *b)
     return (one > other) - (one < other);
 }
 
-static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
+static enum evict_priority priority_of(struct evict_owner *owner, const struct node *inode)
 {
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
     const struct buf *subjects = &store->eviction.subjects;
-    if (locks_has(&store->locks, node->id))
+    if (locks_has(&store->locks, inode->id))
         return EVICT_LOCKED;
     if (chooser->need && subjects->len &&
-        bsearch(&node->id, subjects->data, subjects->len / sizeof node->id, sizeof node->id, compare_ids))
+        bsearch(&inode->id, subjects->data, subjects->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return EVICT_NOT_NOW;
-    if (!store_may_remove(store, node))
+    if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
-    if (!open_inodes_has(store, node->id))
+    if (!open_inodes_has(store, inode->id))
         return EVICT_NORMAL;
-    return node_is_dir(node) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+    return node_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
-static bool is_cached_by_keeper(const struct store *store, const struct node *node, bool recall)
+static bool is_cached_by_keeper(const struct store *store, const struct node *inode, bool recall)
 {
-    return store->keeper && !(node->flags & NODE_PROBED) && store->keeper->is_cached(store->keeper, node->id, recall);
+    return store->keeper && !(inode->flags & NODE_PROBED) && store->keeper->is_cached(store->keeper, inode->id, recall);
 }
 
-static bool is_cached(const struct store *store, const struct node *node)
+static bool is_cached(const struct store *store, const struct node *inode)
 {
-    return (store->coherence && leases_has(&store->coherence->leases, node->id)) ||
-           is_cached_by_keeper(store, node, false);
+    return (store->coherence && leases_has(&store->coherence->leases, inode->id)) ||
+           is_cached_by_keeper(store, inode, false);
 }
 
-static bool probe(struct evict_owner *owner, struct node *node)
+static bool probe(struct evict_owner *owner, struct node *inode)
 {
     struct store *store = ((struct chooser *)owner)->store;
-    bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, node->id);
-    if (!is_cached_by_keeper(store, node, true))
+    bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
+    if (!is_cached_by_keeper(store, inode, true))
         return was_leased;
-    node->flags |= NODE_PROBED;
+    inode->flags |= NODE_PROBED;
     return true;
 }
 
@@ -206,9 +206,9 @@ static void study_request(struct chooser *chooser)
     const struct tree *tree = store->state.tree;
     uint64_t *ids = (uint64_t *)store->eviction.subjects.data, small = store_limit(store) / SMALL_SHARE;
     size_t count = store->eviction.subjects.len / sizeof *ids;
-    const struct node *node = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
-    if (node && (dir_policy_scope(tree, node, &unit) == SCOPE_NEVER || !node_is_dir(unit) ||
-                 dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
+    const struct node *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
+    if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !node_is_dir(unit) ||
+                  dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
         unit = NULL;
     const struct node *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
     if (unit || (file && node_stored_bytes(file) > small)) {
@@ -219,9 +219,9 @@ static void study_request(struct chooser *chooser)
     if (count)
         qsort(ids, count, sizeof *ids, compare_ids);
     for (size_t i = 0; i < count; i++)
-        if ((i == 0 || ids[i] != ids[i - 1]) && (node = tree_find(tree, ids[i])) &&
-            !evict_is_protected(&store->evict, tree, &chooser->owner, node))
-            chooser->subject_bytes += node_is_file(node) ? node_stored_bytes(node) : 0;
+        if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) &&
+            !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
+            chooser->subject_bytes += node_is_file(inode) ? node_stored_bytes(inode) : 0;
 }
 
 /* The memory of the growing file or unit. Walks a unit. */
@@ -297,7 +297,7 @@ static bool free_unreachable(struct store *store)
 {
     if (store_expire(store, REMOVED_AT_ONCE) || store_reap(store, REMOVED_AT_ONCE))
         return true;
-    return store->state.placement.map && !store->cluster.is_swept && store->hooks.purge_slots(store, REMOVED_AT_ONCE);
+    return store->state.ownership.map && !store->cluster.is_purged && store->hooks.purge_slots(store, REMOVED_AT_ONCE);
 }
 
 static uint64_t used_with_need(const struct chooser *chooser)
@@ -376,7 +376,7 @@ static int make_room(struct store *store, const struct room_need *need)
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
     /* After a restart or a failover, locks and open files are unknown until their holders are back. */
-    if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_claim_any(&store->state.sessions))
+    if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     store->evict.exhausted &= store->locks.held >= eviction->locks_held;
     eviction->locks_held = store->locks.held;

@@ -13,7 +13,7 @@ struct exec exec_begin(struct store *store, struct session *session, const struc
 {
     struct exec exec = {
         .store = store, .tree = store->state.tree, .session = session, .request = request, .reply = reply};
-    exec.user = session ? session->restricted : NULL;
+    exec.user = session ? session->non_admin : NULL;
     exec.index = store->state.index + 1;
     return exec;
 }
@@ -22,10 +22,10 @@ void exec_stamp(struct exec *exec)
 {
     struct store *store = exec->store;
     int64_t real_ns = clock_real_ns(store->options.clock), mono_ms = clock_mono_ms(store->options.clock);
-    timeline_look(&store->timeline, mono_ms, real_ns);
+    expiry_clock_update(&store->timeline, mono_ms, real_ns);
     store->nlink_steps = NLINK_STEPS;
-    exec->now_ns = timeline_stamp(store->state.last_time_ns, real_ns);
-    exec->timeline_ns = timeline_now_ns(&store->timeline, mono_ms);
+    exec->now_ns = expiry_clock_write_time(store->state.last_time_ns, real_ns);
+    exec->timeline_ns = expiry_clock_now_ns(&store->timeline, mono_ms);
 }
 
 void exec_renew(struct exec *exec)
@@ -41,7 +41,7 @@ void exec_renew(struct exec *exec)
 static bool is_minor(const struct exec *exec)
 {
     const struct store_note *note = &exec->store->note;
-    bool begins_lessee = note->lasting && note->event == SESSION_BEGINS && note->lasting->lease_ms;
+    bool begins_lessee = note->lasting && note->event == SESSION_STARTED && note->lasting->lease_ms;
     return !exec->has_effects && !note->message && !begins_lessee;
 }
 
@@ -65,9 +65,9 @@ void exec_end(struct exec *exec)
 
 bool store_may_shrink(struct store *store, uint64_t record_bytes)
 {
-    struct store_backing *backing = store->backing;
+    struct store_backing *storage = store->backing;
     struct store_need need = {.record_bytes = record_bytes, .shrinks = true};
-    return !backing || backing->admit(backing, &need, NULL) == 0;
+    return !storage || storage->admit(storage, &need, NULL) == 0;
 }
 
 struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
@@ -98,7 +98,8 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exec->footprint.bounded)
         footprint_add_effect(&exec->footprint, effect);
     if (exec->store->coherence)
-        coherence_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->member : NULL, effect);
+        coherence_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->lease_client : NULL,
+                         effect);
     if (exec->store->users)
         exec->store->hooks.revoke_access(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)

@@ -9,39 +9,39 @@
 
 #include <endian.h>
 
-static bool has_acl(const struct node *node, const char *name, struct bytes *ret_acl)
+static bool has_acl(const struct node *inode, const char *name, struct bytes *ret_acl)
 {
-    const struct node_ext *ext = node_ext(node);
+    const struct node_ext *ext = node_ext(inode);
     return ext && ext->xattrs && xattrs_get(ext->xattrs, bytes_of(name), ret_acl);
 }
 
-static int set_xattr(struct exec *exec, struct node **node, const char *name, struct bytes value)
+static int set_xattr(struct exec *exec, struct node **inode, const char *name, struct bytes value)
 {
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
-    effect.id = (*node)->id;
-    effect.cached_inode = *node;
+    effect.id = (*inode)->id;
+    effect.cached_inode = *inode;
     effect.name = bytes_of(name);
     effect.value = value;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_inode;
+        *inode = effect.ret_inode;
     return rc;
 }
 
-static int set_mode(struct exec *exec, struct node **node, uint32_t mode)
+static int set_mode(struct exec *exec, struct node **inode, uint32_t mode)
 {
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
-    effect.id = (*node)->id;
-    effect.cached_inode = *node;
+    effect.id = (*inode)->id;
+    effect.cached_inode = *inode;
     effect.mask = EFFECT_MODE;
     effect.mode = mode & 07777;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_inode;
+        *inode = effect.ret_inode;
     return rc;
 }
 
-uint32_t exec_mode_theirs(const struct exec *exec, const struct node *node, uint32_t mode)
+uint32_t exec_mode_theirs(const struct exec *exec, const struct node *inode, uint32_t mode)
 {
     struct bytes groups = exec->request->groups;
     uint32_t group;
@@ -49,18 +49,18 @@ uint32_t exec_mode_theirs(const struct exec *exec, const struct node *node, uint
         return mode;
     for (size_t at = 0; at + sizeof group <= groups.len; at += sizeof group) {
         memcpy(&group, groups.data + at, sizeof group);
-        if (le32toh(group) == node->gid)
+        if (le32toh(group) == inode->gid)
             return mode;
     }
     return mode & ~(uint32_t)S_ISGID;
 }
 
-int exec_drop_setid(struct exec *exec, struct node **node)
+int exec_drop_setid(struct exec *exec, struct node **inode)
 {
-    uint32_t mode = (*node)->mode, left = exec_mode_theirs(exec, *node, kv_mode_without_setid(mode));
+    uint32_t mode = (*inode)->mode, left = exec_mode_theirs(exec, *inode, kv_mode_without_setid(mode));
     if (!(exec->request->options & KV_OPT_DROP_SETID) || S_ISDIR(mode) || left == mode)
         return 0;
-    return set_mode(exec, node, left);
+    return set_mode(exec, inode, left);
 }
 
 bool exec_inherits(const struct node *dir, uint32_t type)
@@ -77,7 +77,7 @@ uint64_t exec_inherited_cost(const struct node *dir, uint32_t type)
     return node_ext_cost(NULL) + (type == S_IFDIR ? 2 : 1) * (acl.len + 2 * sizeof ACL_DEFAULT);
 }
 
-int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_node)
+int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_inode)
 {
     char access[ACL_BYTES_MAX];
     struct bytes acl;
@@ -89,35 +89,35 @@ int exec_create_inheriting(struct exec *exec, const struct node *dir, struct eff
     if (rc < 0)
         return rc;
     /* The directory's own list of xattrs does not move while the new node gets its list. */
-    struct node *node = effect->ret_inode;
+    struct node *inode = effect->ret_inode;
     if (acl_is_extended(acl))
-        rc = set_xattr(exec, &node, ACL_ACCESS, bytes_make(access, acl.len));
-    if (rc == 0 && node_is_dir(node))
-        rc = set_xattr(exec, &node, ACL_DEFAULT, acl);
+        rc = set_xattr(exec, &inode, ACL_ACCESS, bytes_make(access, acl.len));
+    if (rc == 0 && node_is_dir(inode))
+        rc = set_xattr(exec, &inode, ACL_DEFAULT, acl);
     if (rc < 0) {
         bool unnamed = effect->flags & EFFECT_HOLD;
-        struct effect undo = exec_effect(exec, unnamed             ? EFFECT_RELEASE
-                                               : node_is_dir(node) ? EFFECT_RMDIR
-                                                                   : EFFECT_UNLINK);
+        struct effect undo = exec_effect(exec, unnamed              ? EFFECT_RELEASE
+                                               : node_is_dir(inode) ? EFFECT_RMDIR
+                                                                    : EFFECT_UNLINK);
         undo.id = effect->id;
         undo.dir = effect->dir;
         undo.name = effect->name;
         exec_apply(exec, &undo);
         return rc;
     }
-    *ret_node = node;
+    *ret_inode = inode;
     return 0;
 }
 
-int exec_chmod_acl(struct exec *exec, struct node **node, uint32_t mode)
+int exec_chmod_acl(struct exec *exec, struct node **inode, uint32_t mode)
 {
     char changed[ACL_BYTES_MAX];
     struct bytes acl;
-    if (!has_acl(*node, ACL_ACCESS, &acl))
+    if (!has_acl(*inode, ACL_ACCESS, &acl))
         return 0;
     memcpy(changed, acl.data, acl.len);
     acl_chmod(changed, acl.len, mode);
-    return set_xattr(exec, node, ACL_ACCESS, bytes_make(changed, acl.len));
+    return set_xattr(exec, inode, ACL_ACCESS, bytes_make(changed, acl.len));
 }
 
 bool exec_is_acl(struct bytes name)
@@ -125,26 +125,26 @@ bool exec_is_acl(struct bytes name)
     return bytes_equal(name, bytes_of(ACL_ACCESS)) || bytes_equal(name, bytes_of(ACL_DEFAULT));
 }
 
-int exec_set_acl(struct exec *exec, struct node *node, struct bytes name, struct bytes acl)
+int exec_set_acl(struct exec *exec, struct node *inode, struct bytes name, struct bytes acl)
 {
     struct bytes old;
-    if (S_ISLNK(node->mode))
+    if (S_ISLNK(inode->mode))
         return -EOPNOTSUPP;
     int rc = acl_check(acl);
     if (rc < 0)
         return rc;
     if (bytes_equal(name, bytes_of(ACL_DEFAULT)))
-        return node_is_dir(node) ? set_xattr(exec, &node, ACL_DEFAULT, acl) : -EACCES;
-    uint32_t mode = exec_mode_theirs(exec, node, (node->mode & ~0777u) | acl_mode(acl));
+        return node_is_dir(inode) ? set_xattr(exec, &inode, ACL_DEFAULT, acl) : -EACCES;
+    uint32_t mode = exec_mode_theirs(exec, inode, (inode->mode & ~0777u) | acl_mode(acl));
     if (acl_is_extended(acl)) {
-        rc = set_xattr(exec, &node, ACL_ACCESS, acl);
-    } else if (has_acl(node, ACL_ACCESS, &old)) { /* the ACL says no more than the mode does */
+        rc = set_xattr(exec, &inode, ACL_ACCESS, acl);
+    } else if (has_acl(inode, ACL_ACCESS, &old)) { /* the ACL says no more than the mode does */
         struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
-        effect.id = node->id;
-        effect.cached_inode = node;
+        effect.id = inode->id;
+        effect.cached_inode = inode;
         effect.name = name;
         rc = exec_apply(exec, &effect);
-        node = rc == 0 ? effect.ret_inode : node;
+        inode = rc == 0 ? effect.ret_inode : inode;
     }
-    return rc < 0 ? rc : set_mode(exec, &node, mode);
+    return rc < 0 ? rc : set_mode(exec, &inode, mode);
 }

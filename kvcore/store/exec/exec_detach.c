@@ -66,10 +66,10 @@ bool exec_is_gone(struct exec *exec, const struct node *dir)
     return gone;
 }
 
-int64_t exec_expires_ns(const struct exec *exec, const struct node *node)
+int64_t exec_expires_ns(const struct exec *exec, const struct node *inode)
 {
-    int64_t expires_ns = node_expires_ns(node);
-    const struct dentry *dentry = node_first_dentry(node);
+    int64_t expires_ns = node_expires_ns(inode);
+    const struct dentry *dentry = node_first_dentry(inode);
     for (; exec->tree->expiry.dirs.count && dentry; dentry = node_dir_dentry(dentry->dir))
         if (node_expires_ns(dentry->dir) < expires_ns)
             expires_ns = node_expires_ns(dentry->dir);
@@ -89,15 +89,15 @@ static int reap_one(struct exec *exec)
     if (!dir && radix_next(&store->detached, 0, &id))
         dir = tree_find(exec->tree, id);
     while (dir_list(node_dir(dir), (struct bytes){0}, &first, 1)) {
-        struct node *node = dentry_node(first);
+        struct node *inode = dentry_node(first);
         store->reaped_dir = dir->id;
-        if (!node_is_dir(node) || dir_count(node_dir(node)) == 0) {
-            bool expired = node_has_expired(node, exec->timeline_ns) && (node_is_dir(node) || node_nlink(node) == 1);
-            int rc = exec_remove_name(exec, first, node_is_dir(node) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
+        if (!node_is_dir(inode) || dir_count(node_dir(inode)) == 0) {
+            bool expired = node_has_expired(inode, exec->timeline_ns) && (node_is_dir(inode) || node_nlink(inode) == 1);
+            int rc = exec_remove_name(exec, first, node_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
             store->expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
         }
-        dir = node;
+        dir = inode;
     }
     const struct dentry *up = node_dir_dentry(dir);
     store->reaped_dir = up ? up->dir->id : 0;
@@ -115,10 +115,10 @@ static bool is_crowded(const struct store *store)
 /* A file on its way to another shard must keep its name, also in a directory that has gone. */
 static bool holds_transfer(const struct store *store)
 {
-    const struct placement *placement = &store->state.placement;
-    for (uint32_t i = 0; i < placement->intent_count; i++) {
-        const struct node *node = tree_find(store->state.tree, placement->intents[i].id);
-        if (node && node_nlink(node) && tree_inode_slot(store->state.tree, node) < 0)
+    const struct slot_ownership *ownership = &store->state.ownership;
+    for (uint32_t i = 0; i < ownership->intent_count; i++) {
+        const struct node *inode = tree_find(store->state.tree, ownership->intents[i].id);
+        if (inode && node_nlink(inode) && tree_inode_slot(store->state.tree, inode) < 0)
             return true;
     }
     return false;
@@ -145,10 +145,10 @@ size_t store_reap(struct store *store, size_t max)
 
 /* Continues with a directory that an earlier run has begun to take apart, also if a session has claimed it. False: the
  * node is not such a directory. */
-static bool adopt_again(struct exec *exec, const struct node *node)
+static bool adopt_again(struct exec *exec, const struct node *inode)
 {
-    return node_is_dir(node) && node->id != ROOT_ID && !node_dir_dentry(node) && dir_count(node_dir(node)) &&
-           !radix_find(&exec->store->detached, node->id) && adopt(exec, node->id) == 0;
+    return node_is_dir(inode) && inode->id != ROOT_ID && !node_dir_dentry(inode) && dir_count(node_dir(inode)) &&
+           !radix_find(&exec->store->detached, inode->id) && adopt(exec, inode->id) == 0;
 }
 
 bool store_release_orphans(struct store *store, size_t max, size_t *released)
@@ -157,11 +157,11 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
     exec_stamp(&exec);
     for (; max > 0 && store->searched_slot < SLOTS; store->searched_slot++, store->searched_sequence = 0) {
         uint64_t *at = &store->searched_sequence;
-        struct node *node;
-        for (; max > 0 && (node = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
-            if (adopt_again(&exec, node) || !exec_is_orphan(&exec, node))
+        struct node *inode;
+        for (; max > 0 && (inode = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
+            if (adopt_again(&exec, inode) || !exec_is_orphan(&exec, inode))
                 continue;
-            exec_release(&exec, node->id);
+            exec_release(&exec, inode->id);
             (*released)++;
         }
         if (max == 0)

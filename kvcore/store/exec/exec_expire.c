@@ -23,34 +23,34 @@ int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_k
 }
 
 /* As exec_drop, for so many names. */
-static int drop_names(struct exec *exec, struct node *node, enum effect_flag why, uint32_t names)
+static int drop_names(struct exec *exec, struct node *inode, enum effect_flag why, uint32_t names)
 {
     struct session *session = exec->session;
-    uint64_t id = node->id;
+    uint64_t id = inode->id;
     int rc = 0;
     exec->session = NULL; /* the node goes for lack of time or memory, not because of the session that met it */
     for (; rc == 0 && names > 0; names--) {
-        const struct dentry *name = node_first_dentry(node);
+        const struct dentry *name = node_first_dentry(inode);
         struct node *dir = name->dir;
-        rc = node_is_dir(node) ? exec_detach(exec, node, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
+        rc = node_is_dir(inode) ? exec_detach(exec, inode, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
         exec_mark_if_emptied(exec, dir);
-        node = names > 1 ? tree_find(exec->tree, id) : NULL;
+        inode = names > 1 ? tree_find(exec->tree, id) : NULL;
     }
     exec->session = session;
     return rc;
 }
 
-static uint32_t names_of(const struct node *node) { return node_is_dir(node) ? 1 : node_nlink(node); }
+static uint32_t names_of(const struct node *inode) { return node_is_dir(inode) ? 1 : node_nlink(inode); }
 
-int exec_drop(struct exec *exec, struct node *node, enum effect_flag why)
+int exec_drop(struct exec *exec, struct node *inode, enum effect_flag why)
 {
-    return drop_names(exec, node, why, names_of(node));
+    return drop_names(exec, inode, why, names_of(inode));
 }
 
-int exec_expire(struct exec *exec, struct node *node)
+int exec_expire(struct exec *exec, struct node *inode)
 {
-    uint32_t names = names_of(node);
-    int rc = drop_names(exec, node, EFFECT_EXPIRED, names < EXPIRED_NAMES_MAX ? names : EXPIRED_NAMES_MAX);
+    uint32_t names = names_of(inode);
+    int rc = drop_names(exec, inode, EFFECT_EXPIRED, names < EXPIRED_NAMES_MAX ? names : EXPIRED_NAMES_MAX);
     exec->store->expired += rc == 0 && names <= EXPIRED_NAMES_MAX;
     return rc;
 }
@@ -77,7 +77,7 @@ int exec_check_children_expired(const struct exec *exec, const struct node *dir)
 uint64_t store_expires_in_ms(const struct store *store)
 {
     int64_t next_ns = expiry_next_ns(&store->state.tree->expiry);
-    int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    int64_t now_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
     if (next_ns == INT64_MAX)
         return UINT64_MAX;
     return next_ns > now_ns ? (uint64_t)(next_ns - now_ns + 999999) / 1000000 : 0;
@@ -86,12 +86,12 @@ uint64_t store_expires_in_ms(const struct store *store)
 static bool may_go(const void *user, uint64_t id)
 {
     const struct store *store = user;
-    return !store->state.placement.map || store_may_remove(store, tree_find(store->state.tree, id));
+    return !store->state.ownership.map || store_may_remove(store, tree_find(store->state.tree, id));
 }
 
 bool store_has_expired(const struct store *store)
 {
-    int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    int64_t now_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
     return expiry_due_matching(store->state.tree, now_ns, may_go, store, CLOSED_MAX) != 0;
 }
 
@@ -104,10 +104,10 @@ size_t store_expire(struct store *store, size_t max)
     size_t removed = 0;
     uint64_t id;
     while (removed < max && (id = expiry_due_matching(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
-        struct node *node = tree_find(store->state.tree, id);
-        CHECK(node);
-        bool ends_slice = names_of(node) > EXPIRED_NAMES_MAX;
-        if ((exec_outlives_ttl(&exec, node) ? exec_prolong_ttl(&exec, node) : exec_expire(&exec, node)) < 0)
+        struct node *inode = tree_find(store->state.tree, id);
+        CHECK(inode);
+        bool ends_slice = names_of(inode) > EXPIRED_NAMES_MAX;
+        if ((exec_outlives_ttl(&exec, inode) ? exec_prolong_ttl(&exec, inode) : exec_expire(&exec, inode)) < 0)
             break;
         removed = ends_slice ? max : removed + 1;
     }
@@ -115,16 +115,16 @@ size_t store_expire(struct store *store, size_t max)
     return removed;
 }
 
-int exec_set_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+int exec_set_expiry(struct exec *exec, struct node **inode, int64_t expires_ns)
 {
-    if (node_has_expired(*node, exec->timeline_ns)) /* reached by id: as a file without a name */
+    if (node_has_expired(*inode, exec->timeline_ns)) /* reached by id: as a file without a name */
         return expires_ns == INT64_MAX ? 0 : -ENOENT;
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
-    effect.id = (*node)->id;
-    effect.cached_inode = *node;
+    effect.id = (*inode)->id;
+    effect.cached_inode = *inode;
     effect.expires_ns = expires_ns;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *node = effect.ret_inode;
+        *inode = effect.ret_inode;
     return rc;
 }

@@ -38,7 +38,7 @@ static bool count_down(struct exec *exec, struct radix *counts, uint64_t id)
     return times <= 1;
 }
 
-static uint32_t holds_of(const struct node *node) { return node && node_ext(node) ? node_ext(node)->holds : 0; }
+static uint32_t holds_of(const struct node *inode) { return inode && node_ext(inode) ? node_ext(inode)->holds : 0; }
 
 void exec_release(struct exec *exec, uint64_t id)
 {
@@ -71,24 +71,24 @@ int exec_hold(struct exec *exec, struct session *session, uint64_t id)
     return rc;
 }
 
-bool exec_is_orphan(const struct exec *exec, const struct node *node)
+bool exec_is_orphan(const struct exec *exec, const struct node *inode)
 {
-    return holds_of(node) && !radix_find(&exec->store->keepers, node->id) &&
-           !placement_is_incoming(&exec->store->state.placement, node->id);
+    return holds_of(inode) && !radix_find(&exec->store->keepers, inode->id) &&
+           !slot_ownership_is_incoming(&exec->store->state.ownership, inode->id);
 }
 
 /* --- reservations --- */
 
-void exec_reserve_answered(struct exec *exec, struct lasting *lasting)
+void exec_reserve_answered(struct exec *exec, struct resumable_session *resumable)
 {
-    struct radix *reserved = &lasting->session.reserved;
-    for (uint32_t i = 0; i < lasting->slot_count; i++) {
-        const struct answered *answered = lasting->slots[i];
-        const struct node *node = answered && answered->message ? tree_find(exec->tree, answered->held) : NULL;
-        if (!node || node_nlink(node) || radix_find(reserved, node->id) || exec_hold(exec, NULL, answered->held) < 0)
+    struct radix *reserved = &resumable->session.reserved;
+    for (uint32_t i = 0; i < resumable->slot_count; i++) {
+        const struct cached_reply *cached = resumable->slots[i];
+        const struct node *inode = cached && cached->message ? tree_find(exec->tree, cached->held) : NULL;
+        if (!inode || node_nlink(inode) || radix_find(reserved, inode->id) || exec_hold(exec, NULL, cached->held) < 0)
             continue;
-        if (radix_set(reserved, &exec->tree->mem, answered->held, lasting) < 0)
-            exec_let_go(exec, answered->held);
+        if (radix_set(reserved, &exec->tree->mem, cached->held, resumable) < 0)
+            exec_let_go(exec, cached->held);
     }
 }
 
@@ -120,22 +120,22 @@ static void release_reserved(struct exec *exec, struct session *session)
 
 void store_end_reservations(struct store *store, int64_t now_ms)
 {
-    struct lasting *lasting;
-    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
-        if (!lasting->session.reserved.count || now_ms - lasting->since_ms < store_term_ms(store))
+    struct resumable_session *resumable;
+    TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
+        if (!resumable->session.reserved.count || now_ms - resumable->since_ms < store_term_ms(store))
             continue;
         struct exec exec = exec_begin(store, NULL, NULL, NULL);
         exec_stamp(&exec);
-        release_reserved(&exec, &lasting->session);
+        release_reserved(&exec, &resumable->session);
         exec_end(&exec);
     }
 }
 
 /* --- the last key (effective_perm.h) --- */
 
-bool exec_may_see(const struct exec *exec, const struct node *node)
+bool exec_may_see(const struct exec *exec, const struct node *inode)
 {
-    return !exec->user || permission_on_inode(exec->store, exec->session, node, RIGHT_PASS) != RIGHT_NONE;
+    return !exec->user || permission_on_inode(exec->store, exec->session, inode, RIGHT_PASS) != RIGHT_NONE;
 }
 
 /* If this fails, no restricted user reaches the node any more. */
@@ -144,43 +144,43 @@ static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id
     struct effect effect = exec_effect(exec, kind);
     effect.flags = EFFECT_QUIET;
     effect.id = id;
-    effect.name = bytes_of(REACH_LAST_KEY);
+    effect.name = bytes_of(XATTR_LAST_KEY);
     effect.value = value;
     (void)exec_apply(exec, &effect);
 }
 
 void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir)
 {
-    struct way way;
-    char value[sizeof way.key + 1 + USER_NAME_BYTES];
+    struct key_builder path;
+    char value[sizeof path.key + 1 + USER_NAME_BYTES];
     const struct user *user = exec->session->user;
-    if (!user || !way_begin_at(&way, dir))
+    if (!user || !key_builder_init_at(&path, dir))
         return;
-    memcpy(value, way.key, way.len);
-    value[way.len] = '\0';
-    const char *end = stpcpy(value + way.len + 1, user->name);
+    memcpy(value, path.key, path.len);
+    value[path.len] = '\0';
+    const char *end = stpcpy(value + path.len + 1, user->name);
     apply_last_key(exec, EFFECT_SET_XATTR, file->id, bytes_make(value, (size_t)(end - value)));
 }
 
 void exec_forget_maker(struct exec *exec, const struct node *file)
 {
     struct bytes value;
-    if (node_ext(file) && xattrs_get(node_ext(file)->xattrs, bytes_of(REACH_LAST_KEY), &value))
+    if (node_ext(file) && xattrs_get(node_ext(file)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
         apply_last_key(exec, EFFECT_REMOVE_XATTR, file->id, (struct bytes){0});
 }
 
 /* Applies an effect that may leave a node without a name, which then keeps the key that it has lost. */
 static int apply_noting_key(struct exec *exec, struct effect *effect)
 {
-    struct way way;
+    struct key_builder path;
     bool renames = effect->kind == EFFECT_RENAME;
     const struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
-    bool has_key = dir && node_is_dir(dir) && way_begin_at(&way, dir);
+    bool has_key = dir && node_is_dir(dir) && key_builder_init_at(&path, dir);
     if (has_key)
-        way_down(&way, renames ? effect->to_name : effect->name);
+        key_builder_push(&path, renames ? effect->to_name : effect->name);
     int rc = exec_apply(exec, effect);
     if (rc == 0 && has_key && effect->ret_held)
-        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, way_deciding_part(&way));
+        apply_last_key(exec, EFFECT_SET_XATTR, effect->ret_held, key_builder_truncated(&path));
     return rc;
 }
 
@@ -189,13 +189,13 @@ static int apply_noting_key(struct exec *exec, struct effect *effect)
 /* Does the keeper use the node whose last name this effect would remove? */
 static bool keeper_wants(const struct exec *exec, const struct effect *effect)
 {
-    struct store_keeper *keeper = exec->store->keeper;
+    struct store_keeper *holder = exec->store->keeper;
     bool renames = effect->kind == EFFECT_RENAME;
-    if (!keeper || keeper->session == exec->session || effect->flags & EFFECT_EXCHANGE)
+    if (!holder || holder->session == exec->session || effect->flags & EFFECT_EXCHANGE)
         return false;
     struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
-    struct node *node = dir && node_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
-    return node && (node_is_dir(node) || node_nlink(node) == 1) && keeper->wants(keeper, node->id);
+    struct node *inode = dir && node_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
+    return inode && (node_is_dir(inode) || node_nlink(inode) == 1) && holder->wants(holder, inode->id);
 }
 
 /* Might another mount have this file open? False for an effect that removes no name. */
@@ -206,19 +206,19 @@ static bool concerns_mounts(const struct exec *exec, const struct effect *effect
         return false;
     if (!exec->session && coherence->farewells.bytes >= FAREWELL_BYTES_MAX)
         return false;
-    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->member.farewell.joined;
+    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.farewell.joined;
     return coherence->farewells.parties > knows_itself;
 }
 
 /* Makes the store itself keep the node until every mount has said whether it uses it. */
 static void ask_mounts(struct exec *exec, uint64_t id)
 {
-    const struct node *node = tree_find(exec->tree, id);
+    const struct node *inode = tree_find(exec->tree, id);
     struct store *store = exec->store;
     uintptr_t question = store->coherence->farewells.asked + 1;
     if (exec_hold(exec, NULL, id) < 0)
         return;
-    if (coherence_part(store->coherence, id, node_stored_bytes(node) + NODE_BYTES) < 0)
+    if (coherence_part(store->coherence, id, node_stored_bytes(inode) + NODE_BYTES) < 0)
         exec_let_go(exec, id);
     else if (store->users) /* without memory for this, restricted users lose the node */
         (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
@@ -267,17 +267,18 @@ int exec_KEEP(struct exec *exec)
     struct coherence *coherence = exec->store->coherence;
     const struct kv_request *request = exec->request;
     struct session *session = exec->session;
-    if (!coherence || !session->member.farewell.joined)
+    if (!coherence || !session->lease_client.farewell.joined)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: only a lasting session with leases is asked; see hello");
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
-        const struct node *node = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        int rc =
-            holds_of(node) && node_nlink(node) == 0 && exec_may_see(exec, node) ? exec_hold(exec, session, ref->id) : 0;
+        const struct node *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
+        int rc = holds_of(inode) && node_nlink(inode) == 0 && exec_may_see(exec, inode)
+                     ? exec_hold(exec, session, ref->id)
+                     : 0;
         if (rc < 0)
             return rc;
     }
-    if (farewells_answered(&coherence->farewells, &session->member.farewell, request->ticket) < 0)
+    if (farewells_answered(&coherence->farewells, &session->lease_client.farewell, request->ticket) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: nothing was asked under number %llu",
                              (unsigned long long)request->ticket);
     return 0;

@@ -21,9 +21,9 @@ static struct bytes trim(struct bytes text)
     return start < end ? bytes_make(text.data + start, end - start) : bytes_of("");
 }
 
-int exec_check_setting(struct exec *exec, const struct node *node, struct bytes name, struct bytes *value)
+int exec_check_setting(struct exec *exec, const struct node *inode, struct bytes name, struct bytes *value)
 {
-    if (!node_is_dir(node))
+    if (!node_is_dir(inode))
         return kv_reply_fail(exec->reply, -ENOTDIR, "setxattr: only a directory can have %.*s", (int)name.len,
                              name.data);
     *value = trim(*value);

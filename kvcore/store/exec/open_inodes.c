@@ -12,8 +12,8 @@ static void query_session(struct store *store, struct session *session)
 {
     if (store->keeper && store->keeper->session == session)
         store->keeper->query_open_inodes(store->keeper);
-    else if (session->member.joined)
-        coherence_query_open_inodes(store->coherence, &session->member);
+    else if (session->lease_client.joined)
+        coherence_query_open_inodes(store->coherence, &session->lease_client);
 }
 
 static void query_if_due(struct store *store, int64_t interval_ms)
@@ -44,7 +44,7 @@ bool open_inodes_has(const struct store *store, uint64_t id)
 {
     if (radix_find(&store->open_inodes.counts, id))
         return true;
-    if (!store->open_inodes.awaited || !store->state.sessions.expected)
+    if (!store->open_inodes.awaited || !store->state.sessions.awaiting_reclaim)
         return false;
     const struct node *inode = tree_find(store->state.tree, id);
     return inode && node_is_dir(inode);
@@ -138,7 +138,7 @@ int exec_INUSE(struct exec *exec)
     struct session *session = exec->session;
     struct open_inodes *open = &store->open_inodes;
     struct open_report *report = &session->open_report;
-    if (!session->member.joined && !(store->keeper && store->keeper->session == session))
+    if (!session->lease_client.joined && !(store->keeper && store->keeper->session == session))
         return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
     if (request->node_count > OPEN_INODES_MAX)
         return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);

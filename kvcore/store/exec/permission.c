@@ -7,22 +7,22 @@
  * (farewells.h), or after a restart until it has claimed what it had. */
 static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
 {
-    const struct farewell_party *party = &session->member.farewell;
-    return radix_find(&session->held, id) || (session->lasting && session->lasting->expected) ||
+    const struct farewell_party *party = &session->lease_client.farewell;
+    return radix_find(&session->held, id) || (session->resumable && session->resumable->awaiting_reclaim) ||
            (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->answered);
 }
 
-enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *node,
+enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *inode,
                                enum right enough)
 {
-    if (!node || (node_nlink(node) == 0 && !may_have_open(store, session, node->id)))
+    if (!inode || (node_nlink(inode) == 0 && !may_have_open(store, session, inode->id)))
         return RIGHT_NONE;
-    return reach_node(session->restricted, node, enough);
+    return effective_perm_of_inode(session->non_admin, inode, enough);
 }
 
-int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key)
+int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right perm, struct bytes key)
 {
-    const char *name = right_name(right < RIGHT_READ ? RIGHT_READ : right);
+    const char *name = right_name(perm < RIGHT_READ ? RIGHT_READ : perm);
     if (!key.len)
         return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the right '%s' there", kv_op_info(op)->name, user->name,
                              name);

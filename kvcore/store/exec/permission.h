@@ -6,10 +6,10 @@
 
 /* The right of a restricted user's session on a node; NULL is accepted. A node without a name has one only for a
  * session that may have it open. Stops looking at `enough`. */
-enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *node,
+enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *inode,
                                enum right enough);
 
 /* -EACCES with the text for a key that the user lacks this right for. */
-int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right right, struct bytes key);
+int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right perm, struct bytes key);
 
 #endif

@@ -18,23 +18,23 @@ static int bad_name(struct exec *exec, const char *what, struct bytes name, int 
  * far count. */
 static void saw_place(struct exec *exec, const struct lookup_result *place)
 {
-    const struct node *node = place->inode ? place->inode : place->expired ? place->expired : place->dir;
+    const struct node *inode = place->inode ? place->inode : place->expired ? place->expired : place->dir;
     const char *name = place->name.data;
     if (name >= place->path && name < place->path + sizeof place->path)
         exec_saw_all(exec);
     else
-        exec_saw(exec, node->version);
+        exec_saw(exec, inode->version);
 }
 
 /* A mount sends several requests for one write, so under LFU they must not count as several uses. */
-static void use(struct exec *exec, struct node *node, bool by_id)
+static void use(struct exec *exec, struct node *inode, bool by_id)
 {
     struct evict *evict = &exec->store->evict;
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* without memory for this, the inode may be evicted just before the write */
-        (void)buf_append(&exec->store->eviction.subjects, &node->id, sizeof node->id);
+        (void)buf_append(&exec->store->eviction.subjects, &inode->id, sizeof inode->id);
     if (!(evict->policy == EVICT_LFU && by_id && writes))
-        evict_record_access(evict, exec->tree, node);
+        evict_record_access(evict, exec->tree, inode);
 }
 
 /* Notes that the inode at a place was read and used, or else the directory that lacks it. */
@@ -50,28 +50,28 @@ static void found(struct exec *exec, struct lookup_result *place)
 }
 
 /* Finds expired nodes too: a program may still have one open, which it goes on using like a removed file. */
-static int find_id(struct exec *exec, uint64_t id, struct node **ret_node)
+static int find_id(struct exec *exec, uint64_t id, struct node **ret_inode)
 {
-    struct node *node = tree_find(exec->tree, id);
-    if (!node) {
+    struct node *inode = tree_find(exec->tree, id);
+    if (!inode) {
         exec_saw_all(exec);
         return -ESTALE;
     }
-    exec_saw(exec, node->version);
-    use(exec, node, true);
-    *ret_node = node;
+    exec_saw(exec, inode->version);
+    use(exec, inode, true);
+    *ret_inode = inode;
     return 0;
 }
 
 static void place_at(const struct exec *exec, struct node *dir, struct bytes name, struct lookup_result *ret_place)
 {
-    struct node *node = tree_lookup(dir, name);
-    bool has_expired = node && node_has_expired(node, exec->timeline_ns);
+    struct node *inode = tree_lookup(dir, name);
+    bool has_expired = inode && node_has_expired(inode, exec->timeline_ns);
     ret_place->dir = dir;
     ret_place->name = name;
     ret_place->rest = (struct bytes){0};
-    ret_place->inode = has_expired ? NULL : node;
-    ret_place->expired = has_expired ? node : NULL;
+    ret_place->inode = has_expired ? NULL : inode;
+    ret_place->expired = has_expired ? inode : NULL;
 }
 
 static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct lookup_result *ret_place)
@@ -95,8 +95,8 @@ static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct look
 
 static int walk_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_place)
 {
-    const struct placement *placement = &exec->store->state.placement;
-    const struct slot_set *slots = placement->map ? &placement->open : NULL;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct slot_set *slots = ownership->map ? &ownership->open : NULL;
     struct walk_cache *cache = &exec->store->walk_cache;
     if (exec->request->node_count <= 1)
         return tree_walk_within(exec->tree, slots, key, follow, exec->timeline_ns, ret_place);
@@ -155,7 +155,7 @@ static int reject_detour(struct exec *exec, const struct lookup_result *place)
     kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is another shard's", op_name,
                   key->len < 200 ? (int)key->len : 200, key->data);
     exec->reply->primary = buf_bytes(key);
-    exec->reply->stamp = exec->store->state.placement.map->version;
+    exec->reply->stamp = exec->store->state.ownership.map->version;
     return exec->reply->error;
 }
 
@@ -198,10 +198,10 @@ int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct 
     return find_id(exec, ref->id, &ret_place->inode);
 }
 
-static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
+static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
 {
     if (ref->kind == KV_REF_ID)
-        return find_id(exec, ref->id, ret_node);
+        return find_id(exec, ref->id, ret_inode);
     struct lookup_result place;
     bool follow = kv_op_info(exec->request->op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     int rc = exec_place(exec, ref, follow, &place);
@@ -209,30 +209,30 @@ static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **
         return rc;
     if (!place.inode)
         return -ENOENT;
-    *ret_node = place.inode;
+    *ret_inode = place.inode;
     return 0;
 }
 
-int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
+int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
 {
-    struct node *node;
-    int rc = find_node(exec, ref, &node);
+    struct node *inode;
+    int rc = find_node(exec, ref, &inode);
     if (rc < 0)
         return rc;
-    if (exec->request->options & KV_OPT_IF_OWNER && node->uid != exec->request->if_owner)
+    if (exec->request->options & KV_OPT_IF_OWNER && inode->uid != exec->request->if_owner)
         return -EPERM;
-    *ret_node = node;
+    *ret_inode = inode;
     return 0;
 }
 
-int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
+int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
 {
-    int rc = exec_node(exec, ref, ret_node);
+    int rc = exec_node(exec, ref, ret_inode);
     if (rc < 0)
         return rc;
-    if (node_is_dir(*ret_node))
+    if (node_is_dir(*ret_inode))
         return -EISDIR;
-    return node_is_file(*ret_node) ? 0 : -EINVAL;
+    return node_is_file(*ret_inode) ? 0 : -EINVAL;
 }
 
 int exec_need_parent(const struct lookup_result *place) { return place->rest.len ? -ENOENT : 0; }
@@ -332,23 +332,23 @@ static struct effect creation(const struct exec *exec, const struct node *dir, s
     return effect;
 }
 
-static int create(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_node)
+static int create(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_inode)
 {
     int rc;
     if (exec_inherits(dir, effect->mode & S_IFMT)) {
-        rc = exec_create_inheriting(exec, dir, effect, ret_node);
+        rc = exec_create_inheriting(exec, dir, effect, ret_inode);
     } else {
         if (exec->request->options & KV_OPT_UMASK && !(exec->clearance.is_on_the_way && S_ISDIR(effect->mode)))
             effect->mode &= ~(exec->request->umask & 0777);
         rc = exec_apply(exec, effect);
         if (rc == 0)
-            *ret_node = effect->ret_inode;
+            *ret_inode = effect->ret_inode;
     }
     return rc;
 }
 
 int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
-                struct bytes value, uint64_t rdev, struct node **ret_node)
+                struct bytes value, uint64_t rdev, struct node **ret_inode)
 {
     if (!place->dir) /* a ref by id, or the root: the node exists */
         return -EEXIST;
@@ -364,11 +364,11 @@ int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, u
     struct effect effect = creation(exec, place->dir, place->name, type, default_mode);
     effect.value = value;
     effect.rdev = rdev;
-    rc = create(exec, place->dir, &effect, ret_node);
-    return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_node);
+    rc = create(exec, place->dir, &effect, ret_inode);
+    return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }
 
-int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_node)
+int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_inode)
 {
     int rc =
         exec_admit(exec, node_cost(S_IFREG, 0, 0, false) + node_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
@@ -376,5 +376,5 @@ int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_n
         return rc;
     struct effect effect = creation(exec, dir, (struct bytes){0}, S_IFREG, 0644);
     effect.flags = EFFECT_HOLD;
-    return create(exec, dir, &effect, ret_node);
+    return create(exec, dir, &effect, ret_inode);
 }

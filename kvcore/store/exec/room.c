@@ -146,12 +146,12 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
 
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
 {
-    struct store_backing *backing = store->backing;
-    if (!backing)
+    struct store_backing *storage = store->backing;
+    if (!storage)
         return 0;
     uint64_t record = record_bytes(request);
     struct store_need need = {record, record + shared_bytes(store, request), shrinks(request)};
-    int rc = backing->admit(backing, &need, reply);
+    int rc = storage->admit(storage, &need, reply);
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));
     return rc;

@@ -20,9 +20,9 @@ uint64_t store_used(const struct store *store)
 uint64_t store_limit(const struct store *store)
 {
     uint64_t max = store->options.memory_bytes_max, arrived = store->cluster.import.bytes, quarter = max / 4;
-    enum stage stage = store->state.placement.stage;
+    enum migration_stage stage = store->state.ownership.stage;
     if (arrived <= max - quarter || store->evict.policy == EVICT_NONE ||
-        (stage != STAGE_ARRIVING && stage != STAGE_ARRIVED))
+        (stage != STAGE_IMPORTING && stage != STAGE_IMPORTED))
         return max;
     return max + lower(arrived - (max - quarter), quarter);
 }
@@ -57,20 +57,21 @@ void store_remove_info_source(struct store *store, struct store_info_source *sou
         *at = source->next;
 }
 
-bool store_may_remove(const struct store *store, const struct node *node)
+bool store_may_remove(const struct store *store, const struct node *inode)
 {
-    const struct placement *placement = &store->state.placement;
-    if (!placement->map)
+    const struct slot_ownership *ownership = &store->state.ownership;
+    if (!ownership->map)
         return true;
-    int slot = tree_inode_slot(store->state.tree, node);
-    return (slot < 0 || slot_set_has(&placement->open, (unsigned)slot)) && !placement_intent_for(placement, node->id);
+    int slot = tree_inode_slot(store->state.tree, inode);
+    return (slot < 0 || slot_set_has(&ownership->open, (unsigned)slot)) &&
+           !slot_ownership_intent_for(ownership, inode->id);
 }
 
-bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id)
+bool store_is_leaving(const struct store *store, const struct migrating_set *migrating, uint64_t id)
 {
-    if (!leaving->slots)
-        return id == leaving->id;
-    const struct node *node = tree_find(store->state.tree, id);
-    int slot = id == ROOT_ID ? 0 : node ? tree_inode_slot(store->state.tree, node) : -1;
-    return slot >= 0 && slot_set_has(leaving->slots, (unsigned)slot);
+    if (!migrating->slots)
+        return id == migrating->id;
+    const struct node *inode = tree_find(store->state.tree, id);
+    int slot = id == ROOT_ID ? 0 : inode ? tree_inode_slot(store->state.tree, inode) : -1;
+    return slot >= 0 && slot_set_has(migrating->slots, (unsigned)slot);
 }

@@ -63,22 +63,22 @@ struct store_need {
 /* The store's disk. */
 struct store_backing {
     /* Is there room for a change? 0, or a negative error, with a text if `reply` is not NULL. */
-    int (*admit)(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply);
+    int (*admit)(struct store_backing *storage, const struct store_need *need, struct kv_reply *reply);
     /* Begins a snapshot, after the present one if one is being written. *ret_index is the least index that it will
      * contain. Negative with a text in the reply. */
-    int (*snapshot)(struct store_backing *backing, struct kv_reply *reply, uint64_t *ret_index);
+    int (*snapshot)(struct store_backing *storage, struct kv_reply *reply, uint64_t *ret_index);
     /* By about how many bytes the data may grow; UINT64_MAX: no limit is known. Cheap. */
-    uint64_t (*room)(struct store_backing *backing);
+    uint64_t (*room)(struct store_backing *storage);
 };
 
 /* Keeps nodes that are in use here when another session removes their last name. `wants` is asked before each such
  * effect. */
 struct store_keeper {
-    bool (*wants)(struct store_keeper *keeper, uint64_t id);
+    bool (*wants)(struct store_keeper *holder, uint64_t id);
     /* For eviction: may the inode be in a cache? With `recall`, the cache then drops its attributes. */
-    bool (*is_cached)(struct store_keeper *keeper, uint64_t id, bool recall);
+    bool (*is_cached)(struct store_keeper *holder, uint64_t id, bool recall);
     /* Asks `session` for a new report (open_inodes.h). Called during a request, so the report must come later. */
-    void (*query_open_inodes)(struct store_keeper *keeper);
+    void (*query_open_inodes)(struct store_keeper *holder);
     struct session *session; /* the session that then holds these nodes */
 };
 
@@ -94,7 +94,7 @@ struct store_note {
     uint64_t message;    /* the request's number; 0: the note is about `event` */
     struct bytes result; /* the answer to the request, or an encoded event */
     enum session_event event;
-    const struct lasting *lasting; /* the session that the event is about */
+    const struct resumable_session *lasting; /* the session that the event is about */
 };
 
 TAILQ_HEAD(lock_requests, lock_request);
@@ -169,12 +169,12 @@ struct store {
     struct lock_requests early_locks; /* requested while sessions of the last run may still claim their locks */
     struct touched touched;           /* nodes that the running request has changed */
     struct watches *watches;          /* waiting watchers; NULL: `watch` is refused; borrowed */
-    struct cluster cluster;
+    struct shard_runtime cluster;
     struct evict evict;
     struct eviction eviction;
     struct open_inodes open_inodes;
     int64_t started_ms;
-    struct timeline timeline;
+    struct expiry_clock timeline;
     uint64_t next_session;
     uint64_t session_count; /* number of sessions of all kinds */
     struct session_list all_sessions;
@@ -210,8 +210,8 @@ struct store_outcome {
     /* Only with session->may_yield: the request has done a slice of long preparatory work, and has no reply yet. The
      * caller serves other clients, and executes it again before any later request of this session. */
     bool yields;
-    struct lasting *session; /* the connection's session from now on; NULL: unchanged */
-    void *killed;            /* a connection to close; NULL: none */
+    struct resumable_session *session; /* the connection's session from now on; NULL: unchanged */
+    void *killed;                      /* a connection to close; NULL: none */
 };
 
 /* Raises the level to the least that an answer about the store's contents has. */
@@ -248,7 +248,7 @@ uint64_t store_used(const struct store *store);
 uint64_t store_limit(const struct store *store);
 
 /* All parked requests have been executed again. */
-static inline void store_unparked(struct store *store) { store->cluster.verdicts.len = 0; }
+static inline void store_unparked(struct store *store) { store->cluster.rename_results.len = 0; }
 
 /* Removes up to `max` expired nodes. Returns how many. */
 size_t store_expire(struct store *store, size_t max);
@@ -262,9 +262,9 @@ size_t store_reap(struct store *store, size_t max);
 static inline bool store_reaps(const struct store *store) { return store->detached.count; }
 
 /* May the store itself remove the node now, because it has expired or to make room? */
-bool store_may_remove(const struct store *store, const struct node *node);
+bool store_may_remove(const struct store *store, const struct node *inode);
 /* Is the inode among those that `leaving` names? The root counts as slot 0. */
-bool store_is_leaving(const struct store *store, const struct leaving *leaving, uint64_t id);
+bool store_is_leaving(const struct store *store, const struct migrating_set *migrating, uint64_t id);
 
 void store_add_sink(struct store *store, struct store_sink *sink);
 void store_remove_sink(struct store *store, struct store_sink *sink);

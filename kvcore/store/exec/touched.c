@@ -31,12 +31,12 @@ void touched_tell(const struct exec *exec, struct kv_reply *reply)
     reply->touched = touched->count <= KV_TOUCHED_MAX ? touched->attrs : NULL;
     reply->touched_count = 0;
     for (size_t i = 0; reply->touched && i < touched->count; i++) {
-        const struct node *node = tree_find(exec->tree, touched->ids[i]);
+        const struct node *inode = tree_find(exec->tree, touched->ids[i]);
         struct kv_attr *attr = &touched->attrs[reply->touched_count];
         if (touched->ids[i] == told)
             continue;
-        if (node && exec_may_see(exec, node))
-            exec_fill_attr(exec, node, attr);
+        if (inode && exec_may_see(exec, inode))
+            exec_fill_attr(exec, inode, attr);
         else
             *attr = (struct kv_attr){.id = touched->ids[i]};
         reply->touched_count++;

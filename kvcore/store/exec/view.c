@@ -21,14 +21,15 @@ enum {
 void view_attr(const struct exec *exec, const struct node *dir, struct kv_attr *attr)
 {
     struct store *store = exec->store;
-    struct way way;
-    bool has_key = way_begin_at(&way, dir);
-    if (has_key && rights_at(&exec->user->rights, way_key(&way)) >= RIGHT_READ)
+    struct key_builder path;
+    bool has_key = key_builder_init_at(&path, dir);
+    if (has_key && rights_at(&exec->user->rights, key_builder_key(&path)) >= RIGHT_READ)
         return;
     uint64_t version = state_version(&store->state, exec->changed ? exec->index : store->state.index);
-    struct passage_stamp stamp = {clock_real_ns(store->options.clock), version};
+    struct traverse_stamp stamp = {clock_real_ns(store->options.clock), version};
     if (has_key && node_nlink(dir))
-        stamp = passages_look(&store->state.passages, exec->user, dir->id, way_key(&way), stamp);
+        stamp =
+            traverse_dirs_get_stamp(&store->state.traverse_dirs, exec->user, dir->id, key_builder_key(&path), stamp);
     attr->version = stamp.version;
     attr->atime_ns = attr->mtime_ns = attr->ctime_ns = stamp.time_ns;
     attr->nlink = attr->nlink != 0;
@@ -46,7 +47,7 @@ struct span {
 struct view {
     const struct rights *rights;
     const struct dir *dir;
-    struct way way;
+    struct key_builder way;
     size_t span_count;
     struct span spans[USER_GRANTS_MAX]; /* in the order of their names */
 };
@@ -61,20 +62,21 @@ static void view_begin(struct view *view, const struct exec *exec, const struct 
     view->rights = &exec->user->rights;
     view->dir = node_dir(dir);
     view->span_count = 0;
-    bool has_key = way_begin_at(&view->way, dir);
+    bool has_key = key_builder_init_at(&view->way, dir);
     for (size_t i = 0; has_key && i < view->rights->count; i++) {
         struct span *span = &view->spans[view->span_count];
-        view->span_count += grant_is_below(&view->rights->grants[i], way_key(&view->way), &span->name, &span->is_open);
+        view->span_count +=
+            grant_is_below(&view->rights->grants[i], key_builder_key(&view->way), &span->name, &span->is_open);
     }
     qsort(view->spans, view->span_count, sizeof *view->spans, compare_spans);
 }
 
 static bool shows(struct view *view, const struct dentry *dentry)
 {
-    way_down(&view->way, dentry_name(dentry));
-    enum right right = rights_at(view->rights, way_key(&view->way));
-    way_up(&view->way);
-    return reach_as(right, dentry_node(dentry)) != RIGHT_NONE;
+    key_builder_push(&view->way, dentry_name(dentry));
+    enum right perm = rights_at(view->rights, key_builder_key(&view->way));
+    key_builder_pop(&view->way);
+    return effective_perm_for_type(perm, dentry_node(dentry)) != RIGHT_NONE;
 }
 
 static bool begins_with(const struct dentry *dentry, struct bytes beginning)

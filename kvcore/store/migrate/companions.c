@@ -15,7 +15,7 @@
 
 struct recalling {
     const struct store *store;
-    const struct leaving *leaving;
+    const struct migrating_set *leaving;
 };
 
 /* The leases of the root are about the names of all slots. */
@@ -25,20 +25,21 @@ static bool is_recalled(void *user, uint64_t id)
     return id == ROOT_ID || store_is_leaving(recalling->store, recalling->leaving, id);
 }
 
-int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait)
+int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
 {
-    struct recalling recalling = {store, leaving};
-    struct footprint changed = {.bounded = !leaving->slots};
+    struct recalling recalling = {store, migrating};
+    struct footprint changed = {.bounded = !migrating->slots};
     struct coherence *coherence = store->coherence;
     if (!coherence)
         return 0;
     int rc = coherence_begin(coherence, NULL);
     if (rc < 0)
         return rc;
-    const struct node *node = leaving->slots ? NULL : tree_find(store->state.tree, leaving->id);
-    const struct dentry *name = node ? node_first_dentry(node) : NULL;
-    struct effect unlink = {.kind = EFFECT_UNLINK, .dir = name ? name->dir->id : leaving->id, .ret_other = leaving->id};
-    if (leaving->slots) {
+    const struct node *inode = migrating->slots ? NULL : tree_find(store->state.tree, migrating->id);
+    const struct dentry *name = inode ? node_first_dentry(inode) : NULL;
+    struct effect unlink = {
+        .kind = EFFECT_UNLINK, .dir = name ? name->dir->id : migrating->id, .ret_other = migrating->id};
+    if (migrating->slots) {
         leases_recall_where(&coherence->leases, is_recalled, &recalling);
     } else { /* to a cache it is as if the file were removed */
         unlink.name = name ? dentry_name(name) : bytes_of("-");
@@ -58,43 +59,44 @@ int store_recall(struct store *store, const struct leaving *leaving, struct wait
 
 struct listing {
     const struct store *store;
-    const struct leaving *leaving;
+    const struct migrating_set *leaving;
     const struct session *hindrance;
     struct buf *out; /* NULL: nothing is written */
     int rc;
 };
 
-static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_lock(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
 {
     struct listing *listing = user;
-    const struct session *session = container_of(claim->locker, struct session, locker);
+    const struct session *session = container_of(spec->locker, struct session, locker);
     if (waits || !store_is_leaving(listing->store, listing->leaving, id))
         return true;
-    if (!session->lasting)
+    if (!session->resumable)
         listing->hindrance = session;
     else if (listing->out)
-        listing->rc = PEER_CODEC_PUT(listing->out, session->lasting->key, id, claim->owner, claim->start, claim->last,
-                                     claim->kind, claim->shared, claim->pid);
+        listing->rc = PEER_CODEC_PUT(listing->out, session->resumable->key, id, spec->owner, spec->start, spec->last,
+                                     spec->kind, spec->shared, spec->pid);
     return listing->rc == 0;
 }
 
-const struct session *companions_hindrance(const struct store *store, const struct leaving *leaving)
+const struct session *companions_hindrance(const struct store *store, const struct migrating_set *migrating)
 {
-    struct listing listing = {.store = store, .leaving = leaving};
-    locks_each(&store->locks, leaving->slots ? 0 : leaving->id, on_lock, &listing);
+    struct listing listing = {.store = store, .leaving = migrating};
+    locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &listing);
     return listing.hindrance;
 }
 
 /* A session that is away goes along only for its locks, or moves would keep a dead one alive. */
 static bool goes_along(const struct session *session)
 {
-    const struct lasting *lasting = session->lasting;
-    return lasting && !lasting->lapsed && (session->locker.count || (lasting->lease_ms && !lasting->away));
+    const struct resumable_session *resumable = session->resumable;
+    return resumable && !resumable->expired &&
+           (session->locker.count || (resumable->lease_ms && !resumable->disconnected));
 }
 
-int companions_encode(struct buf *out, const struct store *store, const struct leaving *leaving)
+int companions_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating)
 {
-    struct listing listing = {.store = store, .leaving = leaving, .out = out};
+    struct listing listing = {.store = store, .leaving = migrating, .out = out};
     const struct session *session;
     uint64_t count = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
@@ -102,12 +104,12 @@ int companions_encode(struct buf *out, const struct store *store, const struct l
     listing.rc = PEER_CODEC_PUT(out, count);
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         if (listing.rc == 0 && goes_along(session))
-            listing.rc = PEER_CODEC_PUT(out, session->lasting->key, session->lasting->lease_ms);
+            listing.rc = PEER_CODEC_PUT(out, session->resumable->key, session->resumable->lease_ms);
         if (listing.rc == 0 && goes_along(session))
             listing.rc = peer_codec_put_bytes(out, bytes_of(session->client));
     }
     if (listing.rc == 0)
-        locks_each(&store->locks, leaving->slots ? 0 : leaving->id, on_lock, &listing);
+        locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &listing);
     return listing.rc;
 }
 
@@ -116,7 +118,7 @@ void companions_forget(struct store *store, uint64_t id)
     locks_end_node(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
-    locks_dismiss_leaving(store, &(struct leaving){.id = id});
+    locks_dismiss_leaving(store, &(struct migrating_set){.id = id});
     locks_end_node(&store->locks, id);
 }
 
@@ -124,24 +126,24 @@ void companions_forget(struct store *store, uint64_t id)
 
 static int receive_lock(struct store *store, struct decode *decode)
 {
-    struct lasting *lasting = sessions_find(&store->state.sessions, decode_varint(decode));
+    struct resumable_session *resumable = sessions_find(&store->state.sessions, decode_varint(decode));
     uint64_t id = decode_varint(decode);
-    struct lock_claim claim = {.owner = decode_varint(decode)};
+    struct lock_claim spec = {.owner = decode_varint(decode)};
     struct store_wait covered = {0};
     struct kv_reply reply = {0};
-    claim.start = decode_varint(decode);
-    claim.last = decode_varint(decode);
-    claim.kind = (enum lock_kind)decode_varint_to(decode, LOCK_OFD);
-    claim.shared = decode_varint(decode);
-    claim.pid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
-    if (decode->bad || claim.last < claim.start)
+    spec.start = decode_varint(decode);
+    spec.last = decode_varint(decode);
+    spec.kind = (enum lock_kind)decode_varint_to(decode, LOCK_OFD);
+    spec.shared = decode_varint(decode);
+    spec.pid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+    if (decode->bad || spec.last < spec.start)
         return -EPROTO;
-    if (!lasting) /* its client has said bye */
+    if (!resumable) /* its client has said bye */
         return 0;
-    claim.locker = &lasting->session.locker;
-    struct exec exec = exec_begin(store, &lasting->session, NULL, &reply);
+    spec.locker = &resumable->session.locker;
+    struct exec exec = exec_begin(store, &resumable->session, NULL, &reply);
     int rc = exec_cover_lock(&exec, id, &covered);
-    return rc < 0 ? rc : fencing_take(store, id, &claim, NULL);
+    return rc < 0 ? rc : fencing_take(store, id, &spec, NULL);
 }
 
 int companions_receive(struct store *store, struct bytes list)

@@ -13,14 +13,14 @@
 #include "kvcore/store/exec/store.h"
 
 /* A session that has a lock there and does not last; NULL: there is none. Such a lock cannot go along. */
-const struct session *companions_hindrance(const struct store *store, const struct leaving *leaving);
+const struct session *companions_hindrance(const struct store *store, const struct migrating_set *migrating);
 
 /* Recalls all leases on the inodes that leave. *ret_wait, which is NULL before, is not NULL until every cache
  * has dropped them; end it early by wait_disown_all. -ENOMEM. */
-int store_recall(struct store *store, const struct leaving *leaving, struct wait **ret_wait);
+int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait);
 
 /* Appends the list. -ENOMEM. */
-int companions_encode(struct buf *out, const struct store *store, const struct leaving *leaving);
+int companions_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating);
 
 /* Takes such a list in. Makes records of its own, so a request calls it before its first effect. -EPROTO, -ENOLCK,
  * KV_BUSY, -ENOMEM: a part may have been taken. */

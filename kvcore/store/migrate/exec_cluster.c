@@ -19,7 +19,7 @@ int exec_note(struct exec *exec, int rc, struct buf *note)
 
 void store_wake(struct store *store)
 {
-    store->state.placement.changes++;
+    store->state.ownership.generation++;
     if (store->deferred.on_ready)
         store->deferred.on_ready(&store->deferred);
 }
@@ -29,33 +29,33 @@ void store_wake(struct store *store)
 static int adopt(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;
-    struct cluster *cluster = &store->cluster;
-    const struct placement *placement = &store->state.placement;
-    uint64_t since = placement->since, version = state_version(&store->state, store->state.index);
-    enum stage stage = placement->stage;
+    struct shard_runtime *runtime = &store->cluster;
+    const struct slot_ownership *ownership = &store->state.ownership;
+    uint64_t since = ownership->since, version = state_version(&store->state, store->state.index);
+    enum migration_stage stage = ownership->stage;
     struct buf note = {0};
-    int rc = exec_note(exec, placement_note_map(&note, number, version, map), &note);
+    int rc = exec_note(exec, slot_ownership_put_map(&note, number, version, map), &note);
     if (rc < 0)
         return rc;
-    if (placement->since != since || placement->stage != stage) {
-        cluster->is_swept = false;
-        cluster->swept_cookie = cluster->swept_dir = 0;
+    if (ownership->since != since || ownership->stage != stage) {
+        runtime->is_purged = false;
+        runtime->purge_cookie = runtime->purge_dir = 0;
     }
-    if (placement->since != since && store->coherence)
+    if (ownership->since != since && store->coherence)
         coherence_recall_root(store->coherence);
-    if (placement->since != since && store->watches)
+    if (ownership->since != since && store->watches)
         watches_go_on(store->watches);
     return 0;
 }
 
 int store_adopt_map(struct store *store, struct bytes bytes)
 {
-    const struct placement *placement = &store->state.placement;
+    const struct slot_ownership *ownership = &store->state.ownership;
     struct slot_map *map;
     int rc = slot_map_decode(bytes, &map);
     if (rc < 0)
         return rc;
-    bool is_later = placement->map && map->cluster == placement->map->cluster && map->version > placement->map->version;
+    bool is_later = ownership->map && map->cluster == ownership->map->cluster && map->version > ownership->map->version;
     slot_map_free(map);
     if (!is_later)
         return 0;
@@ -63,7 +63,7 @@ int store_adopt_map(struct store *store, struct bytes bytes)
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
-    rc = adopt(&exec, placement->number, bytes);
+    rc = adopt(&exec, ownership->number, bytes);
     exec_end(&exec);
     return rc;
 }
@@ -75,7 +75,7 @@ int store_freeze(struct store *store)
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
-    int rc = exec_note(&exec, placement_note_stage(&note, STAGE_FROZEN, 0), &note);
+    int rc = exec_note(&exec, slot_ownership_put_stage(&note, STAGE_FROZEN, 0), &note);
     exec_end(&exec);
     return rc;
 }
@@ -84,29 +84,29 @@ int store_freeze(struct store *store)
 
 static int leave(struct exec *exec)
 {
-    const struct placement *placement = &exec->store->state.placement;
-    unsigned slots = slot_set_count(&placement->owned);
-    if (!placement->map)
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    unsigned slots = slot_set_count(&ownership->owned);
+    if (!ownership->map)
         return 0;
-    if ((slots && slots < SLOTS) || placement->move || placement->intent_count)
+    if ((slots && slots < SLOTS) || ownership->migration || ownership->intent_count)
         return kv_reply_fail(
             exec->reply, -EBUSY,
             "join: shard %u has %u of the %d slots, or is in a move; `kv cluster remove` moves them away",
-            placement->number, slots, SLOTS);
-    if (!exec->store->cluster.is_swept)
+            ownership->number, slots, SLOTS);
+    if (!exec->store->cluster.is_purged)
         return kv_reply_fail(exec->reply, -EBUSY, "join: the shard is still removing what has moved away; try again");
     return adopt(exec, 0, (struct bytes){0});
 }
 
 static int check_newcomer(struct exec *exec, const struct slot_map *map)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     uint32_t number = exec->request->shard;
     struct slot_set slots;
     slot_map_slots_of(map, number, &slots);
-    if (placement->map && (slot_map_shard(map, placement->number) || map->version <= placement->map->version))
+    if (ownership->map && (slot_map_shard(map, ownership->number) || map->version <= ownership->map->version))
         return kv_reply_fail(exec->reply, -EEXIST, "join: the node belongs to shard %u of this cluster already",
-                             placement->number);
+                             ownership->number);
     if (!slot_map_shard(map, number))
         return kv_reply_fail(exec->reply, -EINVAL, "join: the map has no shard %u", number);
     if (slot_set_count(&slots) < SLOTS && exec->tree->inode_count > 1)
@@ -119,17 +119,17 @@ static int check_newcomer(struct exec *exec, const struct slot_map *map)
 static int join(struct exec *exec, const struct slot_map *map)
 {
     const struct kv_request *request = exec->request;
-    const struct placement *placement = &exec->store->state.placement;
-    bool is_new = request->options & KV_OPT_SHARD && request->shard != placement->number;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    bool is_new = request->options & KV_OPT_SHARD && request->shard != ownership->number;
     if (!map->cluster)
         return kv_reply_fail(exec->reply, -EINVAL, "join: that is the map of no cluster");
-    if (placement->map && placement->map->cluster != map->cluster)
+    if (ownership->map && ownership->map->cluster != map->cluster)
         return kv_reply_fail(exec->reply, -EEXIST,
                              "join: the node belongs to another cluster; `kv cluster remove` there frees it");
-    if (!placement->map && !is_new)
+    if (!ownership->map && !is_new)
         return kv_reply_fail(exec->reply, -EINVAL, "join: the node is in no cluster; `kv cluster add` adds it");
     if (!is_new)
-        return map->version > placement->map->version ? adopt(exec, placement->number, request->value) : 0;
+        return map->version > ownership->map->version ? adopt(exec, ownership->number, request->value) : 0;
     int rc = check_newcomer(exec, map);
     return rc < 0 ? rc : adopt(exec, request->shard, request->value);
 }
@@ -163,7 +163,7 @@ static int check_loaded(struct exec *exec)
 
 int exec_SLOT_MAP(struct exec *exec)
 {
-    const struct slot_map *map = exec->store->state.placement.map;
+    const struct slot_map *map = exec->store->state.ownership.map;
     struct buf *bytes = &exec->store->scratch[1];
     int rc = check_loaded(exec);
     bytes->len = 0;
@@ -174,7 +174,7 @@ int exec_SLOT_MAP(struct exec *exec)
 
 int exec_SLOT_LIST(struct exec *exec)
 {
-    const struct slot_map *map = exec->store->state.placement.map;
+    const struct slot_map *map = exec->store->state.ownership.map;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     if (check_loaded(exec) < 0)
         return KV_LOADING;
@@ -191,17 +191,17 @@ int exec_SLOT_LIST(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
-static void add_ties(const struct store *store, const struct node *node, struct kv_fields *fields)
+static void add_ties(const struct store *store, const struct node *inode, struct kv_fields *fields)
 {
     char key[KEY_BYTES_MAX];
-    int slot = tree_inode_slot(store->state.tree, node), told = slot;
-    if (slot < 0 || (store->state.placement.map && !slot_set_has(&store->state.placement.owned, (unsigned)slot)))
+    int slot = tree_inode_slot(store->state.tree, inode), told = slot;
+    if (slot < 0 || (store->state.ownership.map && !slot_set_has(&store->state.ownership.owned, (unsigned)slot)))
         return;
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
+    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
         int other = tree_entry_slot(store->state.tree, name->dir, dentry_name(name));
         if (other < 0 || other == slot || other == told)
             continue;
-        int len = tree_key_of(node, key);
+        int len = tree_key_of(inode, key);
         told = other;
         fields_row(fields);
         fields_number(fields, "slot", (uint64_t)slot);
@@ -218,12 +218,12 @@ int exec_TIES(struct exec *exec)
     uint64_t at = id_sequence(exec->request->cookie);
     for (size_t left = TIES_NODES; slot < SLOTS && left && fields.rows->len < LISTING_MAX * sizeof(struct kv_field);
          left--) {
-        const struct node *node = tree_next(exec->tree, slot, at, &at);
-        if (node && !node_is_dir(node) && node_nlink(node) > 1)
-            add_ties(exec->store, node, &fields);
-        slot += !node;
-        at = node ? at + 1 : 0;
-        left += !node;
+        const struct node *inode = tree_next(exec->tree, slot, at, &at);
+        if (inode && !node_is_dir(inode) && node_nlink(inode) > 1)
+            add_ties(exec->store, inode, &fields);
+        slot += !inode;
+        at = inode ? at + 1 : 0;
+        left += !inode;
     }
     fields_row(&fields);
     fields_number(&fields, "cookie", slot < SLOTS ? id_make(slot, at) : 0);
@@ -233,23 +233,24 @@ int exec_TIES(struct exec *exec)
 void cluster_info(const struct store *store, struct kv_fields *fields)
 {
     static const char *const stages[] = {"none", "frozen", "arriving", "arrived"};
-    const struct placement *placement = &store->state.placement;
-    const struct cluster *cluster = &store->cluster;
-    if (!placement->map)
+    const struct slot_ownership *ownership = &store->state.ownership;
+    const struct shard_runtime *runtime = &store->cluster;
+    if (!ownership->map)
         return;
-    bool sends = placement->stage == STAGE_NONE && placement->move && placement->move->from == placement->number;
-    fields_number(fields, "cluster.id", placement->map->cluster);
-    fields_number(fields, "cluster.number", placement->number);
-    fields_number(fields, "cluster.map", placement->map->version);
-    fields_number(fields, "cluster.slots", slot_set_count(&placement->open));
-    fields_number(fields, "cluster.move", placement->move ? placement->move->number : 0);
-    fields_text(fields, "cluster.stage", "%s", sends ? "sending" : stages[placement->stage]);
-    fields_number(fields, "cluster.sent_nodes", cluster->sent_nodes);
-    fields_number(fields, "cluster.sent_bytes", cluster->sent_bytes);
-    fields_number(fields, "cluster.failed_move", cluster->failed_move);
-    fields_text(fields, "cluster.failure", "%s", cluster->failure);
-    fields_number(fields, "cluster.sweeping", !cluster->is_swept && !store->follows);
-    fields_number(fields, "cluster.transfers", placement->intent_count);
-    fields_text(fields, "cluster.trouble", "%s", placement->intent_count ? cluster->trouble : "");
-    fields_number(fields, "cluster.parked", cluster->parked);
+    bool sends =
+        ownership->stage == STAGE_NONE && ownership->migration && ownership->migration->from == ownership->number;
+    fields_number(fields, "cluster.id", ownership->map->cluster);
+    fields_number(fields, "cluster.number", ownership->number);
+    fields_number(fields, "cluster.map", ownership->map->version);
+    fields_number(fields, "cluster.slots", slot_set_count(&ownership->open));
+    fields_number(fields, "cluster.move", ownership->migration ? ownership->migration->number : 0);
+    fields_text(fields, "cluster.stage", "%s", sends ? "sending" : stages[ownership->stage]);
+    fields_number(fields, "cluster.sent_nodes", runtime->sent_inodes);
+    fields_number(fields, "cluster.sent_bytes", runtime->sent_bytes);
+    fields_number(fields, "cluster.failed_move", runtime->failed_migration);
+    fields_text(fields, "cluster.failure", "%s", runtime->failure);
+    fields_number(fields, "cluster.sweeping", !runtime->is_purged && !store->follows);
+    fields_number(fields, "cluster.transfers", ownership->intent_count);
+    fields_text(fields, "cluster.trouble", "%s", ownership->intent_count ? runtime->rename_error : "");
+    fields_number(fields, "cluster.parked", runtime->parked);
 }

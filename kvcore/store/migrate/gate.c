@@ -6,7 +6,7 @@
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
 
-static const struct placement *placement_of(const struct exec *exec) { return &exec->store->state.placement; }
+static const struct slot_ownership *placement_of(const struct exec *exec) { return &exec->store->state.ownership; }
 
 static const char *op_name(const struct exec *exec) { return kv_op_info(exec->request->op)->name; }
 
@@ -15,11 +15,11 @@ static bool is_root(const struct kv_ref *ref)
     return ref->kind == KV_REF_KEY ? ref->name.len == 0 : ref->kind == KV_REF_ID && ref->id == ROOT_ID;
 }
 
-static enum gate judge_slot(const struct placement *placement, unsigned slot)
+static enum gate judge_slot(const struct slot_ownership *ownership, unsigned slot)
 {
-    if (slot_set_has(&placement->open, slot))
+    if (slot_set_has(&ownership->open, slot))
         return GATE_OPEN;
-    return slot_set_has(&placement->waiting, slot) ? GATE_WAITS : GATE_ELSEWHERE;
+    return slot_set_has(&ownership->waiting, slot) ? GATE_WAITS : GATE_ELSEWHERE;
 }
 
 enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *ret_slot)
@@ -29,13 +29,13 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
         return GATE_OPEN;
     if (ref->kind == KV_REF_KEY || ref->id == ROOT_ID) {
         *ret_slot = (int)key_slot(ref->name);
-        return judge_slot(&store->state.placement, (unsigned)*ret_slot);
+        return judge_slot(&store->state.ownership, (unsigned)*ret_slot);
     }
-    const struct node *node = tree_find(store->state.tree, ref->id);
-    if (!node || (node_nlink(node) == 0 && placement_is_incoming(&store->state.placement, node->id)))
+    const struct node *inode = tree_find(store->state.tree, ref->id);
+    if (!inode || (node_nlink(inode) == 0 && slot_ownership_is_incoming(&store->state.ownership, inode->id)))
         return GATE_ELSEWHERE;
-    int slot = tree_inode_slot(store->state.tree, node);
-    enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.placement, (unsigned)slot);
+    int slot = tree_inode_slot(store->state.tree, inode);
+    enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.ownership, (unsigned)slot);
     *ret_slot = gate == GATE_ELSEWHERE ? -1 : slot;
     return gate;
 }
@@ -44,8 +44,8 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
 
 uint64_t gate_stale_stamp(const struct store *store)
 {
-    const struct placement *placement = &store->state.placement;
-    return placement->map && !placement->has_all ? placement->arrivals + 1 : 0;
+    const struct slot_ownership *ownership = &store->state.ownership;
+    return ownership->map && !ownership->is_only_shard ? ownership->renames_received + 1 : 0;
 }
 
 static int stamp(struct exec *exec)
@@ -78,12 +78,12 @@ static int send_away(struct exec *exec, int slot)
 
 static int refuse_part(struct exec *exec)
 {
-    const struct placement *placement = placement_of(exec);
+    const struct slot_ownership *ownership = placement_of(exec);
     kv_reply_fail(
         exec->reply, KV_MOVED,
         "%s: this shard has only a part of the cluster; ask all with the option map, now %llu, or use kvproxy",
-        op_name(exec), (unsigned long long)placement->map->version);
-    return name_owner(exec, placement->number);
+        op_name(exec), (unsigned long long)ownership->map->version);
+    return name_owner(exec, ownership->number);
 }
 
 static int refuse_across(struct exec *exec, const char *why)
@@ -96,7 +96,7 @@ static int refuse_across(struct exec *exec, const char *why)
 /* After a failover a session claims its locks, wherever they were when the slots stopped. */
 static bool claims_lock(const struct exec *exec)
 {
-    return exec->request->op == KV_OP_LOCK && exec->session->lasting && exec->session->lasting->expected;
+    return exec->request->op == KV_OP_LOCK && exec->session->resumable && exec->session->resumable->awaiting_reclaim;
 }
 
 static bool is_within(const struct node *dir, const struct node *above)
@@ -124,7 +124,7 @@ static bool may_be_lapsed_name(struct exec *exec, const struct kv_ref *ref, cons
 /* Does the request meet a file that is on its way to another shard? */
 static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
 {
-    const struct placement *placement = placement_of(exec);
+    const struct slot_ownership *ownership = placement_of(exec);
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
@@ -132,21 +132,21 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     struct lookup_result place;
     int rc = exec_place(exec, ref, follows, &place);
     exec->reply->error = 0;
-    const struct node *node = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
+    const struct node *inode = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
     bool went_astray = ref->kind == KV_REF_KEY &&
                        (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
-    for (uint32_t i = 0; i < placement->intent_count; i++) {
-        if (only_reads && transfer_is_readable(exec->store, &placement->intents[i]))
+    for (uint32_t i = 0; i < ownership->intent_count; i++) {
+        if (only_reads && transfer_is_readable(exec->store, &ownership->intents[i]))
             continue;
-        const struct node *file = tree_find(exec->tree, placement->intents[i].id);
+        const struct node *file = tree_find(exec->tree, ownership->intents[i].id);
         const struct dentry *name = file ? node_first_dentry(file) : NULL;
-        if (name && exec->user && reach_node(exec->user, file, RIGHT_READ) == RIGHT_NONE)
+        if (name && exec->user && effective_perm_of_inode(exec->user, file, RIGHT_READ) == RIGHT_NONE)
             continue; /* no request of this user's can meet it */
-        if (file && (file == node || (name && sees_entries && name->dir == node)))
+        if (file && (file == inode || (name && sees_entries && name->dir == inode)))
             return true;
         if (name && (rc < 0 || !place.inode) && may_be_lapsed_name(exec, ref, name))
             return true;
-        if (name && op == KV_OP_RENAME && is_within(name->dir, node)) /* the old name must stay what it is */
+        if (name && op == KV_OP_RENAME && is_within(name->dir, inode)) /* the old name must stay what it is */
             return true;
         if (name && went_astray && (S_ISLNK(file->mode) || rc == -ENOTDIR)) /* perhaps the way has led through it */
             return true;
@@ -159,7 +159,7 @@ static int judge_one(struct exec *exec, const struct kv_ref *ref)
     int slot;
     enum gate gate = gate_judge(exec->store, ref, &slot);
     if (gate == GATE_ELSEWHERE)
-        return slot < 0 && placement_of(exec)->has_all && !placement_is_incoming(placement_of(exec), ref->id)
+        return slot < 0 && placement_of(exec)->is_only_shard && !slot_ownership_is_incoming(placement_of(exec), ref->id)
                    ? PASSES
                    : send_away(exec, slot);
     if (gate == GATE_OPEN && !(placement_of(exec)->intent_count && meets_transfer(exec, ref)))
@@ -204,15 +204,15 @@ static int judge_many(struct exec *exec)
 /* Is the client's map one by which the shard has the slots that it has now? */
 static bool knows_part(const struct exec *exec)
 {
-    const struct placement *placement = placement_of(exec);
+    const struct slot_ownership *ownership = placement_of(exec);
     if (exec->request->options & KV_OPT_MAP)
-        return exec->request->map_version >= placement->since;
-    return slot_set_count(&placement->owned) == SLOTS;
+        return exec->request->map_version >= ownership->since;
+    return slot_set_count(&ownership->owned) == SLOTS;
 }
 
-static bool is_between_owners(const struct placement *placement)
+static bool is_between_owners(const struct slot_ownership *ownership)
 {
-    return placement->stage == STAGE_FROZEN || placement->stage == STAGE_ARRIVED;
+    return ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED;
 }
 
 /* A symlink such as "a/up" -> ".." leads to the root, too. */
@@ -232,7 +232,7 @@ static int judge_listing(struct exec *exec)
     int rc = judge_one(exec, &exec->request->node);
     if (rc != PASSES || !lists_root(exec))
         return rc;
-    if (!is_root(&exec->request->node) && !placement_of(exec)->has_all) {
+    if (!is_root(&exec->request->node) && !placement_of(exec)->is_only_shard) {
         kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to the root, which is on all shards", op_name(exec));
         exec->reply->primary = bytes_of("");
         return stamp(exec);
@@ -287,9 +287,9 @@ static int judge_tmpfile(struct exec *exec)
 static bool ties_move(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct placement *placement = placement_of(exec);
+    const struct slot_ownership *ownership = placement_of(exec);
     struct lookup_result from, to;
-    if (!placement->move || placement->move->from != placement->number || request->op == KV_OP_COPY)
+    if (!ownership->migration || ownership->migration->from != ownership->number || request->op == KV_OP_COPY)
         return false;
     bool found = exec_place(exec, &request->node, false, &from) == 0 && from.inode &&
                  exec_place(exec, &request->target, false, &to) == 0 && to.dir;
@@ -297,7 +297,8 @@ static bool ties_move(struct exec *exec)
     int here = found ? tree_inode_slot(exec->tree, from.inode) : -1,
         there = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
     if (here < 0 || there < 0 ||
-        slot_set_has(&placement->move->slots, (unsigned)here) == slot_set_has(&placement->move->slots, (unsigned)there))
+        slot_set_has(&ownership->migration->slots, (unsigned)here) ==
+            slot_set_has(&ownership->migration->slots, (unsigned)there))
         return false;
     return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || node_is_dir(from.inode) ||
            node_nlink(from.inode) > 1;
@@ -307,24 +308,24 @@ static bool ties_move(struct exec *exec)
 static uint32_t shard_of_target(const struct exec *exec, int slot)
 {
     const struct kv_request *request = exec->request;
-    const struct placement *placement = placement_of(exec);
-    uint32_t to = placement->map->owners[slot < 0 ? id_slot(request->target.id) : (unsigned)slot];
+    const struct slot_ownership *ownership = placement_of(exec);
+    uint32_t to = ownership->map->owners[slot < 0 ? id_slot(request->target.id) : (unsigned)slot];
     if (slot < 0 && request->options & KV_OPT_SHARD)
         to = request->shard;
-    return to != placement->number && slot_map_shard(placement->map, to) ? to : 0;
+    return to != ownership->number && slot_map_shard(ownership->map, to) ? to : 0;
 }
 
 /* For a target at a shard that the map does not have. One that is newer than the map may well have the directory. */
 static int refuse_target(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct placement *placement = placement_of(exec);
-    if (!(request->options & KV_OPT_SHARD) || request->shard < placement->map->next_number)
+    const struct slot_ownership *ownership = placement_of(exec);
+    if (!(request->options & KV_OPT_SHARD) || request->shard < ownership->map->next_number)
         return send_away(exec, -1);
-    exec->store->cluster.is_behind = true;
+    exec->store->cluster.map_is_stale = true;
     kv_reply_fail(exec->reply, KV_MOVED, "%s: this shard has not heard of shard %u yet; try again", op_name(exec),
                   request->shard);
-    return name_owner(exec, placement->number);
+    return name_owner(exec, ownership->number);
 }
 
 /* As gate_judge. An id that is hidden from the user counts as one that is not here. */
@@ -346,7 +347,7 @@ static int judge_two(struct exec *exec)
     rc = judge_one(exec, &request->node);
     if (rc != PASSES)
         return rc;
-    if (!is_target_elsewhere(exec, &slot) || placement_of(exec)->has_all) {
+    if (!is_target_elsewhere(exec, &slot) || placement_of(exec)->is_only_shard) {
         rc = judge_one(exec, &request->target);
         return rc == PASSES && ties_move(exec)
                    ? refuse_across(exec, "one of the two names is on its way to another shard")
@@ -403,10 +404,10 @@ static int judge(struct exec *exec)
 bool gate_passes(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply,
                  struct store_outcome *outcome)
 {
-    const struct placement *placement = &store->state.placement;
+    const struct slot_ownership *ownership = &store->state.ownership;
     enum kv_op op = request->op;
-    if ((op == KV_OP_GET || op == KV_OP_SET) && request->node.kind == KV_REF_KEY && !placement->intent_count &&
-        slot_set_has(&placement->open, key_slot(request->node.name)))
+    if ((op == KV_OP_GET || op == KV_OP_SET) && request->node.kind == KV_REF_KEY && !ownership->intent_count &&
+        slot_set_has(&ownership->open, key_slot(request->node.name)))
         return true; /* the commonest case, at the least cost */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
@@ -415,7 +416,7 @@ bool gate_passes(struct store *store, struct session *session, const struct kv_r
     int rc = is_under_way ? PARKS : judge(&exec);
     if (rc == PASSES)
         reply->text[0] = '\0';
-    outcome->parks = rc == PARKS && (is_under_way || !store->cluster.is_crowded);
+    outcome->parks = rc == PARKS && (is_under_way || !store->cluster.is_parking_full);
     if (rc == PARKS)
         kv_reply_fail(reply, KV_BUSY, "%s: that is on its way to another shard; try again", op_name(&exec));
     return rc == PASSES;

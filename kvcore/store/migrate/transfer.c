@@ -36,49 +36,50 @@ static int refuse(struct exec *exec, const char *what)
 static int check_file(struct exec *exec, const struct lookup_result *from)
 {
     const struct kv_request *request = exec->request;
-    const struct node *node = from->inode;
+    const struct node *inode = from->inode;
     bool links = request->op == KV_OP_LINK;
-    if (!node || (links && node_nlink(node) == 0 && !(node->flags & NODE_TMPFILE)))
+    if (!inode || (links && node_nlink(inode) == 0 && !(inode->flags & NODE_TMPFILE)))
         return -ENOENT;
     if (!links && !from->dir)
-        return node->id == ROOT_ID ? -EBUSY : -EINVAL;
+        return inode->id == ROOT_ID ? -EBUSY : -EINVAL;
     if (request->target.kind == KV_REF_ID ||
         (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
         return links ? -EEXIST : -EINVAL;
-    if (node_is_dir(node))
+    if (node_is_dir(inode))
         return links ? -EPERM : refuse(exec, "a directory cannot change its shard");
     if (request->options & KV_OPT_EXCHANGE)
         return refuse(exec, "they cannot change places");
-    if (node_nlink(node) != (links ? 0 : 1))
+    if (node_nlink(inode) != (links ? 0 : 1))
         return refuse(exec, "all names of a file must be on one");
-    if (companions_hindrance(exec->store, &(struct leaving){.id = node->id}))
+    if (companions_hindrance(exec->store, &(struct migrating_set){.id = inode->id}))
         return refuse(exec, "a client whose session does not last has a lock on the file");
     return request->target.kind == KV_REF_KEY ? key_check(request->target.name, NULL)
                                               : name_check(request->target.name, NULL);
 }
 
-static bool is_early(const struct store *store, const struct node *node)
+static bool is_early(const struct store *store, const struct node *inode)
 {
-    const struct placement *placement = &store->state.placement;
-    bool is_closing = store->cluster.is_closing && placement->move &&
-                      store_is_leaving(store, &(struct leaving){.slots = &placement->move->slots}, node->id);
-    return is_closing || store->cluster.rests || placement->intent_count == TRANSFERS_MAX;
+    const struct slot_ownership *ownership = &store->state.ownership;
+    bool is_closing =
+        store->cluster.is_freezing && ownership->migration &&
+        store_is_leaving(store, &(struct migrating_set){.slots = &ownership->migration->slots}, inode->id);
+    return is_closing || store->cluster.renames_paused || ownership->intent_count == TRANSFERS_MAX;
 }
 
 /* Both parts only rise. The map's lifts it above the numbers that this shard gave before it lost its disks, whose
  * receipts others still have. */
 static uint64_t next_number(const struct store *store, uint64_t index)
 {
-    return (store->state.placement.map->version << 36) + state_version(&store->state, index);
+    return (store->state.ownership.map->version << 36) + state_version(&store->state, index);
 }
 
-static uint64_t floor_of(const struct placement *placement, const struct intent *intent)
+static uint64_t floor_of(const struct slot_ownership *ownership, const struct rename_intent *intent)
 {
-    uint64_t floor = intent->number;
-    for (uint32_t i = 0; i < placement->intent_count; i++)
-        if (placement->intents[i].to == intent->to && placement->intents[i].number < floor)
-            floor = placement->intents[i].number;
-    return floor;
+    uint64_t low_water = intent->number;
+    for (uint32_t i = 0; i < ownership->intent_count; i++)
+        if (ownership->intents[i].to == intent->to && ownership->intents[i].number < low_water)
+            low_water = ownership->intents[i].number;
+    return low_water;
 }
 
 int transfer_begin(struct exec *exec, uint32_t to)
@@ -88,7 +89,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
     struct lookup_result from;
     struct buf note = {0};
     from.inode = NULL;
-    int rc = store->cluster.is_crowded ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
+    int rc = store->cluster.is_parking_full ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
     exec_renew(exec);
     if (rc == 0)
         rc = exec_place(exec, &request->node, false, &from);
@@ -96,77 +97,77 @@ int transfer_begin(struct exec *exec, uint32_t to)
         rc = check_file(exec, &from);
     if (rc < 0 || is_early(store, from.inode))
         return rc;
-    struct intent intent = {.number = next_number(store, exec->index),
-                            .id = from.inode->id,
-                            .to = to,
-                            .target = request->target,
-                            .links = request->op == KV_OP_LINK,
-                            .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
-                            .tells_touched = kv_tells_touched(request->op, request->options),
-                            .session = exec->session->lasting ? exec->session->id : 0,
-                            .message = exec->session->message};
+    struct rename_intent intent = {.number = next_number(store, exec->index),
+                                   .id = from.inode->id,
+                                   .to = to,
+                                   .target = request->target,
+                                   .is_link = request->op == KV_OP_LINK,
+                                   .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
+                                   .wants_post_op_attrs = kv_tells_touched(request->op, request->options),
+                                   .session = exec->session->resumable ? exec->session->id : 0,
+                                   .message = exec->session->message};
     bool is_readable =
         node_stored_bytes(from.inode) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.inode) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
-    intent.floor = floor_of(&store->state.placement, &intent);
-    rc = exec_note(exec, placement_note_intent(&note, &intent), &note);
+    intent.low_water = floor_of(&store->state.ownership, &intent);
+    rc = exec_note(exec, slot_ownership_put_intent(&note, &intent), &note);
     exec_end(exec);
     if (rc < 0)
         return rc;
     if (store->cluster.exporter)
         export_withdraw(store->cluster.exporter, intent.id);
-    struct intent *logged = &store->state.placement.intents[store->state.placement.intent_count - 1];
-    logged->asker = exec->session->id;
-    logged->readable_term = is_readable ? store->cluster.terms + 1 : 0;
+    struct rename_intent *logged = &store->state.ownership.intents[store->state.ownership.intent_count - 1];
+    logged->caller = exec->session->id;
+    logged->readable_promotion = is_readable ? store->cluster.promotions + 1 : 0;
     return 0;
 }
 
-bool transfer_is_readable(const struct store *store, const struct intent *intent)
+bool transfer_is_readable(const struct store *store, const struct rename_intent *intent)
 {
-    return !store->follows && intent->readable_term == store->cluster.terms + 1;
+    return !store->follows && intent->readable_promotion == store->cluster.promotions + 1;
 }
 
 void transfer_hide(struct store *store, uint64_t number)
 {
-    struct placement *placement = &store->state.placement;
-    placement->intents[placement_intent(placement, number) - placement->intents].readable_term = 0;
+    struct slot_ownership *ownership = &store->state.ownership;
+    ownership->intents[slot_ownership_intent(ownership, number) - ownership->intents].readable_promotion = 0;
 }
 
 /* Writes the piece at a position. *ret_next: as carry.next. */
-static int pack_piece(const struct node *node, uint64_t position, struct buf *bytes, uint64_t *ret_next)
+static int pack_piece(const struct node *inode, uint64_t position, struct buf *bytes, uint64_t *ret_next)
 {
     uint64_t at = position ? position - 1 : 0;
-    int rc = position ? 1 : parcel_put_node(bytes, node, NULL);
+    int rc = position ? 1 : inode_stream_put_inode(bytes, inode, NULL);
     *ret_next = 0;
     if (rc <= 0)
         return rc;
-    while ((rc = parcel_put_bytes(bytes, node, &at, node_size(node))) == 0 &&
+    while ((rc = inode_stream_put_bytes(bytes, inode, &at, node_size(inode))) == 0 &&
            bytes->len < (position ? PIECE_BYTES : FIRST_PIECE_BYTES))
         continue;
-    *ret_next = rc == 0 && at < node_size(node) ? at + 1 : 0;
+    *ret_next = rc == 0 && at < node_size(inode) ? at + 1 : 0;
     return rc < 0 ? rc : 0;
 }
 
-int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
+int transfer_pack(const struct store *store, const struct rename_intent *intent, uint64_t position, struct buf *bytes,
                   struct carry *carry)
 {
-    const struct node *node = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
-    int rc = node ? pack_piece(node, position, bytes, &carry->next) : 0;
+    const struct node *inode = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
+    int rc = inode ? pack_piece(inode, position, bytes, &carry->next) : 0;
     size_t effects_len = bytes->len;
-    if (rc == 0 && node && !carry->next)
-        rc = companions_encode(bytes, store, &(struct leaving){.id = intent->id});
+    if (rc == 0 && inode && !carry->next)
+        rc = companions_encode(bytes, store, &(struct migrating_set){.id = intent->id});
     if (rc < 0)
         return rc;
     carry->kind = CARRY_FILE;
     carry->number = intent->number;
-    carry->run = intent->floor;
-    carry->id = node ? node->id : 0;
+    carry->run = intent->low_water;
+    carry->id = inode ? inode->id : 0;
     carry->position = position;
     carry->target = intent->target;
     carry->user = bytes_of(intent->user);
     carry->noreplace = intent->noreplace;
-    carry->expires_ns = node ? node_expires_ns(node) : INT64_MAX;
+    carry->expires_ns = inode ? node_expires_ns(inode) : INT64_MAX;
     carry->effects = bytes_make(bytes->data, effects_len);
     carry->companions = bytes->len ? bytes_make(bytes->data + effects_len, bytes->len - effects_len) : carry->effects;
     return 0;
@@ -188,54 +189,54 @@ static void fill_reply(const struct verdict *verdict, bool links, bool tells_tou
 }
 
 /* Stores the answer for a session that lasts, as if its request had made this record. */
-static void remember(struct exec *exec, const struct intent *intent, const struct verdict *verdict)
+static void remember(struct exec *exec, const struct rename_intent *intent, const struct verdict *verdict)
 {
     struct sessions *sessions = &exec->store->state.sessions;
-    struct lasting *lasting = sessions_by_id(sessions, intent->session);
+    struct resumable_session *resumable = sessions_by_id(sessions, intent->session);
     struct kv_reply reply = {0};
-    struct answered *answered = lasting_slot(lasting, intent->message);
-    fill_reply(verdict, intent->links, intent->tells_touched, &reply);
-    if (encode_reply(&answered->answer, (uint32_t)intent->message, &reply) < 0)
+    struct cached_reply *cached = session_reply_slot(resumable, intent->message);
+    fill_reply(verdict, intent->is_link, intent->wants_post_op_attrs, &reply);
+    if (encode_reply(&cached->encoded, (uint32_t)intent->message, &reply) < 0)
         return;
-    answered->message = intent->message;
-    answered->index = exec->index;
-    answered->held = 0;
-    answered->footprint = FOOTPRINT_NOTHING;
-    exec->store->note.result = buf_bytes(&answered->answer);
+    cached->message = intent->message;
+    cached->index = exec->index;
+    cached->held = 0;
+    cached->write_set = FOOTPRINT_NOTHING;
+    exec->store->note.result = buf_bytes(&cached->encoded);
 }
 
 /* Makes room for the answer. False: it cannot be stored. */
-static bool prepare_answer(struct store *store, const struct intent *intent)
+static bool prepare_answer(struct store *store, const struct rename_intent *intent)
 {
     struct sessions *sessions = &store->state.sessions;
-    struct lasting *lasting = sessions_by_id(sessions, intent->session);
-    if (!lasting || !intent->message)
+    struct resumable_session *resumable = sessions_by_id(sessions, intent->session);
+    if (!resumable || !intent->message)
         return false;
-    if (lasting_has_later(lasting, intent->message)) /* the client has given up, and gone on */
+    if (session_has_later_reply(resumable, intent->message)) /* the client has given up, and gone on */
         return false;
-    lasting_clear(sessions, lasting, intent->message);
-    return lasting_prepare(sessions, lasting, intent->message) == 0;
+    session_clear_reply(sessions, resumable, intent->message);
+    return session_reserve_reply(sessions, resumable, intent->message) == 0;
 }
 
-static int remove_own(struct exec *exec, const struct intent *intent, struct verdict *verdict)
+static int remove_own(struct exec *exec, const struct rename_intent *intent, struct verdict *verdict)
 {
-    const struct node *node = tree_find(exec->tree, intent->id);
-    if (!node)
+    const struct node *inode = tree_find(exec->tree, intent->id);
+    if (!inode)
         return 0;
-    exec_fill_attr(exec, node, &verdict->attr);
+    exec_fill_attr(exec, inode, &verdict->attr);
     verdict->attr.nlink = 1;
-    return exec_give_up(exec, intent->id, node_first_dentry(node), 0);
+    return exec_give_up(exec, intent->id, node_first_dentry(inode), 0);
 }
 
 int transfer_end(struct store *store, uint64_t number, int error, struct bytes text)
 {
-    const struct intent intent = *placement_intent(&store->state.placement, number);
+    const struct rename_intent intent = *slot_ownership_intent(&store->state.ownership, number);
     struct verdict verdict = {
-        .session = intent.session ? intent.session : intent.asker, .message = intent.message, .error = error};
+        .session = intent.session ? intent.session : intent.caller, .message = intent.message, .error = error};
     struct buf note = {0};
-    int rc = store_may_shrink(store, RECORD_NAME_BYTES) ? placement_note_intent_end(&note, number) : -ENOSPC;
+    int rc = store_may_shrink(store, RECORD_NAME_BYTES) ? slot_ownership_put_intent_end(&note, number) : -ENOSPC;
     if (rc == 0)
-        rc = buf_reserve(&store->cluster.verdicts, sizeof verdict);
+        rc = buf_reserve(&store->cluster.rename_results, sizeof verdict);
     bool remembers = rc == 0 && !error && prepare_answer(store, &intent);
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
@@ -253,7 +254,7 @@ int transfer_end(struct store *store, uint64_t number, int error, struct bytes t
         export_restore(store->cluster.exporter, intent.id);
     snprintf(verdict.text, sizeof verdict.text, "%.*s", (int)text.len, text.len ? text.data : "");
     if (error != KV_MOVED && error != KV_BUSY && !remembers)
-        (void)buf_append(&store->cluster.verdicts, &verdict, sizeof verdict);
+        (void)buf_append(&store->cluster.rename_results, &verdict, sizeof verdict);
     return 0;
 }
 
@@ -266,12 +267,12 @@ static bool is_same_ref(const struct kv_ref *a, const struct kv_ref *b)
  * new name. */
 bool transfer_is_open(const struct exec *exec)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct session *session = exec->session;
-    for (uint32_t i = 0; i < placement->intent_count; i++) {
-        const struct intent *intent = &placement->intents[i];
-        if ((intent->session ? intent->session : intent->asker) == session->id && intent->message == session->message &&
-            is_same_ref(&intent->target, &exec->request->target))
+    for (uint32_t i = 0; i < ownership->intent_count; i++) {
+        const struct rename_intent *intent = &ownership->intents[i];
+        if ((intent->session ? intent->session : intent->caller) == session->id &&
+            intent->message == session->message && is_same_ref(&intent->target, &exec->request->target))
             return true;
     }
     return false;
@@ -279,7 +280,7 @@ bool transfer_is_open(const struct exec *exec)
 
 static struct verdict *find_verdict(const struct exec *exec)
 {
-    struct buf *all = &exec->store->cluster.verdicts;
+    struct buf *all = &exec->store->cluster.rename_results;
     if (all->len == 0) /* its data may be NULL */
         return NULL;
     struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;

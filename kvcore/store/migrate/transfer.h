@@ -12,7 +12,7 @@
  * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds
  * the stored answer or a verdict.
  *
- * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming). It drops
+ * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming_file). It drops
  * them, and refuses, when no more come. It cannot take the file without the last piece, so until that is due the source
  * still answers reads and listings, and only then recalls the leases. This is not logged: a new primary assumes that
  * the last piece has been sent.
@@ -42,7 +42,7 @@ int transfer_begin(struct exec *exec, uint32_t to);
 bool transfer_is_open(const struct exec *exec);
 
 /* Is it certain that the last piece has not been sent, so that the file may still be read here? */
-bool transfer_is_readable(const struct store *store, const struct intent *intent);
+bool transfer_is_readable(const struct store *store, const struct rename_intent *intent);
 
 enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
 
@@ -55,7 +55,7 @@ int transfer_verdict(struct exec *exec);
 
 /* Fills the fields of the CARRY_FILE at this position, whose bytes go into the empty buffer. At CARRIED_DECIDED it only
  * asks the target, which refuses unless it has taken the file. -ENOMEM. */
-int transfer_pack(const struct store *store, const struct intent *intent, uint64_t position, struct buf *bytes,
+int transfer_pack(const struct store *store, const struct rename_intent *intent, uint64_t position, struct buf *bytes,
                   struct carry *carry);
 
 /* From now on reads wait, too. The last piece may be sent once the leases are recalled. */

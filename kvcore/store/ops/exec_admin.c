@@ -19,9 +19,9 @@ int exec_RECALLED(struct exec *exec)
 {
     struct coherence *coherence = exec->store->coherence;
     uint64_t ticket = exec->request->ticket;
-    if (!coherence || !exec->session->member.joined)
+    if (!coherence || !exec->session->lease_client.joined)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: this session has no leases; hello asks for them");
-    if (coherence_acknowledged(coherence, &exec->session->member, ticket) < 0)
+    if (coherence_acknowledged(coherence, &exec->session->lease_client, ticket) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: there was no recall with ticket %llu",
                              (unsigned long long)ticket);
     return 0;
@@ -107,13 +107,13 @@ int exec_INFO(struct exec *exec)
 
 int exec_SNAPSHOT(struct exec *exec)
 {
-    struct store_backing *backing = exec->store->backing;
+    struct store_backing *storage = exec->store->backing;
     uint64_t index;
-    if (!backing || !backing->snapshot)
+    if (!storage || !storage->snapshot)
         return kv_reply_fail(exec->reply, -ENOTSUP,
                              "snapshot: this node keeps its data in memory alone; start it with a data directory and a "
                              "persistence that is not none");
-    int rc = backing->snapshot(backing, exec->reply, &index);
+    int rc = storage->snapshot(storage, exec->reply, &index);
     if (rc == 0)
         exec_reply_uint(exec, index);
     return rc;
@@ -127,8 +127,8 @@ int exec_STATFS(struct exec *exec)
     enum { NODE_TYPICAL_BYTES = 256 };
     uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
     uint64_t left = used < max ? max - used : 0;
-    struct store_backing *backing = exec->store->backing;
-    uint64_t room = backing && backing->room ? backing->room(backing) : UINT64_MAX;
+    struct store_backing *storage = exec->store->backing;
+    uint64_t room = storage && storage->room ? storage->room(storage) : UINT64_MAX;
     if (left > room)
         left = room;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});

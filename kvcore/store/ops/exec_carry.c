@@ -49,7 +49,7 @@ static uint64_t effects_cost(const struct carry *carry)
 {
     struct effect effect;
     uint64_t bytes = 0;
-    for (size_t at = 0; at < carry->effects.len && parcel_next(carry->effects, &at, &effect) == 0;) {
+    for (size_t at = 0; at < carry->effects.len && inode_stream_next(carry->effects, &at, &effect) == 0;) {
         if (effect.kind == EFFECT_CREATE)
             bytes += node_cost(effect.mode, effect.name.len, effect.value.len, false);
         else if (effect.kind == EFFECT_LINK)
@@ -81,7 +81,7 @@ int carry_admit(struct exec *exec, const struct carry *carry)
 
 static bool is_arriving(const struct exec *exec, int slot)
 {
-    return slot >= 0 && slot_set_has(&exec->store->state.placement.move->slots, (unsigned)slot);
+    return slot >= 0 && slot_set_has(&exec->store->state.ownership.migration->slots, (unsigned)slot);
 }
 
 static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
@@ -92,8 +92,8 @@ static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct by
 
 static bool is_arriving_node(const struct exec *exec, uint64_t id)
 {
-    const struct node *node = tree_find(exec->tree, id);
-    return node && is_arriving(exec, tree_inode_slot(exec->tree, node));
+    const struct node *inode = tree_find(exec->tree, id);
+    return inode && is_arriving(exec, tree_inode_slot(exec->tree, inode));
 }
 
 /* Does the effect change nothing but the arriving slots? */
@@ -124,7 +124,7 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
 static int import(struct exec *exec, const struct carry *carry, struct effect *effect, struct carried *carried)
 {
     bool is_roots = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
-    if (is_roots && slot_set_count(&exec->store->state.placement.owned))
+    if (is_roots && slot_set_count(&exec->store->state.ownership.owned))
         return 0;
     if (effect->flags & EFFECT_HOLD || !(is_roots || stays_inside(exec, effect)))
         return -EPROTO;
@@ -147,7 +147,7 @@ static int import_batch(struct exec *exec, const struct carry *carry, struct car
     int rc = 0;
     for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
         struct effect effect;
-        rc = parcel_next(carry->effects, &at, &effect);
+        rc = inode_stream_next(carry->effects, &at, &effect);
         if (rc == 0)
             rc = import(exec, carry, &effect, carried);
         if (rc == 0)
@@ -170,44 +170,45 @@ static int import_last(struct exec *exec, const struct carry *carry, struct carr
         return carry_later(carried, "it is still removing an expired directory");
     exec_end(exec);
     exec->changed = false;
-    if (store->state.placement.stage != STAGE_ARRIVED)
+    if (store->state.ownership.stage != STAGE_IMPORTED)
         rc = companions_receive(store, carry->companions);
     exec_renew(exec);
-    return rc < 0 ? rc : exec_note(exec, placement_note_stage(&note, STAGE_ARRIVED, carry_lead(exec, carry)), &note);
+    return rc < 0 ? rc
+                  : exec_note(exec, slot_ownership_put_stage(&note, STAGE_IMPORTED, carry_lead(exec, carry)), &note);
 }
 
 static int begin_import(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    struct cluster *cluster = &exec->store->cluster;
+    struct shard_runtime *runtime = &exec->store->cluster;
     struct buf note = {0};
-    if (exec->store->state.placement.stage != STAGE_NONE || carry->position)
+    if (exec->store->state.ownership.stage != STAGE_NONE || carry->position)
         return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
-    if (!cluster->is_swept)
+    if (!runtime->is_purged)
         return carry_later(carried, "it is still removing slots that it no longer owns");
-    int rc = exec_note(exec, placement_note_stage(&note, STAGE_ARRIVING, 0), &note);
+    int rc = exec_note(exec, slot_ownership_put_stage(&note, STAGE_IMPORTING, 0), &note);
     if (rc < 0)
         return rc;
-    cluster->import.move = carry->number;
-    cluster->import.run = carry->run;
-    cluster->import.position = cluster->import.bytes = 0;
+    runtime->import.migration = carry->number;
+    runtime->import.attempt = carry->run;
+    runtime->import.position = runtime->import.bytes = 0;
     return 0;
 }
 
 static void receive_stream(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    const struct map_migration *move = exec->store->state.placement.move;
-    const struct cluster *cluster = &exec->store->cluster;
+    const struct map_migration *migration = exec->store->state.ownership.migration;
+    const struct shard_runtime *runtime = &exec->store->cluster;
     int rc = 0;
-    if (!move || move->number != carry->number || move->from != carry->from)
+    if (!migration || migration->number != carry->number || migration->from != carry->from)
         rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
     else if ((rc = carry_admit(exec, carry)) == CARRY_EVICTED)
         rc = 0;
-    if (rc == 0 && (cluster->import.move != carry->number || cluster->import.run != carry->run))
+    if (rc == 0 && (runtime->import.migration != carry->number || runtime->import.attempt != carry->run))
         rc = begin_import(exec, carry, carried);
     if (rc == 0)
         rc = carry->kind == CARRY_LAST ? import_last(exec, carry, carried) : import_batch(exec, carry, carried);
-    bool is_bound = cluster->import.move == carry->number && cluster->import.run == carry->run;
-    carried->position = is_bound ? cluster->import.position : 0;
+    bool is_bound = runtime->import.migration == carry->number && runtime->import.attempt == carry->run;
+    carried->position = is_bound ? runtime->import.position : 0;
     if (rc < 0)
         *carried = (struct carried){.status = CARRIED_NO, .error = rc, .text = carry_reason(exec, rc)};
 }
@@ -216,7 +217,7 @@ static void receive_stream(struct exec *exec, const struct carry *carry, struct 
 
 static int answer(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    const struct slot_map *map = exec->store->state.placement.map;
+    const struct slot_map *map = exec->store->state.ownership.map;
     struct buf newer = {0}, *out = &exec->store->scratch[1];
     int rc = map->version > carry->map_version ? slot_map_encode(&newer, map) : 0;
     carried->map = buf_bytes(&newer);
@@ -230,12 +231,12 @@ static int answer(struct exec *exec, const struct carry *carry, struct carried *
 
 int exec_CARRY(struct exec *exec)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct carried carried = {CARRIED_YES};
     struct carry carry;
     if (carry_decode(exec->request->value, &carry) < 0)
         return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is not valid, or of another version of kvfs");
-    if (!placement->map || placement->map->cluster != carry.cluster || placement->number != carry.to)
+    if (!ownership->map || ownership->map->cluster != carry.cluster || ownership->number != carry.to)
         return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
     int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
     exec_renew(exec);

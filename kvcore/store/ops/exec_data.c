@@ -4,37 +4,37 @@
 
 int exec_READ(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_file(exec, &exec->request->node, &node);
-    return rc < 0 ? rc : exec_reply_value(exec, node, exec->request->offset, exec->request->length);
+    struct node *inode;
+    int rc = exec_file(exec, &exec->request->node, &inode);
+    return rc < 0 ? rc : exec_reply_value(exec, inode, exec->request->offset, exec->request->length);
 }
 
 int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
-    int rc = exec_file(exec, &request->node, &node);
+    struct node *inode;
+    int rc = exec_file(exec, &request->node, &inode);
     if (rc == 0)
-        rc = exec_admit_growth(exec, node, tree_write_cost(node, request->offset, request->value.len));
+        rc = exec_admit_growth(exec, inode, tree_write_cost(inode, request->offset, request->value.len));
     if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
+        rc = exec_drop_setid(exec, &inode);
     if (rc < 0)
         return rc;
     if (request->value.len) {
-        bool replaces = request->offset == 0 && node_size(node) > 0 && request->value.len >= node_size(node);
+        bool replaces = request->offset == 0 && node_size(inode) > 0 && request->value.len >= node_size(inode);
         struct effect effect = exec_effect(exec, EFFECT_WRITE);
-        effect.id = node->id;
-        effect.cached_inode = node;
+        effect.id = inode->id;
+        effect.cached_inode = inode;
         effect.offset = request->offset;
         effect.value = request->value;
         rc = exec_apply(exec, &effect);
-        node = effect.ret_inode;
+        inode = effect.ret_inode;
         if (rc == 0 && replaces)
-            rc = exec_renew_ttl(exec, &node);
+            rc = exec_renew_ttl(exec, &inode);
         if (rc < 0)
             return rc;
     }
-    exec_reply_uint(exec, node_size(node));
+    exec_reply_uint(exec, node_size(inode));
     return 0;
 }
 
@@ -45,10 +45,10 @@ static bool is_too_long(uint64_t offset, uint64_t length)
 
 /* The effect of a fallocate on this file, and the memory that must be free for it. The memory is not reserved: the
  * answer promises only that there is enough now. */
-static struct effect allocation(const struct exec *exec, const struct node *node, uint64_t *ret_cost)
+static struct effect allocation(const struct exec *exec, const struct node *inode, uint64_t *ret_cost)
 {
     const struct kv_request *request = exec->request;
-    uint64_t size = node_size(node), end = request->offset + request->length;
+    uint64_t size = node_size(inode), end = request->offset + request->length;
     bool grows = !(request->options & (KV_OPT_HOLE | KV_OPT_KEEP_SIZE)) && end > size;
     struct effect effect;
     if (request->options & (KV_OPT_HOLE | KV_OPT_ZERO)) {
@@ -56,9 +56,9 @@ static struct effect allocation(const struct exec *exec, const struct node *node
         effect.offset = request->offset;
         effect.length = request->length;
         effect.flags = grows ? EFFECT_EXTEND : 0;
-        *ret_cost = tree_truncate_cost(node, request->offset) + tree_truncate_cost(node, end);
+        *ret_cost = tree_truncate_cost(inode, request->offset) + tree_truncate_cost(inode, end);
     } else {
-        uint64_t stored = node_stored_bytes(node);
+        uint64_t stored = node_stored_bytes(inode);
         effect = exec_effect(exec, EFFECT_TRUNCATE);
         effect.offset = grows ? end : size;
         *ret_cost = request->length > stored ? rope_cost(request->length - stored) : 0;
@@ -69,9 +69,9 @@ static struct effect allocation(const struct exec *exec, const struct node *node
 int exec_FALLOCATE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
+    struct node *inode;
     uint64_t cost;
-    int rc = exec_file(exec, &request->node, &node);
+    int rc = exec_file(exec, &request->node, &inode);
     if (rc < 0)
         return rc;
     if (request->length == 0)
@@ -80,12 +80,12 @@ int exec_FALLOCATE(struct exec *exec)
         return kv_reply_fail(exec->reply, -EINVAL, "fallocate: hole and zero exclude each other");
     if (is_too_long(request->offset, request->length))
         return -EFBIG;
-    struct effect effect = allocation(exec, node, &cost);
-    rc = exec_admit_growth(exec, node, cost);
+    struct effect effect = allocation(exec, inode, &cost);
+    rc = exec_admit_growth(exec, inode, cost);
     if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
-    effect.id = node->id;
-    effect.cached_inode = node;
+        rc = exec_drop_setid(exec, &inode);
+    effect.id = inode->id;
+    effect.cached_inode = inode;
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
@@ -97,11 +97,11 @@ int exec_FALLOCATE(struct exec *exec)
 int exec_SEEK(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
+    struct node *inode;
     uint64_t offset;
-    int rc = exec_file(exec, &request->node, &node);
+    int rc = exec_file(exec, &request->node, &inode);
     if (rc == 0)
-        rc = tree_seek(node, request->offset, request->options & KV_OPT_HOLE, &offset);
+        rc = tree_seek(inode, request->offset, request->options & KV_OPT_HOLE, &offset);
     if (rc < 0)
         return rc;
     exec_reply_uint(exec, offset);
@@ -173,6 +173,6 @@ int exec_COPY(struct exec *exec)
 /* The answer waits until all changes so far, of this node and all others, are synced (wait_of). */
 int exec_SYNC(struct exec *exec)
 {
-    struct node *node;
-    return exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    return exec_node(exec, &exec->request->node, &inode);
 }

@@ -13,7 +13,7 @@
 
 /* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Makes an
  * empty file with its parents if there is none. */
-static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_node)
+static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_inode)
 {
     struct lookup_result place;
     uint64_t length = exec->request->value.len;
@@ -26,24 +26,24 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_n
         offset = place.inode ? node_size(place.inode) : 0;
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
-    *ret_node = place.inode;
+    *ret_inode = place.inode;
     if (place.inode)
         return exec_admit_growth(exec, place.inode, tree_write_cost(place.inode, offset, length));
     rc = exec_admit(exec, exec_create_cost(exec, &place, S_IFREG, offset % CHUNK_BYTES + length));
-    return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_node);
+    return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 
-static int write_value(struct exec *exec, enum effect_kind kind, struct node *node, uint64_t offset, struct bytes value,
-                       struct node **ret_node)
+static int write_value(struct exec *exec, enum effect_kind kind, struct node *inode, uint64_t offset,
+                       struct bytes value, struct node **ret_inode)
 {
     struct effect effect = exec_effect(exec, kind);
-    effect.id = node->id;
-    effect.cached_inode = node;
+    effect.id = inode->id;
+    effect.cached_inode = inode;
     effect.offset = offset;
     effect.value = value;
     int rc = exec_apply(exec, &effect);
     if (rc == 0)
-        *ret_node = effect.ret_inode;
+        *ret_inode = effect.ret_inode;
     return rc;
 }
 
@@ -61,15 +61,15 @@ static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 
 int exec_GET(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_file(exec, &exec->request->node, &node);
-    return rc < 0 ? rc : exec_reply_value(exec, node, 0, UINT64_MAX);
+    struct node *inode;
+    int rc = exec_file(exec, &exec->request->node, &inode);
+    return rc < 0 ? rc : exec_reply_value(exec, inode, 0, UINT64_MAX);
 }
 
-int exec_check_version(struct exec *exec, const struct node *node)
+int exec_check_version(struct exec *exec, const struct node *inode)
 {
     const struct kv_request *request = exec->request;
-    uint64_t version = node ? node->version : 0;
+    uint64_t version = inode ? inode->version : 0;
     if (!(request->options & KV_OPT_IF_VERSION) || version == request->if_version)
         return 0;
     return kv_reply_fail(exec->reply, KV_VERSION, "%s: the version is %llu, not %llu", kv_op_info(request->op)->name,
@@ -77,38 +77,38 @@ int exec_check_version(struct exec *exec, const struct node *node)
 }
 
 /* Do the options nx, xx and if_version allow this `set`? */
-static int check_set(struct exec *exec, const struct node *node)
+static int check_set(struct exec *exec, const struct node *inode)
 {
     const struct kv_request *request = exec->request;
-    if (request->options & KV_OPT_NX && node)
+    if (request->options & KV_OPT_NX && inode)
         return -EEXIST;
-    if (request->options & KV_OPT_XX && !node)
+    if (request->options & KV_OPT_XX && !inode)
         return -ENOENT;
-    return exec_check_version(exec, node);
+    return exec_check_version(exec, inode);
 }
 
-int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct node **ret_node)
+int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct node **ret_inode)
 {
     if (!place->inode)
-        return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_node);
+        return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_inode);
     if (!node_is_file(place->inode))
         return node_is_dir(place->inode) ? -EISDIR : -EINVAL;
     int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->inode, value.len));
-    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->inode, 0, value, ret_node);
+    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->inode, 0, value, ret_inode);
 }
 
-int exec_replace_expiry(struct exec *exec, struct node **node, int64_t expires_ns)
+int exec_replace_expiry(struct exec *exec, struct node **inode, int64_t expires_ns)
 {
     if (expires_ns == INT64_MAX)
-        expires_ns = exec_default_expiry(exec, *node);
-    return expires_ns == node_expires_ns(*node) ? 0 : exec_set_expiry(exec, node, expires_ns);
+        expires_ns = exec_default_expiry(exec, *inode);
+    return expires_ns == node_expires_ns(*inode) ? 0 : exec_set_expiry(exec, inode, expires_ns);
 }
 
 int exec_SET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result place;
-    struct node *node;
+    struct node *inode;
     int64_t expires_ns = INT64_MAX;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc == 0)
@@ -116,39 +116,39 @@ int exec_SET(struct exec *exec)
     if (rc == 0 && request->options & KV_OPT_TTL)
         rc = expiry_time(exec, request->ttl_ms, &expires_ns);
     if (rc == 0)
-        rc = exec_set_at(exec, &place, request->value, &node);
+        rc = exec_set_at(exec, &place, request->value, &inode);
     if (rc == 0)
-        rc = exec_replace_expiry(exec, &node, expires_ns);
+        rc = exec_replace_expiry(exec, &inode, expires_ns);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node->version);
+    exec_reply_uint(exec, inode->version);
     return 0;
 }
 
 int exec_APPEND(struct exec *exec)
 {
-    struct node *node;
-    int rc = file_to_write(exec, AT_END, &node);
+    struct node *inode;
+    int rc = file_to_write(exec, AT_END, &inode);
     if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
+        rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && exec->request->value.len)
-        rc = write_value(exec, EFFECT_WRITE, node, node_size(node), exec->request->value, &node);
+        rc = write_value(exec, EFFECT_WRITE, inode, node_size(inode), exec->request->value, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(node));
+    exec_reply_uint(exec, node_size(inode));
     return 0;
 }
 
-static int integer_of(struct exec *exec, const struct node *node, int64_t *ret_number)
+static int integer_of(struct exec *exec, const struct node *inode, int64_t *ret_number)
 {
     struct bytes pieces[2];
     uint64_t bytes;
-    size_t count = tree_value(node, 0, INTEGER_TEXT_BYTES, pieces, 2, &bytes);
+    size_t count = tree_value(inode, 0, INTEGER_TEXT_BYTES, pieces, 2, &bytes);
     if (bytes == 0) {
         *ret_number = 0;
         return 0;
     }
-    if (count != 1 || node_size(node) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
+    if (count != 1 || node_size(inode) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "incr: the value is not a 64-bit integer");
     return 0;
 }
@@ -157,7 +157,7 @@ int exec_INCR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result place;
-    struct node *node;
+    struct node *inode;
     int64_t number = 0;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc < 0)
@@ -170,7 +170,7 @@ int exec_INCR(struct exec *exec)
         return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit 64 bits");
     char text[INTEGER_BYTES];
     int len = snprintf(text, sizeof text, "%lld", (long long)number);
-    rc = exec_set_at(exec, &place, bytes_make(text, (size_t)len), &node);
+    rc = exec_set_at(exec, &place, bytes_make(text, (size_t)len), &inode);
     if (rc < 0)
         return rc;
     exec_reply_int(exec, number);
@@ -179,47 +179,47 @@ int exec_INCR(struct exec *exec)
 
 int exec_GETRANGE(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_file(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_file(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    int64_t size = (int64_t)node_size(node), first = exec->request->first, last = exec->request->last;
+    int64_t size = (int64_t)node_size(inode), first = exec->request->first, last = exec->request->last;
     if (first < 0)
         first = first + size > 0 ? first + size : 0;
     if (last < 0)
         last += size;
     last = last < size ? last : size - 1;
-    return exec_reply_value(exec, node, (uint64_t)first, first <= last ? (uint64_t)(last - first) + 1 : 0);
+    return exec_reply_value(exec, inode, (uint64_t)first, first <= last ? (uint64_t)(last - first) + 1 : 0);
 }
 
 int exec_SETRANGE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
-    int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &node);
+    struct node *inode;
+    int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &inode);
     if (rc == 0 && request->value.len)
-        rc = write_value(exec, EFFECT_WRITE, node, request->offset, request->value, &node);
+        rc = write_value(exec, EFFECT_WRITE, inode, request->offset, request->value, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(node));
+    exec_reply_uint(exec, node_size(inode));
     return 0;
 }
 
-int exec_set_ttl(struct exec *exec, struct node *node, int64_t ttl_ms)
+int exec_set_ttl(struct exec *exec, struct node *inode, int64_t ttl_ms)
 {
     int64_t expires_ns = 0;
     int rc = expiry_time(exec, ttl_ms, &expires_ns);
     if (rc == 0)
-        rc = exec_set_expiry(exec, &node, expires_ns);
-    return rc == 0 && ttl_ms <= 0 ? exec_expire(exec, node) : rc;
+        rc = exec_set_expiry(exec, &inode, expires_ns);
+    return rc == 0 && ttl_ms <= 0 ? exec_expire(exec, inode) : rc;
 }
 
 int exec_EXPIRE(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0)
-        rc = exec_set_ttl(exec, node, exec->request->ttl_ms);
+        rc = exec_set_ttl(exec, inode, exec->request->ttl_ms);
     if (rc < 0)
         return rc;
     exec_reply_bool(exec, true);
@@ -228,23 +228,23 @@ int exec_EXPIRE(struct exec *exec)
 
 int exec_TTL(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    int64_t expires_ns = exec_expires_ns(exec, node);
+    int64_t expires_ns = exec_expires_ns(exec, inode);
     exec_reply_int(exec, expires_ns == INT64_MAX ? -1 : (expires_ns - exec->timeline_ns) / 1000000);
     return 0;
 }
 
 int exec_PERSIST(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    bool expires = node->flags & NODE_EXPIRES;
-    if (expires && (rc = exec_set_expiry(exec, &node, INT64_MAX)) < 0)
+    bool expires = inode->flags & NODE_EXPIRES;
+    if (expires && (rc = exec_set_expiry(exec, &inode, INT64_MAX)) < 0)
         return rc;
     exec_reply_bool(exec, expires);
     return 0;

@@ -52,8 +52,8 @@ int exec_EXISTS(struct exec *exec)
 {
     uint64_t count = 0;
     for (size_t i = 0; i < exec->request->node_count; i++) {
-        struct node *node;
-        int rc = exec_node(exec, &exec->request->nodes[i], &node);
+        struct node *inode;
+        int rc = exec_node(exec, &exec->request->nodes[i], &inode);
         if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
             return rc;
         count += rc == 0;
@@ -64,26 +64,26 @@ int exec_EXISTS(struct exec *exec)
 
 /* The file that a key leads to. NULL: mget answers nil, because there is no node or one without a value. Only an
  * invalid key is an error. */
-static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_node)
+static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
 {
     struct lookup_result place;
     int rc = exec_place(exec, ref, true, &place);
-    *ret_node = NULL;
+    *ret_inode = NULL;
     if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
     exec->reply->error = 0; /* mget does not tell why there is no value */
     if (rc == 0 && place.inode && node_is_file(place.inode))
-        *ret_node = place.inode;
+        *ret_inode = place.inode;
     return 0;
 }
 
-static int copy_value(struct buf *text, const struct node *node)
+static int copy_value(struct buf *text, const struct node *inode)
 {
     struct bytes pieces[64];
     uint64_t bytes;
-    int rc = buf_reserve(text, node_size(node));
-    for (uint64_t at = 0; rc == 0 && at < node_size(node); at += bytes) {
-        size_t count = tree_value(node, at, UINT64_MAX, pieces, 64, &bytes);
+    int rc = buf_reserve(text, node_size(inode));
+    for (uint64_t at = 0; rc == 0 && at < node_size(inode); at += bytes) {
+        size_t count = tree_value(inode, at, UINT64_MAX, pieces, 64, &bytes);
         for (size_t i = 0; rc == 0 && i < count; i++)
             rc = buf_append(text, pieces[i].data, pieces[i].len);
     }
@@ -99,16 +99,16 @@ int exec_MGET(struct exec *exec)
     int rc = entries ? 0 : -ENOMEM;
     text->len = 0;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
-        struct node *node;
+        struct node *inode;
         entries[i] = (struct kv_entry){0};
-        rc = find_value(exec, &request->nodes[i], &node);
-        if (rc < 0 || !node)
+        rc = find_value(exec, &request->nodes[i], &inode);
+        if (rc < 0 || !inode)
             continue;
-        if (node_size(node) > READ_BYTES_MAX - text->len)
+        if (node_size(inode) > READ_BYTES_MAX - text->len)
             return kv_reply_fail(exec->reply, -EFBIG,
                                  "mget: the values are too long for one message (at most %u bytes)", READ_BYTES_MAX);
-        entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = node_size(node)};
-        rc = copy_value(text, node);
+        entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = node_size(inode)};
+        rc = copy_value(text, inode);
     }
     if (rc < 0)
         return rc;
@@ -242,12 +242,12 @@ int exec_MSET(struct exec *exec)
     int rc = admit_mset(exec);
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
         struct lookup_result place;
-        struct node *node;
+        struct node *inode;
         rc = exec_place(exec, &request->nodes[i], true, &place);
         if (rc == 0)
-            rc = exec_set_at(exec, &place, request->values[i], &node);
+            rc = exec_set_at(exec, &place, request->values[i], &inode);
         if (rc == 0)
-            rc = exec_replace_expiry(exec, &node, INT64_MAX);
+            rc = exec_replace_expiry(exec, &inode, INT64_MAX);
     }
     return rc;
 }

@@ -21,14 +21,14 @@ static int find_directory(struct exec *exec, struct node **ret_dir)
 }
 
 /* The directory above a directory. The root is its own. */
-static int directory_above(const struct exec *exec, const struct node *node, struct node **ret_dir)
+static int directory_above(const struct exec *exec, const struct node *inode, struct node **ret_dir)
 {
-    if (!node_is_dir(node))
+    if (!node_is_dir(inode))
         return -ENOTDIR; /* a file may have many names, or none */
-    if (node_has_expired(node, exec->timeline_ns))
+    if (node_has_expired(inode, exec->timeline_ns))
         return -ENOENT;
-    const struct dentry *dentry = node_dir_dentry(node);
-    if (!dentry && node->id != ROOT_ID)
+    const struct dentry *dentry = node_dir_dentry(inode);
+    if (!dentry && inode->id != ROOT_ID)
         return -ENOENT;
     if (dentry)
         *ret_dir = dentry->dir;
@@ -37,13 +37,13 @@ static int directory_above(const struct exec *exec, const struct node *node, str
 
 int exec_STAT(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
-        rc = directory_above(exec, node, &node);
+        rc = directory_above(exec, inode, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_attr(exec, node);
+    exec_reply_attr(exec, inode);
     return 0;
 }
 
@@ -51,22 +51,22 @@ int exec_STAT(struct exec *exec)
 static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {
     struct lookup_result place;
-    struct node *node;
+    struct node *inode;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
         rc = place.inode ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
-        rc = exec_create(exec, &place, type, default_mode, value, rdev, &node);
+        rc = exec_create(exec, &place, type, default_mode, value, rdev, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_attr(exec, node);
+    exec_reply_attr(exec, inode);
     return 0;
 }
 
 int exec_CREATE(struct exec *exec)
 {
     struct lookup_result place;
-    struct node *node;
+    struct node *inode;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
         rc = exec_need_parent(&place);
@@ -74,24 +74,24 @@ int exec_CREATE(struct exec *exec)
         return rc;
     if (place.inode && (exec->request->options & KV_OPT_NX || !node_is_file(place.inode)))
         return node_is_dir(place.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
-    node = place.inode;
-    if (!node && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &node)) < 0)
+    inode = place.inode;
+    if (!inode && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &inode)) < 0)
         return rc;
-    exec_reply_attr(exec, node);
+    exec_reply_attr(exec, inode);
     return 0;
 }
 
 int exec_TMPFILE(struct exec *exec)
 {
-    struct node *dir, *node;
+    struct node *dir, *inode;
     int rc = find_directory(exec, &dir);
     if (rc == 0)
-        rc = exec_create_unnamed(exec, dir, &node);
+        rc = exec_create_unnamed(exec, dir, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_attr(exec, node);
-    exec_note_maker(exec, node, dir);
-    return exec_hold(exec, exec->session, node->id);
+    exec_reply_attr(exec, inode);
+    exec_note_maker(exec, inode, dir);
+    return exec_hold(exec, exec->session, inode->id);
 }
 
 int exec_MKNOD(struct exec *exec)
@@ -118,18 +118,18 @@ int exec_MKDIR(struct exec *exec)
     if (!(exec->request->options & KV_OPT_PARENTS))
         return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
     struct lookup_result place;
-    struct node *node;
+    struct node *inode;
     int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
-    node = place.inode;
-    if (node && !node_is_dir(node))
+    inode = place.inode;
+    if (inode && !node_is_dir(inode))
         return -EEXIST;
-    if (!node)
-        rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &node);
+    if (!inode)
+        rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_attr(exec, node);
+    exec_reply_attr(exec, inode);
     return 0;
 }
 
@@ -147,33 +147,33 @@ int exec_SYMLINK(struct exec *exec)
 
 int exec_READLINK(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    return S_ISLNK(node->mode) ? exec_reply_value(exec, node, 0, SYMLINK_BYTES_MAX) : -EINVAL;
+    return S_ISLNK(inode->mode) ? exec_reply_value(exec, inode, 0, SYMLINK_BYTES_MAX) : -EINVAL;
 }
 
 int exec_LINK(struct exec *exec)
 {
-    struct node *node;
+    struct node *inode;
     struct lookup_result place;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0)
         rc = exec_place(exec, &exec->request->target, false, &place);
     if (rc == 0)
         rc = place.inode ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
         rc = exec_check_key(exec, &place);
-    if (rc == 0 && node_has_expired(node, exec->timeline_ns)) /* as link(2) of a file that has been removed */
+    if (rc == 0 && node_has_expired(inode, exec->timeline_ns)) /* as link(2) of a file that has been removed */
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec,
-                        node_ext_cost(node) + node_link_cost(node->dentry.name_len) + node_link_cost(place.name.len));
+                        node_ext_cost(inode) + node_link_cost(inode->dentry.name_len) + node_link_cost(place.name.len));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
-    effect.id = node->id;
+    effect.id = inode->id;
     effect.dir = place.dir->id;
     effect.name = place.name;
     rc = exec_clear(exec, &place);
@@ -297,19 +297,19 @@ static size_t page_size(const struct kv_request *request, size_t least)
 static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie, bool whole, struct kv_entry *entries,
                       size_t *filled)
 {
-    const struct node *node = dentry_node(dentry);
-    const struct placement *placement = &exec->store->state.placement;
-    if (placement->map && dentry->dir->id == ROOT_ID && !slot_set_has(&placement->open, key_slot(dentry_name(dentry))))
+    const struct node *inode = dentry_node(dentry);
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    if (ownership->map && dentry->dir->id == ROOT_ID && !slot_set_has(&ownership->open, key_slot(dentry_name(dentry))))
         return; /* it is arriving, or has left */
-    if (node_has_expired(node, exec->timeline_ns)) {
-        exec_saw(exec, node->version); /* that is why it is left out */
+    if (node_has_expired(inode, exec->timeline_ns)) {
+        exec_saw(exec, inode->version); /* that is why it is left out */
         return;
     }
     struct kv_entry *entry = &entries[(*filled)++];
     *entry = (struct kv_entry){
-        .name = dentry_name(dentry), .cookie = cookie, .attr = {.id = node->id, .mode = node->mode & S_IFMT}};
+        .name = dentry_name(dentry), .cookie = cookie, .attr = {.id = inode->id, .mode = inode->mode & S_IFMT}};
     if (whole)
-        exec_fill_attr(exec, node, &entry->attr);
+        exec_fill_attr(exec, inode, &entry->attr);
 }
 
 static void reply_entries(struct exec *exec, struct kv_entry *entries, size_t count, enum kv_entry_shape shape)

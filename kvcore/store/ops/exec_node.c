@@ -9,38 +9,38 @@
 
 #include <stdio.h>
 
-static int truncate_to(struct exec *exec, struct node **node, uint64_t size)
+static int truncate_to(struct exec *exec, struct node **inode, uint64_t size)
 {
     struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
-    effect.id = (*node)->id;
-    effect.cached_inode = *node;
+    effect.id = (*inode)->id;
+    effect.cached_inode = *inode;
     effect.offset = size;
     int rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    *node = effect.ret_inode;
-    return size == 0 ? exec_renew_ttl(exec, node) : 0;
+    *inode = effect.ret_inode;
+    return size == 0 ? exec_renew_ttl(exec, inode) : 0;
 }
 
 int exec_SETATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
-    int rc = exec_node(exec, &request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &request->node, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
-        rc = exec_admit(exec, tree_truncate_cost(node, request->size));
+        rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
     if (rc == 0)
-        rc = exec_drop_setid(exec, &node);
+        rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
-        rc = truncate_to(exec, &node, request->size);
+        rc = truncate_to(exec, &inode, request->size);
     if (rc == 0 && request->options & KV_OPT_MODE)
-        rc = exec_chmod_acl(exec, &node, request->mode);
+        rc = exec_chmod_acl(exec, &inode, request->mode);
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
-    effect.id = node->id;
-    effect.cached_inode = node;
-    effect.mode = exec_mode_theirs(exec, node, request->mode);
+    effect.id = inode->id;
+    effect.cached_inode = inode;
+    effect.mode = exec_mode_theirs(exec, inode, request->mode);
     effect.uid = request->uid;
     effect.gid = request->gid;
     effect.atime_ns = request->options & KV_OPT_ATIME_NOW ? exec->now_ns : request->atime_ns;
@@ -53,9 +53,9 @@ int exec_SETATTR(struct exec *exec)
         rc = exec_apply(exec, &effect);
         if (rc < 0)
             return rc;
-        node = effect.ret_inode;
+        inode = effect.ret_inode;
     }
-    exec_reply_attr(exec, node);
+    exec_reply_attr(exec, inode);
     return 0;
 }
 
@@ -69,13 +69,13 @@ static int reply_number(struct exec *exec, unsigned long long number)
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(text));
 }
 
-static int get_virtual(struct exec *exec, const struct node *node, struct bytes name)
+static int get_virtual(struct exec *exec, const struct node *inode, struct bytes name)
 {
     if (bytes_equal(name, bytes_of(XATTR_VERSION)))
-        return reply_number(exec, node->version);
+        return reply_number(exec, inode->version);
     if (bytes_equal(name, bytes_of(XATTR_SLOT)))
-        return reply_number(exec, tree_slot_of(exec->tree, node));
-    int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, node) : INT64_MAX;
+        return reply_number(exec, tree_slot_of(exec->tree, inode));
+    int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, inode) : INT64_MAX;
     if (expires_ns == INT64_MAX)
         return -ENODATA;
     return reply_number(exec, (unsigned long long)((expires_ns - exec->timeline_ns + 999999999) / 1000000000));
@@ -88,7 +88,7 @@ static bool is_virtual(struct bytes name)
 }
 
 /* Sets the time to live: seconds from now, as text. */
-static int set_virtual(struct exec *exec, struct node *node, struct bytes name, struct bytes value)
+static int set_virtual(struct exec *exec, struct node *inode, struct bytes name, struct bytes value)
 {
     if (!bytes_equal(name, bytes_of(XATTR_TTL)))
         return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
@@ -97,7 +97,7 @@ static int set_virtual(struct exec *exec, struct node *node, struct bytes name, 
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a count of seconds");
     if (__builtin_mul_overflow(seconds, 1000, &seconds))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL ": the time is out of range");
-    return exec_set_ttl(exec, node, seconds);
+    return exec_set_ttl(exec, inode, seconds);
 }
 
 static int check_xattr_name(struct bytes name)
@@ -115,18 +115,18 @@ static bool is_shown(const struct exec *exec, struct bytes name)
 
 int exec_GETXATTR(struct exec *exec)
 {
-    struct node *node;
+    struct node *inode;
     struct bytes value, name = exec->request->name;
     int rc = check_xattr_name(name);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &node);
+        rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     if (!is_shown(exec, name))
         return -ENODATA;
     if (is_virtual(name))
-        return get_virtual(exec, node, name);
-    const struct node_ext *ext = node_ext(node);
+        return get_virtual(exec, inode, name);
+    const struct node_ext *ext = node_ext(inode);
     if (!ext || !xattrs_get(ext->xattrs, name, &value))
         return -ENODATA;
     return exec_reply_bytes(exec, value);
@@ -135,33 +135,33 @@ int exec_GETXATTR(struct exec *exec)
 int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *node;
+    struct node *inode;
     struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
-        rc = exec_node(exec, &request->node, &node);
+        rc = exec_node(exec, &request->node, &inode);
     if (rc < 0)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
         return -E2BIG;
     if (is_virtual(request->name))
-        return set_virtual(exec, node, request->name, request->value);
-    if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, node, request->name, &value)) < 0)
+        return set_virtual(exec, inode, request->name, request->value);
+    if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
-    const struct node_ext *ext = node_ext(node);
+    const struct node_ext *ext = node_ext(inode);
     bool there = ext && xattrs_get(ext->xattrs, request->name, &old);
     if (request->options & KV_OPT_NX && there)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !there)
         return -ENODATA;
-    rc = exec_admit(exec, node_ext_cost(node) + request->name.len + value.len);
+    rc = exec_admit(exec, node_ext_cost(inode) + request->name.len + value.len);
     if (rc < 0)
         return rc;
     if (exec_is_acl(request->name))
-        return exec_set_acl(exec, node, request->name, request->value);
+        return exec_set_acl(exec, inode, request->name, request->value);
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
-    effect.id = node->id;
-    effect.cached_inode = node;
+    effect.id = inode->id;
+    effect.cached_inode = inode;
     effect.name = request->name;
     effect.value = value;
     return exec_apply(exec, &effect);
@@ -169,11 +169,11 @@ int exec_SETXATTR(struct exec *exec)
 
 int exec_LISTXATTR(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, &exec->request->node, &node);
+    struct node *inode;
+    int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    const struct xattrs *xattrs = node_ext(node) ? node_ext(node)->xattrs : NULL;
+    const struct xattrs *xattrs = node_ext(inode) ? node_ext(inode)->xattrs : NULL;
     struct bytes name, value;
     size_t count = 0, at = 0;
     while (xattrs_next(xattrs, &at, &name, &value))
@@ -193,20 +193,20 @@ int exec_LISTXATTR(struct exec *exec)
 
 int exec_REMOVEXATTR(struct exec *exec)
 {
-    struct node *node;
+    struct node *inode;
     int rc = check_xattr_name(exec->request->name);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &node);
+        rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     if (is_virtual(exec->request->name)) {
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
             return -EPERM;
-        return node->flags & NODE_EXPIRES ? exec_set_expiry(exec, &node, INT64_MAX) : -ENODATA;
+        return inode->flags & NODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
     }
     struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
-    effect.id = node->id;
-    effect.cached_inode = node;
+    effect.id = inode->id;
+    effect.cached_inode = inode;
     effect.name = exec->request->name;
     return exec_apply(exec, &effect);
 }

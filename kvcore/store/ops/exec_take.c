@@ -42,7 +42,7 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
     const struct node *old = place->inode ? place->inode : place->expired;
-    if (old && placement_intent_for(&exec->store->state.placement, old->id))
+    if (old && slot_ownership_intent_for(&exec->store->state.ownership, old->id))
         return meet_intent(carry, carried);
     if (!place->dir)
         return -EINVAL;
@@ -61,7 +61,7 @@ static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
     for (size_t at = 0; rc == 0 && at < carry->effects.len;) {
         struct effect effect;
         bool is_first = at == 0 && carry->position == 0;
-        rc = parcel_next(carry->effects, &at, &effect);
+        rc = inode_stream_next(carry->effects, &at, &effect);
         if (rc < 0)
             return rc;
         bool fits = is_first ? effect.kind == EFFECT_CREATE && effect.flags & EFFECT_HOLD
@@ -93,8 +93,8 @@ static int name_file(struct exec *exec, uint64_t id, struct lookup_result *place
 static int note_receipt(struct exec *exec, const struct carry *carry, int error)
 {
     struct buf note = {0};
-    const struct receipt receipt = {carry->from, carry->number, error, false};
-    return exec_note(exec, placement_note_receipt(&note, &receipt, carry->run, error ? 0 : carry_lead(exec, carry)),
+    const struct commit_record commit = {carry->from, carry->number, error, false};
+    return exec_note(exec, slot_ownership_put_commit(&note, &commit, carry->run, error ? 0 : carry_lead(exec, carry)),
                      &note);
 }
 
@@ -104,21 +104,21 @@ static int install(struct exec *exec, const struct carry *carry, uint64_t id, st
     int rc = companions_receive(exec->store, carry->companions);
     exec_renew(exec);
     if (rc == 0) /* before the effects that give versions */
-        rc = exec_note(exec, placement_note_stage(&note, exec->store->state.placement.stage, carry_lead(exec, carry)),
-                       &note);
+        rc = exec_note(
+            exec, slot_ownership_put_stage(&note, exec->store->state.ownership.stage, carry_lead(exec, carry)), &note);
     if (rc == 0)
         rc = unpack(exec, carry, id);
     if (rc == 0) /* the sessions may have let go of nodes */
         rc = find_place(exec, carry, place);
     if (rc == 0)
         rc = name_file(exec, id, place);
-    struct node *node = tree_find(exec->tree, id);
+    struct node *inode = tree_find(exec->tree, id);
     if (rc == 0)
-        exec_forget_maker(exec, node);
+        exec_forget_maker(exec, inode);
     if (rc == 0 && carry->expires_ns != INT64_MAX)
-        (void)exec_set_expiry(exec, &node, carry_expiry(exec, carry, carry->expires_ns));
+        (void)exec_set_expiry(exec, &inode, carry_expiry(exec, carry, carry->expires_ns));
     if (rc == 0)
-        exec_inherit_ttl(exec, &node, NULL);
+        exec_inherit_ttl(exec, &inode, NULL);
     if (rc < 0)
         companions_forget(exec->store, id);
     exec_release(exec, id);
@@ -134,27 +134,27 @@ static int ask_from(struct carried *carried, uint64_t position)
 }
 
 /* The file has got its name, and there was no memory for the receipt. */
-static bool is_installed(const struct tree *tree, const struct incoming *incoming)
+static bool is_installed(const struct tree *tree, const struct incoming_file *incoming)
 {
-    const struct node *node = incoming ? tree_find(tree, incoming->id) : NULL;
-    return node && node_nlink(node) > 0;
+    const struct node *inode = incoming ? tree_find(tree, incoming->id) : NULL;
+    return inode && node_nlink(inode) > 0;
 }
 
 /* Removes the pieces that have come. */
-static void drop_pieces(struct exec *exec, const struct incoming *incoming)
+static void drop_pieces(struct exec *exec, const struct incoming_file *incoming)
 {
-    const struct node *node = incoming ? tree_find(exec->tree, incoming->id) : NULL;
-    if (node && node_nlink(node) == 0)
-        exec_release(exec, node->id);
+    const struct node *inode = incoming ? tree_find(exec->tree, incoming->id) : NULL;
+    if (inode && node_nlink(inode) == 0)
+        exec_release(exec, inode->id);
 }
 
 /* How much of the file is here. A new primary does not know, and begins anew. */
 static uint64_t position_of(struct exec *exec, const struct carry *carry)
 {
-    struct incoming *incoming = placement_incoming(&exec->store->state.placement, carry->from, carry->number);
+    struct incoming_file *incoming = slot_ownership_incoming(&exec->store->state.ownership, carry->from, carry->number);
     if (!incoming)
         return 0;
-    if (incoming->term != exec->store->cluster.terms || !tree_find(exec->tree, incoming->id))
+    if (incoming->promotion != exec->store->cluster.promotions || !tree_find(exec->tree, incoming->id))
         incoming->position = 0;
     if (incoming->position == 0) {
         drop_pieces(exec, incoming);
@@ -167,51 +167,51 @@ static uint64_t position_of(struct exec *exec, const struct carry *carry)
 
 static int take_piece(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    const struct placement *placement = &exec->store->state.placement;
-    const struct incoming first = {.from = carry->from, .number = carry->number, .id = carry->id};
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct incoming_file first = {.from = carry->from, .number = carry->number, .id = carry->id};
     struct buf note = {0};
     int rc = carry_admit(exec, carry);
     rc = rc == CARRY_EVICTED ? 0 : rc;
-    if (rc == 0 && !placement_incoming(placement, carry->from, carry->number))
-        rc = exec_note(exec, placement_note_incoming(&note, &first), &note);
+    if (rc == 0 && !slot_ownership_incoming(ownership, carry->from, carry->number))
+        rc = exec_note(exec, slot_ownership_put_incoming(&note, &first), &note);
     if (rc == 0)
         rc = unpack(exec, carry, carry->id);
     if (rc < 0)
         return rc;
-    struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
-    incoming->term = exec->store->cluster.terms;
+    struct incoming_file *incoming = slot_ownership_incoming(ownership, carry->from, carry->number);
+    incoming->promotion = exec->store->cluster.promotions;
     incoming->position = carry->next;
-    incoming->stalled_ms = 0;
+    incoming->deadline_ms = 0;
     return ask_from(carried, carry->next);
 }
 
 /* To refuse is always safe. A source that is still there hears KV_BUSY, and begins anew. */
-static int give_up(struct store *store, const struct incoming *incoming)
+static int give_up(struct store *store, const struct incoming_file *incoming)
 {
     if (!store_may_shrink(store, RECORD_NAME_BYTES))
         return -ENOSPC;
     struct buf note = {0};
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    const struct receipt receipt = {incoming->from, incoming->number, is_installed(exec.tree, incoming) ? 0 : KV_BUSY,
-                                    false};
+    const struct commit_record commit = {incoming->from, incoming->number,
+                                         is_installed(exec.tree, incoming) ? 0 : KV_BUSY, false};
     exec_stamp(&exec);
     drop_pieces(&exec, incoming);
-    int rc = exec_note(&exec, placement_note_receipt(&note, &receipt, 0, 0), &note);
+    int rc = exec_note(&exec, slot_ownership_put_commit(&note, &commit, 0, 0), &note);
     exec_end(&exec);
     return rc;
 }
 
 bool store_drop_stalled(struct store *store, int64_t now_ms)
 {
-    struct placement *placement = &store->state.placement;
-    for (size_t i = placement->incoming_count; i-- > 0;) {
-        struct incoming *incoming = &placement->incomings[i];
-        if (!incoming->stalled_ms)
-            incoming->stalled_ms = now_ms + STALLED_MS;
-        else if (now_ms >= incoming->stalled_ms && give_up(store, incoming) < 0)
+    struct slot_ownership *ownership = &store->state.ownership;
+    for (size_t i = ownership->incoming_count; i-- > 0;) {
+        struct incoming_file *incoming = &ownership->incomings[i];
+        if (!incoming->deadline_ms)
+            incoming->deadline_ms = now_ms + STALLED_MS;
+        else if (now_ms >= incoming->deadline_ms && give_up(store, incoming) < 0)
             break;
     }
-    return placement->incoming_count > 0;
+    return ownership->incoming_count > 0;
 }
 
 /* --- the decision --- */
@@ -219,10 +219,10 @@ bool store_drop_stalled(struct store *store, int64_t now_ms)
 /* 0: the file has its name; CARRY_LATER: nothing is decided; or the error to refuse it with. */
 static int decide(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    const struct placement *placement = &exec->store->state.placement;
-    const struct incoming *incoming = placement_incoming(placement, carry->from, carry->number);
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
+    const struct incoming_file *incoming = slot_ownership_incoming(ownership, carry->from, carry->number);
     struct lookup_result place;
-    if (placement->receipt_count + placement->incoming_count >= RECEIPTS_MAX && !incoming)
+    if (ownership->commit_count + ownership->incoming_count >= RECEIPTS_MAX && !incoming)
         return carry_later(carried, "it remembers too many renames");
     if (is_installed(exec->tree, incoming))
         return 0;
@@ -243,21 +243,21 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
 
 int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct coherence *coherence = exec->store->coherence;
-    const struct receipt *receipt = placement_receipt(placement, carry->from, carry->number);
+    const struct commit_record *commit = slot_ownership_commit(ownership, carry->from, carry->number);
     if (carry->number == 0)
         return -EPROTO;
     /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
-    if (receipt && !receipt->error && coherence)
+    if (commit && !commit->error && coherence)
         coherence_await_everybody(coherence);
-    int error = receipt ? receipt->error : decide(exec, carry, ret_carried);
+    int error = commit ? commit->error : decide(exec, carry, ret_carried);
     if (error == CARRY_LATER)
         return 0;
     *ret_carried = (struct carried){.status = error ? CARRIED_NO : CARRIED_YES, .error = error};
     if (error) {
         ret_carried->text = carry_reason(exec, error);
-        drop_pieces(exec, placement_incoming(placement, carry->from, carry->number));
+        drop_pieces(exec, slot_ownership_incoming(ownership, carry->from, carry->number));
     }
     if (carry->next) /* this answer does not wait for the disk, so the source must not act on it */
         (void)ask_from(ret_carried, CARRIED_DECIDED);

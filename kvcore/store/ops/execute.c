@@ -60,7 +60,7 @@ static uint64_t newest_told(const struct exec *exec)
  * may have been replaced see it as unresponsive and poll the other members. Other pings check the node itself. */
 static bool ping_needs_lease(const struct session *session)
 {
-    return session->member.joined || (session->message == HEARTBEAT_ID && session->client[0]);
+    return session->lease_client.joined || (session->message == HEARTBEAT_ID && session->client[0]);
 }
 
 /* What the answer waits for. On a single node no answer leaves before earlier changes are written. So a read only has
@@ -84,39 +84,39 @@ static struct store_wait wait_of(const struct exec *exec, enum durability level)
 /* --- exactly once --- */
 
 /* The answer that the session has been given to this request before; NULL: the request is new. */
-static const struct answered *find_answer(struct store *store, struct session *session, enum kv_op op)
+static const struct cached_reply *find_answer(struct store *store, struct session *session, enum kv_op op)
 {
     if (!exec_can_repeat(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
         return NULL;
     if (kv_op_info(op)->flags & KV_OP_W)
-        return lasting_repeats(&store->state.sessions, session->lasting, session->message);
-    lasting_clear(&store->state.sessions, session->lasting, session->message);
+        return session_find_reply(&store->state.sessions, session->resumable, session->message);
+    session_clear_reply(&store->state.sessions, session->resumable, session->message);
     return NULL;
 }
 
 /* Is the stored answer a 0? A rename over an expired file says so, although its record leaves that without a name. */
-static bool tells_of_no_node(const struct answered *answered, const struct kv_request *request)
+static bool tells_of_no_node(const struct cached_reply *cached, const struct kv_request *request)
 {
     const struct kv_reply zero = {.kind = KV_REPLY_UINT,
                                   .tells_touched = kv_tells_touched(request->op, request->options)};
     struct buf answer = {0};
-    bool is = encode_reply(&answer, (uint32_t)answered->message, &zero) == 0 &&
-              bytes_equal(buf_bytes(&answer), buf_bytes(&answered->answer));
+    bool is = encode_reply(&answer, (uint32_t)cached->message, &zero) == 0 &&
+              bytes_equal(buf_bytes(&answer), buf_bytes(&cached->encoded));
     buf_close(&answer);
     return is;
 }
 
 /* Answers a request that was carried out over a connection which broke. The answer must wait for the same things as
  * then. It is no longer known which recalls these were, so it waits for all open ones. */
-static void repeat(struct store *store, const struct answered *answered, enum durability level,
+static void repeat(struct store *store, const struct cached_reply *cached, enum durability level,
                    struct store_outcome *outcome)
 {
-    store->state.sessions.repeated++;
-    outcome->repeated = buf_bytes(&answered->answer);
+    store->state.sessions.replayed++;
+    outcome->repeated = buf_bytes(&cached->encoded);
     if (store->backing)
-        outcome->safe = store_wait_least(store, (struct store_wait){answered->index, level, false});
+        outcome->safe = store_wait_least(store, (struct store_wait){cached->index, level, false});
     if (store->coherence)
-        outcome->recalls = coherence_fence(store->coherence, &answered->footprint);
+        outcome->recalls = coherence_fence(store->coherence, &cached->write_set);
 }
 
 /* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a
@@ -124,14 +124,14 @@ static void repeat(struct store *store, const struct answered *answered, enum du
 static void remember(struct exec *exec)
 {
     struct session *session = exec->session;
-    struct answered *answered = lasting_slot(session->lasting, session->message);
-    if (encode_reply(&answered->answer, (uint32_t)session->message, exec->reply) < 0)
+    struct cached_reply *cached = session_reply_slot(session->resumable, session->message);
+    if (encode_reply(&cached->encoded, (uint32_t)session->message, exec->reply) < 0)
         return;
-    answered->message = session->message;
-    answered->index = exec->index;
-    answered->held = exec->held;
-    answered->footprint = exec->footprint;
-    exec->store->note.result = buf_bytes(&answered->answer);
+    cached->message = session->message;
+    cached->index = exec->index;
+    cached->held = exec->held;
+    cached->write_set = exec->footprint;
+    exec->store->note.result = buf_bytes(&cached->encoded);
 }
 
 /* --- the whole request --- */
@@ -172,7 +172,7 @@ static int check(struct store *store, const struct session *session, const struc
                              "%s: this replica has yet to hear what of its data counts; try again soon", info->name);
     if (!session->authenticated && !(info->flags & KV_OP_A))
         return kv_reply_fail(reply, KV_NOAUTH, "%s: this node has a password: send it by hello first", info->name);
-    if (store->suspended && !store->state.placement.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
+    if (store->suspended && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
         return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended);
     if (info->flags & KV_OP_M && !store_may_administer(session))
         return kv_reply_fail(reply, -EACCES, "%s: that needs the right admin=/", info->name);
@@ -275,20 +275,20 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews it */
     if (check(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
-    if (store->coherence && coherence_begin(store->coherence, &session->member) < 0) {
+    if (store->coherence && coherence_begin(store->coherence, &session->lease_client) < 0) {
         kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
         return outcome;
     }
-    const struct answered *answered = find_answer(store, session, request->op);
-    if (answered) {
-        if (answered->held && !tells_of_no_node(answered, request))
-            store_take_reserved(store, session, request, answered->held);
-        repeat(store, answered, level, &outcome);
+    const struct cached_reply *cached = find_answer(store, session, request->op);
+    if (cached) {
+        if (cached->held && !tells_of_no_node(cached, request))
+            store_take_reserved(store, session, request, cached->held);
+        repeat(store, cached, level, &outcome);
         return outcome;
     }
     struct clearance clearance = {0};
-    bool is_allowed = !session->restricted || is_cleared(store, session, request, reply, &clearance);
-    bool passes = is_allowed && (!store->state.placement.map || gate_passes(store, session, request, reply, &outcome));
+    bool is_allowed = !session->non_admin || is_cleared(store, session, request, reply, &clearance);
+    bool passes = is_allowed && (!store->state.ownership.map || gate_passes(store, session, request, reply, &outcome));
     if (!is_allowed) {
         if (clearance.has_looked && store_reads_wait(store, level))
             outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, true});
@@ -305,13 +305,13 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         if (exec.has_effects)
             eviction_prepare(store);
     }
-    if (session->owes_recalls && !outcome.yields)
+    if (session->has_pending_recalls && !outcome.yields)
         coherence_await_visible(store->coherence);
     if (store->coherence)
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
-    session->owes_recalls = outcome.yields && (session->owes_recalls || outcome.recalls);
+    session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
-        store_cover_leases(store, session->lasting, request, reply, &outcome.safe);
+        store_cover_leases(store, session->resumable, request, reply, &outcome.safe);
     if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;

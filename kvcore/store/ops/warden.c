@@ -98,7 +98,7 @@ struct trial {
     const struct user *user;
     enum right right;        /* for the name that the ref leads to; if it is an id, for the node */
     const struct node *node; /* NULL: there is none, or the ref leads to no place */
-    struct way way;          /* the key of that name, or of that directory */
+    struct key_builder way;  /* the key of that name, or of that directory */
 };
 
 enum {
@@ -110,14 +110,14 @@ static int on_step(struct tree_walk_hook *guard, enum tree_step step, struct byt
 {
     struct trial *trial = (struct trial *)guard;
     if (step == TREE_STEP_DOWN) {
-        way_down(&trial->way, name);
+        key_builder_push(&trial->way, name);
     } else if (step == TREE_STEP_LINK && trial->right < RIGHT_READ) {
         return -EACCES;
     } else {
         trial->exec->clearance.may_lapse = true;
-        way_up(&trial->way);
+        key_builder_pop(&trial->way);
     }
-    trial->right = rights_at(&trial->user->rights, way_key(&trial->way));
+    trial->right = rights_at(&trial->user->rights, key_builder_key(&trial->way));
     return trial->right == RIGHT_NONE ? -EACCES : 0;
 }
 
@@ -125,14 +125,14 @@ static void go_down(struct trial *trial, struct bytes key)
 {
     struct bytes name;
     while (key_next(&key, &name))
-        way_down(&trial->way, name);
-    trial->right = rights_at(&trial->user->rights, way_key(&trial->way));
+        key_builder_push(&trial->way, name);
+    trial->right = rights_at(&trial->user->rights, key_builder_key(&trial->way));
 }
 
 static bool is_elsewhere(const struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
-    return exec->store->state.placement.map && gate_judge(exec->store, ref, &slot) == GATE_ELSEWHERE;
+    return exec->store->state.ownership.map && gate_judge(exec->store, ref, &slot) == GATE_ELSEWHERE;
 }
 
 /* Symlinks are followed only where the user may read. So a key with less than that right as it is written is decided
@@ -140,7 +140,7 @@ static bool is_elsewhere(const struct exec *exec, const struct kv_ref *ref)
 static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow)
 {
     struct exec *exec = trial->exec;
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct lookup_result place;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
@@ -152,7 +152,7 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     }
     exec->clearance.has_looked = true;
-    int rc = tree_walk_hooked(exec->tree, placement->map ? &placement->open : NULL, &trial->guard, ref->name, follow,
+    int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &trial->guard, ref->name, follow,
                               exec->timeline_ns, &place);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
@@ -163,7 +163,7 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
     if (place.rest.len)
         go_down(trial, place.rest);
     trial->node = place.inode;
-    trial->right = reach_as(trial->right, place.inode);
+    trial->right = effective_perm_for_type(trial->right, place.inode);
     return 0;
 }
 
@@ -171,19 +171,19 @@ static int follow_id(struct trial *trial, uint64_t id, enum right enough)
 {
     struct exec *exec = trial->exec;
     const struct kv_ref ref = kv_ref_id(id);
-    const struct node *node = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
+    const struct node *inode = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
     exec->clearance.has_looked |= id != ROOT_ID;
     if (trial->user == exec->user)
-        trial->right = permission_on_inode(exec->store, exec->session, node, enough);
+        trial->right = permission_on_inode(exec->store, exec->session, inode, enough);
     else
-        trial->right = node && node_nlink(node) ? reach_node(trial->user, node, enough) : RIGHT_NONE;
+        trial->right = inode && node_nlink(inode) ? effective_perm_of_inode(trial->user, inode, enough) : RIGHT_NONE;
     if (trial->right == RIGHT_NONE)
         return IS_UNKNOWN;
-    if (exec->session->lost)
-        hash_set_remove(&exec->session->lost, session_lost_hash(id));
-    trial->node = node;
-    if (node_is_dir(node))
-        (void)way_begin_at(&trial->way, node); /* it has a key, since it has a right */
+    if (exec->session->revoked_ids)
+        hash_set_remove(&exec->session->revoked_ids, session_revoked_hash(id));
+    trial->node = inode;
+    if (node_is_dir(inode))
+        (void)key_builder_init_at(&trial->way, inode); /* it has a key, since it has a right */
     return 0;
 }
 
@@ -203,9 +203,9 @@ static int follow_name(struct trial *trial, const struct kv_ref *ref)
     if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     exec->clearance.has_looked = true;
-    const struct node *node = tree_lookup(dir, ref->name);
-    trial->node = node && !node_has_expired(node, exec->timeline_ns) ? node : NULL;
-    trial->right = reach_as(trial->right, trial->node);
+    const struct node *inode = tree_lookup(dir, ref->name);
+    trial->node = inode && !node_has_expired(inode, exec->timeline_ns) ? inode : NULL;
+    trial->right = effective_perm_for_type(trial->right, trial->node);
     return 0;
 }
 
@@ -213,7 +213,7 @@ static int follow_ref(struct trial *trial, const struct kv_ref *ref, bool follow
 {
     trial->guard.on_step = on_step;
     trial->node = NULL;
-    way_begin(&trial->way);
+    key_builder_init(&trial->way);
     if (ref->kind == KV_REF_KEY)
         return follow_key(trial, ref, follow);
     if (ref->kind == KV_REF_NAME)
@@ -233,47 +233,47 @@ static bool is_device(uint32_t mode) { return S_ISCHR(mode) || S_ISBLK(mode); }
 static bool has_setid(uint32_t mode) { return mode & (S_ISUID | S_ISGID); }
 
 /* Would the node give power after the user has changed its contents, its owner or its permissions? */
-static bool keeps_power(const struct kv_request *request, const struct node *node)
+static bool keeps_power(const struct kv_request *request, const struct node *inode)
 {
     struct bytes capability;
-    uint32_t mode = request->op == KV_OP_SETATTR && request->options & KV_OPT_MODE ? request->mode : node->mode;
-    if (node_is_dir(node))
+    uint32_t mode = request->op == KV_OP_SETATTR && request->options & KV_OPT_MODE ? request->mode : inode->mode;
+    if (node_is_dir(inode))
         return false;
-    if (is_device(node->mode) ||
-        (node_ext(node) && xattrs_get(node_ext(node)->xattrs, bytes_of("security.capability"), &capability)))
+    if (is_device(inode->mode) ||
+        (node_ext(inode) && xattrs_get(node_ext(inode)->xattrs, bytes_of("security.capability"), &capability)))
         return true;
     /* What drop_setid leaves of S_ISGID has no effect, since the group may not execute. */
     return has_setid(mode) && !(request->options & KV_OPT_DROP_SETID);
 }
 
-static bool gives_power(const struct kv_request *request, unsigned flags, const struct node *node)
+static bool gives_power(const struct kv_request *request, unsigned flags, const struct node *inode)
 {
     bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
     if (is_xattr && (begins_with(request->name, "trusted.") || begins_with(request->name, "security.")))
         return true;
     if (flags & HAS_MODE && request->options & KV_OPT_MODE) {
-        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && node && node_is_dir(node)))
+        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && inode && node_is_dir(inode)))
             return true;
         if (request->op == KV_OP_MKNOD && is_device(request->mode))
             return true;
     }
-    return node && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && keeps_power(request, node);
+    return inode && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && keeps_power(request, inode);
 }
 
 /* --- refusals --- */
 
-static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right right)
+static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right perm)
 {
-    return permission_deny(trial->exec->reply, trial->exec->request->op, trial->user, right, ref->name);
+    return permission_deny(trial->exec->reply, trial->exec->request->op, trial->user, perm, ref->name);
 }
 
-static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right right)
+static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right perm)
 {
     struct exec *exec = trial->exec;
     uint64_t stamp = gate_stale_stamp(exec->store);
     bool may_have_moved = stamp && is_elsewhere(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
-    if (hash_set_has(exec->session->lost, session_lost_hash(ref->id)) && !may_have_moved)
-        return refuse(trial, ref, right);
+    if (hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id)) && !may_have_moved)
+        return refuse(trial, ref, perm);
     kv_reply_fail(exec->reply, -ESTALE, "%s: %s", kv_op_info(exec->request->op)->name, error_text(-ESTALE));
     exec->reply->stamp = stamp;
     return -ESTALE;
@@ -293,41 +293,41 @@ static bool sets_expiry(const struct kv_request *request)
            (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
 }
 
-static bool has_right(const struct trial *trial, enum right right, unsigned flags)
+static bool has_right(const struct trial *trial, enum right perm, unsigned flags)
 {
-    if (trial->right >= right)
+    if (trial->right >= perm)
         return true;
     return trial->right >= RIGHT_READ && trial->node && !(flags & BY_NAME) &&
-           reach_node(trial->user, trial->node, right) >= right;
+           effective_perm_of_inode(trial->user, trial->node, perm) >= perm;
 }
 
 static bool is_on_the_way(const struct trial *trial)
 {
     return trial->right != RIGHT_NONE && (!trial->node || node_is_dir(trial->node)) &&
-           rights_write_below(&trial->user->rights, way_key(&trial->way));
+           rights_write_below(&trial->user->rights, key_builder_key(&trial->way));
 }
 
-static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum right right, unsigned flags)
+static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum right perm, unsigned flags)
 {
     const struct kv_request *request = trial->exec->request;
     struct clearance *clearance = &trial->exec->clearance;
-    if (!has_right(trial, right, flags)) {
+    if (!has_right(trial, perm, flags)) {
         if (!(flags & ON_THE_WAY && is_on_the_way(trial)))
-            return refuse(trial, ref, right);
+            return refuse(trial, ref, perm);
         clearance->is_on_the_way = true;
     }
     clearance->is_passage = trial->right == RIGHT_PASS;
-    if (right < RIGHT_WRITE)
+    if (perm < RIGHT_WRITE)
         return 0;
     if (gives_power(request, flags, trial->node) && !has_right(trial, RIGHT_ADMIN, 0))
         return refuse(trial, ref, RIGHT_ADMIN);
-    if (trial->node && sets_expiry(request) && !reach_has_all_names(trial->user, trial->node, RIGHT_WRITE))
+    if (trial->node && sets_expiry(request) && !effective_perm_on_all_names(trial->user, trial->node, RIGHT_WRITE))
         return kv_reply_fail(trial->exec->reply, -EACCES,
                              "%s: the file has another name, for which user %s lacks the right 'write'; remove this "
                              "name instead",
                              kv_op_info(request->op)->name, trial->user->name);
     /* A file that is removed meanwhile, by expiry or eviction, takes the right of its other name along. */
-    clearance->may_lapse |= trial->right < right || gives_power(request, flags, NULL);
+    clearance->may_lapse |= trial->right < perm || gives_power(request, flags, NULL);
     return 0;
 }
 
@@ -337,19 +337,19 @@ static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
 {
     if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->clearance.is_past_gate)
         return false;
-    return is_elsewhere(exec, ref) || !hash_set_has(exec->session->lost, session_lost_hash(ref->id));
+    return is_elsewhere(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
 }
 
-static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right right, unsigned flags)
+static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right perm, unsigned flags)
 {
     struct trial trial;
     trial.exec = exec;
     trial.user = exec->user;
     int rc = follow_ref(&trial, ref, follows(exec->request));
     if (rc == 0)
-        return judge_place(&trial, ref, right, flags);
+        return judge_place(&trial, ref, perm, flags);
     if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
-        return refuse_unknown(&trial, ref, right);
+        return refuse_unknown(&trial, ref, perm);
     exec->clearance.may_lapse = true;
     return 0;
 }
@@ -391,7 +391,7 @@ static bool is_own_lock(const struct exec *exec)
 static bool is_for_gate(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct slot_map *map = exec->store->state.placement.map;
+    const struct slot_map *map = exec->store->state.ownership.map;
     if (!map || exec->clearance.is_past_gate)
         return false;
     if (request->op == KV_OP_STAT)

@@ -37,8 +37,8 @@
 /* The area by which a lease of this node is covered. */
 static uint64_t lease_area(const struct tree *tree, uint64_t id)
 {
-    const struct node *node = tree_find(tree, id);
-    const struct dentry *dentry = node ? node_first_dentry(node) : NULL;
+    const struct node *inode = tree_find(tree, id);
+    const struct dentry *dentry = inode ? node_first_dentry(inode) : NULL;
     return id == ROOT_ID || (dentry && dentry->dir->id == ROOT_ID) ? id : cover_slot_area(id);
 }
 
@@ -62,18 +62,18 @@ static bool is_stalled(const struct store *store, uint64_t index)
 
 static bool may_record(struct store *store)
 {
-    return !is_stalled(store, store->state.index) && store_may_shrink(store, SESSION_COVERS_BYTES_MAX);
+    return !is_stalled(store, store->state.index) && store_may_shrink(store, SESSION_SCOPES_BYTES_MAX);
 }
 
 /* Records that the session's covers have grown by these, or were replaced by them. */
-static uint64_t record(struct store *store, const struct lasting *lasting, const struct cover *cached,
+static uint64_t record(struct store *store, const struct resumable_session *resumable, const struct cover *cached,
                        const struct cover *locked, bool replaces)
 {
-    char event[SESSION_COVERS_BYTES_MAX];
+    char event[SESSION_SCOPES_BYTES_MAX];
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
-    store->note = (struct store_note){.session = lasting->session.id,
-                                      .result = session_covers_encode(event, cached, locked, replaces)};
+    store->note = (struct store_note){.session = resumable->session.id,
+                                      .result = session_scopes_encode(event, cached, locked, replaces)};
     exec.changed = true;
     exec_end(&exec);
     return exec.index;
@@ -82,31 +82,32 @@ static uint64_t record(struct store *store, const struct lasting *lasting, const
 /* Adds to one of the session's covers. False: that cannot be recorded now, and nothing has changed.
  * It does not ask for store->shared: without replicas hello has reset the covers to everything, so they lack nothing.
  * A session from a time with replicas still records, which does no harm. */
-static bool grow(struct store *store, struct lasting *lasting, struct cover *cover, const struct cover *more)
+static bool grow(struct store *store, struct resumable_session *resumable, struct cover *cover,
+                 const struct cover *more)
 {
     const struct cover nothing = COVER_NOTHING;
     if (!may_record(store))
         return false;
-    sessions_before_change(&store->state.sessions, lasting);
+    sessions_before_change(&store->state.sessions, resumable);
     cover_add_all(cover, more);
     const struct cover *told = cover->bounded ? more : cover;
-    bool is_cached = cover == &lasting->cached;
-    lasting->covered_index = record(store, lasting, is_cached ? told : &nothing, is_cached ? &nothing : told, false);
+    bool is_cached = cover == &resumable->lease_scope;
+    resumable->scope_index = record(store, resumable, is_cached ? told : &nothing, is_cached ? &nothing : told, false);
     return true;
 }
 
-static void await_covers(const struct store *store, const struct lasting *lasting, struct store_wait *wait)
+static void await_covers(const struct store *store, const struct resumable_session *resumable, struct store_wait *wait)
 {
-    if (wait->index < lasting->covered_index)
-        wait->index = lasting->covered_index;
+    if (wait->index < resumable->scope_index)
+        wait->index = resumable->scope_index;
     *wait = store_wait_least(store, *wait);
 }
 
-void store_cover_leases(struct store *store, struct lasting *lasting, const struct kv_request *request,
+void store_cover_leases(struct store *store, struct resumable_session *resumable, const struct kv_request *request,
                         struct kv_reply *reply, struct store_wait *wait)
 {
     const struct grants *grants = &store->coherence->grants;
-    if (!lasting->cached.bounded && !lasting->covered_index)
+    if (!resumable->lease_scope.bounded && !resumable->scope_index)
         return;
     struct cover more = grants->incomplete ? (struct cover){0} : COVER_NOTHING;
     for (size_t at = 0; at < grants->uncovered.len; at += sizeof(uint64_t)) {
@@ -114,30 +115,30 @@ void store_cover_leases(struct store *store, struct lasting *lasting, const stru
         memcpy(&id, grants->uncovered.data + at, sizeof id);
         add_lease(&more, store->state.tree, id);
     }
-    bool is_covered = (more.bounded && more.count == 0) || grow(store, lasting, &lasting->cached, &more);
+    bool is_covered = (more.bounded && more.count == 0) || grow(store, resumable, &resumable->lease_scope, &more);
     cover_close(&more);
-    if (is_covered && !is_stalled(store, lasting->covered_index)) {
-        await_covers(store, lasting, wait);
+    if (is_covered && !is_stalled(store, resumable->scope_index)) {
+        await_covers(store, resumable, wait);
         return;
     }
     coherence_hide_leases(reply);
     if (request->op == KV_OP_RENAME && !reply->error)
-        coherence_take_back_moved(store->coherence, &lasting->session.member, request);
+        coherence_take_back_moved(store->coherence, &resumable->session.lease_client, request);
 }
 
 int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
 {
     struct store *store = exec->store;
-    struct lasting *lasting = exec->session->lasting;
+    struct resumable_session *resumable = exec->session->resumable;
     uint64_t area = cover_slot_area(id);
     const struct cover more = {.areas = &area, .count = 1, .bounded = true};
-    if (!lasting)
+    if (!resumable)
         return 0;
-    if (!cover_has(&lasting->locked, id) && !grow(store, lasting, &lasting->locked, &more))
+    if (!cover_has(&resumable->lock_scope, id) && !grow(store, resumable, &resumable->lock_scope, &more))
         return kv_reply_fail(exec->reply, -ENOLCK, "lock: the replicas cannot be told of it: %s",
                              store->refusal ? store->refusal : "the log takes no record; see `kv info persistence`");
-    if (lasting->covered_index)
-        await_covers(store, lasting, wait);
+    if (resumable->scope_index)
+        await_covers(store, resumable, wait);
     return 0;
 }
 
@@ -164,27 +165,29 @@ static void swap(struct cover *a, struct cover *b)
 }
 
 /* Replaces the session's covers by what it has now. Returns how many leases and locks it has looked at. */
-static size_t review_covers(struct store *store, struct lasting *lasting)
+static size_t review_covers(struct store *store, struct resumable_session *resumable)
 {
-    const struct session *session = &lasting->session;
+    const struct session *session = &resumable->session;
     struct review review = {store->state.tree, COVER_NOTHING, COVER_NOTHING};
-    size_t leases = session->member.joined ? session->member.lessee.count : 0, locks = session->locker.count;
+    size_t leases = session->lease_client.joined ? session->lease_client.lessee.count : 0,
+           locks = session->locker.count;
     if (leases > COVER_REVIEW_MAX)
-        cover_add_all(&review.cached, &lasting->cached);
-    else if (session->member.joined)
-        leases_each_node(&store->coherence->leases, &session->member.lessee, on_leased, &review);
+        cover_add_all(&review.cached, &resumable->lease_scope);
+    else if (session->lease_client.joined)
+        leases_each_node(&store->coherence->leases, &session->lease_client.lessee, on_leased, &review);
     /* Early locks are not in the table of locks yet. */
-    if (lasting->locked.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
-        cover_add_all(&review.locked, &lasting->locked);
+    if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
+        cover_add_all(&review.locked, &resumable->lock_scope);
     else
         locker_each_node(&session->locker, on_locked, &review);
-    bool differs = !cover_equal(&review.cached, &lasting->cached) || !cover_equal(&review.locked, &lasting->locked);
+    bool differs =
+        !cover_equal(&review.cached, &resumable->lease_scope) || !cover_equal(&review.locked, &resumable->lock_scope);
     if (differs && may_record(store)) {
-        sessions_before_change(&store->state.sessions, lasting);
-        swap(&review.cached, &lasting->cached);
-        swap(&review.locked, &lasting->locked);
+        sessions_before_change(&store->state.sessions, resumable);
+        swap(&review.cached, &resumable->lease_scope);
+        swap(&review.locked, &resumable->lock_scope);
         /* A lease that was hidden may bring a new area, which later answers rely on. */
-        lasting->covered_index = record(store, lasting, &lasting->cached, &lasting->locked, true);
+        resumable->scope_index = record(store, resumable, &resumable->lease_scope, &resumable->lock_scope, true);
     }
     cover_close(&review.cached);
     cover_close(&review.locked);
@@ -193,16 +196,16 @@ static size_t review_covers(struct store *store, struct lasting *lasting)
 
 void store_review_covers(struct store *store)
 {
-    struct lasting *lasting;
+    struct resumable_session *resumable;
     size_t seen = 0;
     if (!store->shared || store->follows || !store_may_log(store))
         return;
     int64_t now_ms = clock_mono_ms(store->options.clock);
-    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
-        if (lasting->expected || lasting->lapsed || now_ms < lasting->review_ms)
+    TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
+        if (resumable->awaiting_reclaim || resumable->expired || now_ms < resumable->review_ms)
             continue;
-        lasting->review_ms = now_ms + store_term_ms(store);
-        seen += review_covers(store, lasting);
+        resumable->review_ms = now_ms + store_term_ms(store);
+        seen += review_covers(store, resumable);
         if (seen >= COVER_REVIEW_MAX)
             return;
     }

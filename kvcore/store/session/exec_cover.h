@@ -16,7 +16,7 @@ uint64_t store_minor_end(const struct store *store);
 
 /* Call it after a request that has granted leases. Puts them into the session's cover, and raises *wait so that the
  * answer leaves when that is committed. If that is not possible, takes the leases out of the reply. */
-void store_cover_leases(struct store *store, struct lasting *lasting, const struct kv_request *request,
+void store_cover_leases(struct store *store, struct resumable_session *resumable, const struct kv_request *request,
                         struct kv_reply *reply, struct store_wait *wait);
 /* The same before the request's session gets a lock on this node. -ENOLCK with a text. */
 int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait);

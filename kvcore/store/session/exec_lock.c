@@ -40,11 +40,11 @@ static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
     return 0;
 }
 
-static int read_claim(struct exec *exec, struct lock_claim *ret_claim)
+static int read_claim(struct exec *exec, struct lock_claim *ret_spec)
 {
     const struct kv_request *request = exec->request;
     uint64_t options = request->options;
-    struct lock_claim claim = {
+    struct lock_claim spec = {
         .locker = &exec->session->locker,
         .owner = options & KV_OPT_OWNER ? request->owner : 0,
         .start = options & KV_OPT_OFFSET ? request->offset : 0,
@@ -52,34 +52,34 @@ static int read_claim(struct exec *exec, struct lock_claim *ret_claim)
         .shared = options & KV_OPT_SHARED,
         .pid = options & KV_OPT_PID ? request->pid : 0,
     };
-    int rc = read_kind(exec, &claim.kind);
+    int rc = read_kind(exec, &spec.kind);
     if (rc < 0)
         return rc;
-    if (claim.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
+    if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
         return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of the kind flock has no offset and no length",
                              kv_op_info(request->op)->name);
     if (options & KV_OPT_LENGTH && request->length) {
-        if (request->length - 1 > UINT64_MAX - claim.start)
+        if (request->length - 1 > UINT64_MAX - spec.start)
             return kv_reply_fail(exec->reply, -EOVERFLOW, "%s: offset and length are more than 64 bits hold",
                                  kv_op_info(request->op)->name);
-        claim.last = claim.start + request->length - 1;
+        spec.last = spec.start + request->length - 1;
     }
-    *ret_claim = claim;
+    *ret_spec = spec;
     return 0;
 }
 
 /* The id of the node whose locks the request is about. The node may be gone already if it still has locks. */
 static int lock_node(struct exec *exec, uint64_t *ret_id)
 {
-    struct node *node;
+    struct node *inode;
     const struct kv_ref *ref = &exec->request->node;
     if (ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
         *ret_id = ref->id;
         return 0;
     }
-    int rc = exec_node(exec, ref, &node);
+    int rc = exec_node(exec, ref, &inode);
     if (rc == 0)
-        *ret_id = node->id;
+        *ret_id = inode->id;
     return rc;
 }
 
@@ -97,17 +97,17 @@ static void on_granted(struct lock_wait *wait, int error)
 static void answer(struct deferred *deferred, struct kv_reply *reply)
 {
     const struct lock_request *request = (struct lock_request *)deferred;
-    const struct placement *placement = &request->store->state.placement;
+    const struct slot_ownership *ownership = &request->store->state.ownership;
     if (!request->error)
-        fencing_delay_grant(request->store, &deferred->safe);
+        fencing_delay_grant(request->store, &deferred->commit_wait);
     if (request->error < 0)
         kv_reply_fail(reply, request->error, "lock: %s", error_text(request->error));
-    if (request->error != KV_MOVED || !placement->map)
+    if (request->error != KV_MOVED || !ownership->map)
         return;
-    const struct map_shard *own = slot_map_shard(placement->map, placement->number);
+    const struct map_shard *own = slot_map_shard(ownership->map, ownership->number);
     kv_reply_fail(reply, KV_MOVED, "lock: the file is on its way to another shard; ask again");
     reply->primary = own ? map_shard_primary(own) : (struct bytes){0};
-    reply->stamp = placement->map->version;
+    reply->stamp = ownership->map->version;
 }
 
 static void leave(struct deferred *deferred)
@@ -135,7 +135,7 @@ static int refuse(struct exec *exec, int rc)
     return rc;
 }
 
-static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim *spec)
 {
     struct locks *locks = &exec->store->locks;
     struct lock_request *request = calloc(1, sizeof *request);
@@ -144,8 +144,8 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
     request->wait.on_granted = on_granted;
     request->store = exec->store;
     request->node = id;
-    request->claim = *claim;
-    int rc = fencing_take(exec->store, id, claim, &request->wait);
+    request->claim = *spec;
+    int rc = fencing_take(exec->store, id, spec, &request->wait);
     if (rc == 1) {
         rc = exec_defer(exec, &request->deferred, &lock_kind);
         if (rc == 0)
@@ -157,7 +157,7 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
 }
 
 /* After a restart no lock is granted before the sessions that may have had one there have claimed theirs. */
-static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *spec)
 {
     struct lock_request *request = calloc(1, sizeof *request);
     int rc = request ? exec_defer(exec, &request->deferred, &lock_kind) : -ENOMEM;
@@ -170,7 +170,7 @@ static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *cl
     request->early = true;
     request->waits = exec->request->options & KV_OPT_WAIT;
     request->node = id;
-    request->claim = *claim;
+    request->claim = *spec;
     TAILQ_INSERT_TAIL(&exec->store->early_locks, request, list);
     return 0;
 }
@@ -179,7 +179,7 @@ static void serve_early(struct store *store)
 {
     for (struct lock_request *request = TAILQ_FIRST(&store->early_locks), *next; request; request = next) {
         next = TAILQ_NEXT(request, list);
-        if (sessions_may_claim_lock(&store->state.sessions, request->node))
+        if (sessions_may_reclaim_lock(&store->state.sessions, request->node))
             continue;
         TAILQ_REMOVE(&store->early_locks, request, list);
         request->early = false;
@@ -192,62 +192,63 @@ static void serve_early(struct store *store)
 bool store_end_claims_if_due(struct store *store)
 {
     struct sessions *sessions = &store->state.sessions;
-    struct lasting *lasting;
-    if (sessions->expected && clock_mono_ms(store->options.clock) - sessions->expected_since_ms >= store_term_ms(store))
-        TAILQ_FOREACH(lasting, &sessions->connected, list) {
-            if (lasting->expected && lasting->lease_ms)
-                fencing_note_revoked(store, &lasting->session);
-            sessions_give_up(sessions, lasting);
+    struct resumable_session *resumable;
+    if (sessions->awaiting_reclaim &&
+        clock_mono_ms(store->options.clock) - sessions->grace_start_ms >= store_term_ms(store))
+        TAILQ_FOREACH(resumable, &sessions->connected, list) {
+            if (resumable->awaiting_reclaim && resumable->lease_ms)
+                fencing_note_revoked(store, &resumable->session);
+            sessions_end_reclaim(sessions, resumable);
         }
     serve_early(store); /* sessions that are away lapse by themselves */
-    return !sessions->expected;
+    return !sessions->awaiting_reclaim;
 }
 
-static int lock(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+static int lock(struct exec *exec, uint64_t id, const struct lock_claim *spec)
 {
     struct store *store = exec->store;
-    const struct lasting *lasting = exec->session->lasting;
-    bool claims = lasting && lasting->expected;
+    const struct resumable_session *resumable = exec->session->resumable;
+    bool claims = resumable && resumable->awaiting_reclaim;
     if (exec->request->options & KV_OPT_RECLAIM)
-        return refuse(exec, fencing_reclaim(exec, id, claim));
-    if (!claims && !store_end_claims_if_due(store) && sessions_may_claim_lock(&store->state.sessions, id))
-        return ask_later(exec, id, claim);
+        return refuse(exec, fencing_reclaim(exec, id, spec));
+    if (!claims && !store_end_claims_if_due(store) && sessions_may_reclaim_lock(&store->state.sessions, id))
+        return ask_later(exec, id, spec);
     if (exec->request->options & KV_OPT_WAIT)
-        return lock_or_wait(exec, id, claim);
-    return refuse(exec, fencing_take(store, id, claim, NULL));
+        return lock_or_wait(exec, id, spec);
+    return refuse(exec, fencing_take(store, id, spec, NULL));
 }
 
 int exec_LOCK(struct exec *exec)
 {
     struct store_wait covered = {.reads = true};
-    struct node *node;
-    struct lock_claim claim;
-    int rc = read_claim(exec, &claim);
+    struct node *inode;
+    struct lock_claim spec;
+    int rc = read_claim(exec, &spec);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &node);
+        rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0)
-        rc = exec_cover_lock(exec, node->id, &covered);
+        rc = exec_cover_lock(exec, inode->id, &covered);
     if (rc < 0)
         return rc;
     fencing_delay_grant(exec->store, &covered);
     if (exec->seen) /* otherwise the answer waits for all records */
         exec_saw(exec, state_version(&exec->store->state, covered.index));
-    rc = lock(exec, node->id, &claim);
+    rc = lock(exec, inode->id, &spec);
     if (exec->outcome->deferred && covered.index)
-        exec->outcome->deferred->safe = covered;
+        exec->outcome->deferred->commit_wait = covered;
     return rc;
 }
 
-void locks_dismiss_leaving(struct store *store, const struct leaving *leaving)
+void locks_dismiss_leaving(struct store *store, const struct migrating_set *migrating)
 {
     struct session *session;
     struct deferred *deferred;
     if (!store->locks.waiting && TAILQ_EMPTY(&store->early_locks))
         return;
     TAILQ_FOREACH(session, &store->all_sessions, all)
-        LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+        LIST_FOREACH(deferred, &session->deferred.all, in_session) {
             struct lock_request *request = (struct lock_request *)deferred;
-            if (deferred->kind != &lock_kind || deferred->ready || !store_is_leaving(store, leaving, request->node))
+            if (deferred->kind != &lock_kind || deferred->ready || !store_is_leaving(store, migrating, request->node))
                 continue;
             leave(deferred);
             on_granted(&request->wait, KV_MOVED);
@@ -256,24 +257,24 @@ void locks_dismiss_leaving(struct store *store, const struct leaving *leaving)
 
 /* --- when a right is gone --- */
 
-static struct session *holder_of(const struct lock_claim *claim)
+static struct session *holder_of(const struct lock_claim *spec)
 {
-    return container_of(claim->locker, struct session, locker);
+    return container_of(spec->locker, struct session, locker);
 }
 
 static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)
 {
-    enum right right = shared ? RIGHT_READ : RIGHT_WRITE;
-    const struct node *node = tree_find(store->state.tree, id);
-    return !node || reach_node(session->restricted, node, right) >= right;
+    enum right perm = shared ? RIGHT_READ : RIGHT_WRITE;
+    const struct node *inode = tree_find(store->state.tree, id);
+    return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
 }
 
 void locks_dismiss_unentitled(struct store *store, struct session *session)
 {
     struct deferred *deferred;
-    if (!session->restricted)
+    if (!session->non_admin)
         return;
-    LIST_FOREACH(deferred, &session->deferred.all, of_session) {
+    LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
         if (deferred->kind != &lock_kind || deferred->ready ||
             is_entitled(store, session, request->node, request->claim.shared))
@@ -294,11 +295,11 @@ struct unentitled {
     int rc;
 };
 
-static bool on_held(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_held(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
 {
     struct unentitled *found = user;
-    const struct held_lock lock = {id, *claim};
-    if (!waits && holder_of(claim)->restricted && !is_entitled(found->store, holder_of(claim), id, claim->shared))
+    const struct held_lock lock = {id, *spec};
+    if (!waits && holder_of(spec)->non_admin && !is_entitled(found->store, holder_of(spec), id, spec->shared))
         found->rc = buf_append(&found->locks, &lock, sizeof lock);
     return found->rc == 0;
 }
@@ -313,7 +314,7 @@ void locks_end_unentitled(struct store *store, uint64_t only)
     for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
         memcpy(&lock, found.locks.data + at, sizeof lock);
         struct session *holder = holder_of(&lock.claim);
-        if (holder->lasting && holder->lasting->lease_ms) /* a mount loses all its locks on a file, or none */
+        if (holder->resumable && holder->resumable->lease_ms) /* a mount loses all its locks on a file, or none */
             locks_end_on(&store->locks, lock.node, &holder->locker);
         else
             (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
@@ -326,46 +327,46 @@ void locks_end_unentitled(struct store *store, uint64_t only)
 
 int exec_UNLOCK(struct exec *exec)
 {
-    struct lock_claim claim;
+    struct lock_claim spec;
     uint64_t id = 0;
-    int rc = read_claim(exec, &claim);
+    int rc = read_claim(exec, &spec);
     if (rc == 0)
         rc = lock_node(exec, &id);
     if (rc == 0)
-        rc = locks_give_part(&exec->store->locks, id, &claim, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+        rc = locks_give_part(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
     return rc > 0 ? -EINPROGRESS : refuse(exec, rc);
 }
 
 /* --- listing locks --- */
 
 /* `session` NULL: who holds the lock is not told. */
-static void add_lock(struct kv_fields *fields, const struct lock_claim *claim, const struct session *session)
+static void add_lock(struct kv_fields *fields, const struct lock_claim *spec, const struct session *session)
 {
-    fields_text(fields, "kind", "%s", kinds[claim->kind]);
-    fields_text(fields, "mode", "%s", claim->shared ? "shared" : "exclusive");
-    fields_number(fields, "offset", claim->start);
-    fields_number(fields, "length", claim->last == UINT64_MAX ? 0 : claim->last - claim->start + 1);
+    fields_text(fields, "kind", "%s", kinds[spec->kind]);
+    fields_text(fields, "mode", "%s", spec->shared ? "shared" : "exclusive");
+    fields_number(fields, "offset", spec->start);
+    fields_number(fields, "length", spec->last == UINT64_MAX ? 0 : spec->last - spec->start + 1);
     fields_number(fields, "session", session ? session->id : 0);
     fields_text(fields, "client", "%s", session ? session->client : "");
-    fields_number(fields, "pid", session ? claim->pid : 0);
+    fields_number(fields, "pid", session ? spec->pid : 0);
 }
 
-static bool is_admin_of(const struct exec *exec, const struct node *node)
+static bool is_admin_of(const struct exec *exec, const struct node *inode)
 {
-    return !exec->user || (node && reach_node(exec->user, node, RIGHT_ADMIN) == RIGHT_ADMIN);
+    return !exec->user || (inode && effective_perm_of_inode(exec->user, inode, RIGHT_ADMIN) == RIGHT_ADMIN);
 }
 
 int exec_GETLOCK(struct exec *exec)
 {
-    struct lock_claim claim;
+    struct lock_claim spec;
     uint64_t id = 0;
-    int rc = read_claim(exec, &claim);
+    int rc = read_claim(exec, &spec);
     if (rc == 0)
         rc = lock_node(exec, &id);
     if (rc < 0)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
-    const struct lock_claim *lock = locks_test(&exec->store->locks, id, &claim);
+    const struct lock_claim *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock) {
         bool tells_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
                                              is_admin_of(exec, tree_find(exec->tree, id)));
@@ -380,24 +381,24 @@ struct lock_list {
     uint32_t left;
 };
 
-static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_lock(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
 {
     struct lock_list *list = user;
     const struct user *restricted = list->exec->user;
-    struct way way;
-    const struct node *node = tree_find(list->exec->tree, id);
+    struct key_builder path;
+    const struct node *inode = tree_find(list->exec->tree, id);
     if (!list->left)
         return false;
-    if (!is_admin_of(list->exec, node))
+    if (!is_admin_of(list->exec, inode))
         return true;
-    int len = node ? tree_key_of(node, way.key) : -ENOENT;
+    int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
     if (restricted && len >= 0) /* the first name may be a hidden one */
-        len = reach_find_key(restricted, node, RIGHT_ADMIN, &way) ? (int)way.len : 0;
+        len = effective_perm_find_key(restricted, inode, RIGHT_ADMIN, &path) ? (int)path.len : 0;
     list->left--;
     fields_row(&list->fields);
-    fields_bytes(&list->fields, "key", bytes_make(way.key, len < 0 ? 0 : (size_t)len));
+    fields_bytes(&list->fields, "key", bytes_make(path.key, len < 0 ? 0 : (size_t)len));
     fields_text(&list->fields, "state", waits ? "waits" : "held");
-    add_lock(&list->fields, claim, holder_of(claim));
+    add_lock(&list->fields, spec, holder_of(spec));
     fields_number(&list->fields, "node", id);
     return true;
 }

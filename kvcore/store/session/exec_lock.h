@@ -18,6 +18,6 @@ void locks_dismiss_unentitled(struct store *store, struct session *session);
 void locks_end_unentitled(struct store *store, uint64_t only);
 /* Ends the requests that wait for a lock on a leaving inode with KV_MOVED: their clients ask again, and are
  * parked. */
-void locks_dismiss_leaving(struct store *store, const struct leaving *leaving);
+void locks_dismiss_leaving(struct store *store, const struct migrating_set *migrating);
 
 #endif

@@ -21,27 +21,27 @@ void store_session_begin(struct store *store, struct session *session)
 {
     *session = (struct session){.id = ++store->next_session};
     session->authenticated = !store->options.needs_login;
-    session->begun_ms = session->heard_ms = clock_mono_ms(store->options.clock);
+    session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
 }
 
 /* Adds the session's event to the record of the running request. If the log has no room for that, a restarted store
  * knows nothing of the session, or still knows one that has ended. */
-static void tell(struct exec *exec, enum session_event event, const struct lasting *lasting)
+static void tell(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
 {
     struct store *store = exec->store;
     if (!store->backing || store->follows || !store_may_shrink(store, 0))
         return;
-    store->note = (struct store_note){.session = lasting->session.id, .event = event, .lasting = lasting};
+    store->note = (struct store_note){.session = resumable->session.id, .event = event, .lasting = resumable};
     exec->changed = true;
 }
 
-void store_log_session(struct store *store, const struct lasting *lasting)
+void store_log_session(struct store *store, const struct resumable_session *resumable)
 {
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
-    tell(&exec, SESSION_BEGINS, lasting);
+    tell(&exec, SESSION_STARTED, resumable);
     exec_end(&exec);
 }
 
@@ -81,21 +81,21 @@ static void drop_deferred(struct store *store, struct session *session)
 /* Takes everything that the session holds. */
 static void let_go(struct store *store, struct session *session, enum session_event event)
 {
-    bool had_locks = session->locker.count || (session->lasting && session->lasting->expected);
+    bool had_locks = session->locker.count || (session->resumable && session->resumable->awaiting_reclaim);
     drop_deferred(store, session);
     eviction_end_reservation(&store->eviction, session->id);
-    if (event == SESSION_LAPSES && session->lasting)
+    if (event == SESSION_EXPIRED && session->resumable)
         fencing_expire_locks(store, session, cleanup_limit(store));
     else
         fencing_end_locks(store, session);
-    hash_set_free(&session->lost);
+    hash_set_free(&session->revoked_ids);
     open_inodes_end_session(store, session);
     if (store->coherence)
-        coherence_end_session(store->coherence, &session->member);
+        coherence_end_session(store->coherence, &session->lease_client);
     struct exec exec = exec_begin(store, session, NULL, NULL);
     exec_stamp(&exec);
-    if (session->lasting)
-        tell(&exec, event, session->lasting);
+    if (session->resumable)
+        tell(&exec, event, session->resumable);
     postpone_release(store, session);
     exec_release_session(&exec, session);
     exec_end(&exec);
@@ -106,28 +106,29 @@ static void let_go(struct store *store, struct session *session, enum session_ev
 
 void store_session_end(struct store *store, struct session *session)
 {
-    let_go(store, session, SESSION_ENDS);
+    let_go(store, session, SESSION_ENDED);
     CHECK(store->session_count > 0);
     TAILQ_REMOVE(&store->all_sessions, session, all);
     store->session_count--;
 }
 
-static void forget(struct store *store, struct lasting *lasting)
+static void forget(struct store *store, struct resumable_session *resumable)
 {
-    store_session_end(store, &lasting->session);
-    sessions_forget(&store->state.sessions, lasting);
+    store_session_end(store, &resumable->session);
+    sessions_remove(&store->state.sessions, resumable);
 }
 
 void store_end_postponed(struct store *store)
 {
     if ((!store->has_postponed_ends && !store->ended_holds.len) || store->follows || !store_may_log(store))
         return;
-    struct lasting *first = store->has_postponed_ends ? TAILQ_FIRST(&store->state.sessions.away) : NULL;
+    struct resumable_session *first =
+        store->has_postponed_ends ? TAILQ_FIRST(&store->state.sessions.disconnected) : NULL;
     store->has_postponed_ends = false;
-    for (struct lasting *lasting = first, *next; lasting; lasting = next) {
-        next = TAILQ_NEXT(lasting, list);
-        if (lasting->leaves)
-            forget(store, lasting);
+    for (struct resumable_session *resumable = first, *next; resumable; resumable = next) {
+        next = TAILQ_NEXT(resumable, list);
+        if (resumable->is_closing)
+            forget(store, resumable);
     }
     size_t left = cleanup_limit(store);
     for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
@@ -144,19 +145,19 @@ void store_end_postponed(struct store *store)
  * data. False: there is none to forget. */
 static bool forget_oldest(struct store *store)
 {
-    struct lasting *lasting = TAILQ_FIRST(&store->state.sessions.away);
-    while (lasting && lasting->session.member.joined)
-        lasting = TAILQ_NEXT(lasting, list);
-    if (lasting)
-        forget(store, lasting);
-    return lasting;
+    struct resumable_session *resumable = TAILQ_FIRST(&store->state.sessions.disconnected);
+    while (resumable && resumable->session.lease_client.joined)
+        resumable = TAILQ_NEXT(resumable, list);
+    if (resumable)
+        forget(store, resumable);
+    return resumable;
 }
 
 /* Makes room for one more answer by forgetting the sessions that have been away for longest. */
 static int make_room_for_answer(struct store *store, struct session *session)
 {
     int rc;
-    while ((rc = lasting_prepare(&store->state.sessions, session->lasting, session->message)) == KV_BUSY)
+    while ((rc = session_reserve_reply(&store->state.sessions, session->resumable, session->message)) == KV_BUSY)
         if (!forget_oldest(store))
             break;
     return rc;
@@ -175,18 +176,18 @@ int store_admit(struct store *store, struct session *session, const struct kv_re
 
 void store_drop_sessions(struct store *store)
 {
-    struct lasting *lasting;
+    struct resumable_session *resumable;
     store_drop_ended_holds(store);
-    while ((lasting = sessions_any(&store->state.sessions))) {
-        drop_deferred(store, &lasting->session);
-        fencing_end_locks(store, &lasting->session);
+    while ((resumable = sessions_any(&store->state.sessions))) {
+        drop_deferred(store, &resumable->session);
+        fencing_end_locks(store, &resumable->session);
         if (store->coherence)
-            coherence_end_session(store->coherence, &lasting->session.member);
-        hash_set_free(&lasting->session.lost);
-        open_inodes_end_session(store, &lasting->session);
-        radix_close(&lasting->session.held, &store->state.tree->mem);
-        radix_close(&lasting->session.reserved, &store->state.tree->mem);
-        sessions_forget(&store->state.sessions, lasting);
+            coherence_end_session(store->coherence, &resumable->session.lease_client);
+        hash_set_free(&resumable->session.revoked_ids);
+        open_inodes_end_session(store, &resumable->session);
+        radix_close(&resumable->session.held, &store->state.tree->mem);
+        radix_close(&resumable->session.reserved, &store->state.tree->mem);
+        sessions_remove(&store->state.sessions, resumable);
     }
 }
 
@@ -195,33 +196,33 @@ void store_drop_sessions(struct store *store)
  * leases end sooner. */
 void store_session_leave(struct store *store, struct session *session)
 {
-    struct lasting *lasting = session->lasting;
+    struct resumable_session *resumable = session->resumable;
     session->connection = NULL;
     eviction_end_reservation(&store->eviction, session->id);
     drop_deferred(store, session); /* the client sends these requests again */
-    if (!lasting) {
+    if (!resumable) {
         store_session_end(store, session);
     } else if (store->follows) {
-        store_retire(store, lasting);
-    } else if (lasting->leaves && store_may_log(store)) {
-        forget(store, lasting);
+        store_retire(store, resumable);
+    } else if (resumable->is_closing && store_may_log(store)) {
+        forget(store, resumable);
     } else {
-        store->has_postponed_ends |= lasting->leaves;
-        sessions_leave(&store->state.sessions, lasting, clock_mono_ms(store->options.clock));
-        if (session->member.joined && lasting->same_host)
-            coherence_hasten(store->coherence, &session->member, SESSION_NEARBY_MS);
+        store->has_postponed_ends |= resumable->is_closing;
+        sessions_disconnect(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
+        if (session->lease_client.joined && resumable->same_host)
+            coherence_hasten(store->coherence, &session->lease_client, SESSION_NEARBY_MS);
     }
 }
 
 static struct session *lapse(struct store *store, struct session *session)
 {
-    let_go(store, session, SESSION_LAPSES);
-    if (session->lasting) {
-        sessions_before_change(&store->state.sessions, session->lasting);
-        session->lasting->lapsed = true;
-        lasting_reset_covers(session->lasting, false);
-        store->state.sessions.lapsed++;
-        sessions_give_up(&store->state.sessions, session->lasting);
+    let_go(store, session, SESSION_EXPIRED);
+    if (session->resumable) {
+        sessions_before_change(&store->state.sessions, session->resumable);
+        session->resumable->expired = true;
+        session_reset_scopes(session->resumable, false);
+        store->state.sessions.expired++;
+        sessions_end_reclaim(&store->state.sessions, session->resumable);
     }
     return session;
 }
@@ -230,12 +231,12 @@ static struct session *lapse(struct store *store, struct session *session)
  * here. It keeps everything else for the whole term, since the client may be on its way back. */
 static struct session *next_silent(struct store *store)
 {
-    struct lease_client *member;
-    while (store->coherence && (member = coherence_next_lost(store->coherence))) {
-        struct session *session = container_of(member, struct session, member);
-        if (!session->lasting || !session->lasting->away)
+    struct lease_client *client;
+    while (store->coherence && (client = coherence_next_lost(store->coherence))) {
+        struct session *session = container_of(client, struct session, lease_client);
+        if (!session->resumable || !session->resumable->disconnected)
             return session;
-        coherence_leave(store->coherence, member);
+        coherence_leave(store->coherence, client);
         cleanup_schedule(store);
     }
     return NULL;
@@ -250,11 +251,11 @@ struct session *store_next_lost(struct store *store)
     if (silent)
         return lapse(store, silent);
     int64_t now_ms = clock_mono_ms(store->options.clock);
-    struct lasting *lasting;
-    while ((lasting = sessions_next_over(&store->state.sessions, now_ms, store_term_ms(store)))) {
-        if (!lasting->lapsed)
-            return lapse(store, &lasting->session);
-        forget(store, lasting);
+    struct resumable_session *resumable;
+    while ((resumable = sessions_next_timed_out(&store->state.sessions, now_ms, store_term_ms(store)))) {
+        if (!resumable->expired)
+            return lapse(store, &resumable->session);
+        forget(store, resumable);
     }
     store_end_reservations(store, now_ms);
     return fencing_next_to_disconnect(store);
@@ -284,18 +285,18 @@ static bool set_client(struct session *session, struct bytes name)
 }
 
 /* `key`: the one to use if it is free; 0: any. */
-static int lasting_new(struct store *store, uint64_t key, struct lasting **ret_lasting)
+static int lasting_new(struct store *store, uint64_t key, struct resumable_session **ret_resumable)
 {
     while (key == 0 || radix_find(&store->state.sessions.by_key, key))
         key = random_nonzero();
     if (store->state.sessions.by_key.count >= store->state.sessions.max)
         forget_oldest(store);
     int64_t now_ms = clock_mono_ms(store->options.clock);
-    int rc = sessions_begin(&store->state.sessions, key, store->next_session + 1, now_ms, ret_lasting);
+    int rc = sessions_add(&store->state.sessions, key, store->next_session + 1, now_ms, ret_resumable);
     if (rc < 0)
         return rc;
-    store_session_begin(store, &(*ret_lasting)->session);
-    (*ret_lasting)->session.lasting = *ret_lasting;
+    store_session_begin(store, &(*ret_resumable)->session);
+    (*ret_resumable)->session.resumable = *ret_resumable;
     return 0;
 }
 
@@ -305,59 +306,59 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
 {
     struct store *store = exec->store;
     uint64_t key = exec->request->session;
-    struct lasting *lasting = key ? sessions_find(&store->state.sessions, key) : NULL;
-    if (exec->session->lasting)
+    struct resumable_session *resumable = key ? sessions_find(&store->state.sessions, key) : NULL;
+    if (exec->session->resumable)
         return kv_reply_fail(exec->reply, -EINVAL, "hello: this connection has a lasting session already");
-    if (lasting && lasting->session.user_is_known && lasting->session.user != exec->session->user)
-        lasting = NULL; /* another user's: its locks, nodes and answers are not for this one */
-    *ret_resumed = lasting;
-    *ret_lapsed = lasting && lasting->lapsed;
-    if (lasting) {
-        drop_deferred(store, &lasting->session);
+    if (resumable && resumable->session.user_is_known && resumable->session.user != exec->session->user)
+        resumable = NULL; /* another user's: its locks, nodes and answers are not for this one */
+    *ret_resumed = resumable;
+    *ret_lapsed = resumable && resumable->expired;
+    if (resumable) {
+        drop_deferred(store, &resumable->session);
         if (store->coherence)
-            coherence_leave(store->coherence, &lasting->session.member);
-        if (lasting->session.is_expiring)
-            fencing_expire_locks(store, &lasting->session, SIZE_MAX);
+            coherence_leave(store->coherence, &resumable->session.lease_client);
+        if (resumable->session.is_expiring)
+            fencing_expire_locks(store, &resumable->session, SIZE_MAX);
         cleanup_schedule(store);
-        sessions_return(&store->state.sessions, lasting, clock_mono_ms(store->options.clock));
-        if (lasting->expected && lasting->lease_ms)
-            exec_reserve_answered(exec, lasting);
+        sessions_resume(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
+        if (resumable->awaiting_reclaim && resumable->lease_ms)
+            exec_reserve_answered(exec, resumable);
     } else {
-        int rc = lasting_new(store, store->state.placement.map ? key : 0, &lasting);
+        int rc = lasting_new(store, store->state.ownership.map ? key : 0, &resumable);
         if (rc < 0)
             return rc;
     }
-    store_session_login(store, &lasting->session, exec->session->user);
-    lasting->must_reconnect = false;
-    exec->outcome->session = lasting;
+    store_session_login(store, &resumable->session, exec->session->user);
+    resumable->must_reconnect = false;
+    exec->outcome->session = resumable;
     return 0;
 }
 
 int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client)
 {
     struct sessions *sessions = &store->state.sessions;
-    struct lasting *lasting = radix_find(&sessions->by_key, key);
+    struct resumable_session *resumable = radix_find(&sessions->by_key, key);
     int64_t now_ms = clock_mono_ms(store->options.clock);
-    if (lasting && (!lasting->lapsed || !lasting->away))
+    if (resumable && (!resumable->expired || !resumable->disconnected))
         return 0;
-    bool is_known = lasting;
-    int rc = is_known ? 0 : lasting_new(store, key, &lasting);
+    bool is_known = resumable;
+    int rc = is_known ? 0 : lasting_new(store, key, &resumable);
     if (rc < 0)
         return rc;
-    if (lasting->session.is_expiring)
-        fencing_expire_locks(store, &lasting->session, SIZE_MAX);
-    sessions_before_change(sessions, lasting);
-    lasting->was_lapsed = is_known;
-    lasting->locks_unchecked |= is_known;
-    lasting->was_unknown |= !is_known;
-    sessions_leave(sessions, lasting, now_ms);
-    lasting_reset_covers(lasting, store->shared);
-    set_client(&lasting->session, client);
-    lasting->lapsed = lasting->same_host = false;
-    lasting->lease_ms = lease_ms;
+    if (resumable->session.is_expiring)
+        fencing_expire_locks(store, &resumable->session, SIZE_MAX);
+    sessions_before_change(sessions, resumable);
+    resumable->was_expired = is_known;
+    resumable->locks_unchecked |= is_known;
+    resumable->was_unknown |= !is_known;
+    sessions_disconnect(sessions, resumable, now_ms);
+    session_reset_scopes(resumable, store->shared);
+    set_client(&resumable->session, client);
+    resumable->expired = resumable->same_host = false;
+    resumable->lease_ms = lease_ms;
     if (lease_ms && store->coherence)
-        farewells_join(&store->coherence->farewells, &lasting->session.member.farewell);
-    store_log_session(store, lasting);
+        farewells_join(&store->coherence->farewells, &resumable->session.lease_client.farewell);
+    store_log_session(store, resumable);
     return 0;
 }
 
@@ -366,10 +367,10 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
 {
     if (store->node_id)
         fields_number(fields, "node", store->node_id);
-    if (store->state.placement.map) {
-        fields_number(fields, "cluster", store->state.placement.map->cluster);
-        fields_number(fields, "number", store->state.placement.number);
-        fields_number(fields, "map", store->state.placement.map->version);
+    if (store->state.ownership.map) {
+        fields_number(fields, "cluster", store->state.ownership.map->cluster);
+        fields_number(fields, "number", store->state.ownership.number);
+        fields_number(fields, "map", store->state.ownership.map->version);
     }
     if (!store->members)
         return;
@@ -384,17 +385,17 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
 }
 
 /* Logs what a restarted store must know of the session, unless the log knows it already. */
-static void describe(struct exec *exec, struct lasting *lasting, bool is_known, uint32_t lease_ms)
+static void describe(struct exec *exec, struct resumable_session *resumable, bool is_known, uint32_t lease_ms)
 {
     const struct kv_request *request = exec->request;
     bool same_host =
         request->options & KV_OPT_HOST && request->host.len && bytes_equal(request->host, bytes_of(host_boot_id()));
-    if (is_known && lasting->same_host == same_host && lasting->lease_ms == lease_ms)
+    if (is_known && resumable->same_host == same_host && resumable->lease_ms == lease_ms)
         return;
-    lasting->same_host = same_host;
-    lasting->lease_ms = lease_ms;
+    resumable->same_host = same_host;
+    resumable->lease_ms = lease_ms;
     exec_renew(exec); /* a session may have been forgotten for this one, which was a record */
-    tell(exec, SESSION_BEGINS, lasting);
+    tell(exec, SESSION_STARTED, resumable);
 }
 
 /* While writes are rejected, a new session would wait with them. A client that needs no leases does without one. */
@@ -408,9 +409,9 @@ bool store_needs_lease(const struct store *store, const struct session *session,
 {
     unsigned flags = kv_op_info(request->op)->flags;
     if (request->op == KV_OP_HELLO && wants_lasting(store, request)) { /* resuming a session logs nothing */
-        const struct lasting *lasting = sessions_find(&store->state.sessions, request->session);
-        return !lasting || lasting->lapsed ||
-               (lasting->session.user_is_known && lasting->session.user != session->user);
+        const struct resumable_session *resumable = sessions_find(&store->state.sessions, request->session);
+        return !resumable || resumable->expired ||
+               (resumable->session.user_is_known && resumable->session.user != session->user);
     }
     bool is_rejected = store->refusal && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
     return !(flags & KV_OP_L) && !is_rejected;
@@ -433,44 +434,44 @@ int exec_HELLO(struct exec *exec)
         rc = take_lasting(exec, &resumed, &lapsed);
     if (rc < 0)
         return rc;
-    struct lasting *lasting = exec->outcome->session;
-    struct session *session = lasting ? &lasting->session : exec->session;
-    if (lasting)
-        sessions_before_change(&store->state.sessions, lasting);
+    struct resumable_session *resumable = exec->outcome->session;
+    struct session *session = resumable ? &resumable->session : exec->session;
+    if (resumable)
+        sessions_before_change(&store->state.sessions, resumable);
     session->reads_replica = request->options & KV_OPT_REPLICA;
     bool renamed = request->options & KV_OPT_CLIENT && set_client(session, request->name);
-    rc = leases ? coherence_join(coherence, &session->member) : 0;
+    rc = leases ? coherence_join(coherence, &session->lease_client) : 0;
     if (rc < 0)
         return rc;
     /* An older client does not know the question `gone`, and would break the connection. */
-    if (leases && session->lasting)
-        farewells_join(&coherence->farewells, &session->member.farewell);
-    if (lasting && (!resumed || lapsed)) {
-        lasting->locks_unchecked = lapsed;
-        lasting_reset_covers(lasting, store->shared);
-        lasting->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
+    if (leases && session->resumable)
+        farewells_join(&coherence->farewells, &session->lease_client.farewell);
+    if (resumable && (!resumed || lapsed)) {
+        resumable->locks_unchecked = lapsed;
+        session_reset_scopes(resumable, store->shared);
+        resumable->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
     }
-    if (lasting && leases)
-        session->member.cover = &lasting->cached;
-    if (lasting && (lasting->was_lapsed || lasting->was_unknown)) {
-        resumed = !lasting->was_unknown;
-        lapsed |= lasting->was_lapsed;
-        lasting->was_lapsed = lasting->was_unknown = false;
+    if (resumable && leases)
+        session->lease_client.cover = &resumable->lease_scope;
+    if (resumable && (resumable->was_expired || resumable->was_unknown)) {
+        resumed = !resumable->was_unknown;
+        lapsed |= resumable->was_expired;
+        resumable->was_expired = resumable->was_unknown = false;
     }
-    if (lasting)
-        describe(exec, lasting, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->term_ms : 0);
+    if (resumable)
+        describe(exec, resumable, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->term_ms : 0);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_text(&fields, "server", "kvcored");
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
-    fields_number(&fields, "session", session->lasting ? session->lasting->key : session->id);
+    fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
     if (lasts)
         fields_number(&fields, "resumed", resumed);
     if (lasts)
         fields_number(&fields, "rounds", 1);
     if (lasts)
         fields_number(&fields, "fencing", 1);
-    if (lapsed || session->expired_locker.count || (session->lasting && session->lasting->expected))
+    if (lapsed || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
     if (store->loading)
         fields_number(&fields, "loading", store->loaded_percent);
@@ -484,8 +485,8 @@ int exec_HELLO(struct exec *exec)
 
 int exec_BYE(struct exec *exec)
 {
-    if (exec->session->lasting)
-        exec->session->lasting->leaves = true;
+    if (exec->session->resumable)
+        exec->session->resumable->is_closing = true;
     return 0;
 }
 
@@ -499,19 +500,19 @@ int exec_CLAIM(struct exec *exec)
         return fencing_note_checked(exec);
     if (!request->node_count)
         fencing_end_expired_locks(exec->store, session);
-    if (!session->lasting || !session->lasting->expected)
+    if (!session->resumable || !session->resumable->awaiting_reclaim)
         return 0; /* a repeated claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
-        const struct node *node = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        bool is_held = node && node->flags & NODE_EXT && node_ext(node)->holds && exec_may_see(exec, node);
+        const struct node *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
+        bool is_held = inode && inode->flags & NODE_EXT && node_ext(inode)->holds && exec_may_see(exec, inode);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;
     }
     if (request->node_count)
         return 0;
-    sessions_give_up(&exec->store->state.sessions, session->lasting);
+    sessions_end_reclaim(&exec->store->state.sessions, session->resumable);
     (void)store_end_claims_if_due(exec->store);
     return 0;
 }
@@ -527,18 +528,18 @@ int exec_CLIENTS(struct exec *exec)
     int64_t now_ms = clock_mono_ms(exec->store->options.clock);
     const struct session *session = TAILQ_FIRST(&exec->store->all_sessions);
     for (; session && left > 0; session = TAILQ_NEXT(session, all)) {
-        const struct lasting *lasting = session->lasting;
-        if (session->id <= since || (lasting && lasting->lapsed))
+        const struct resumable_session *resumable = session->resumable;
+        if (session->id <= since || (resumable && resumable->expired))
             continue;
         left--;
         fields_row(&fields);
         fields_number(&fields, "session", session->id);
         fields_text(&fields, "client", "%s", session->client);
         fields_text(&fields, "address", "%s", session->address);
-        fields_text(&fields, "state", "%s", lasting && lasting->away ? "away" : "connected");
-        fields_number(&fields, "age_s", (uint64_t)(now_ms - session->begun_ms) / 1000);
-        fields_number(&fields, "idle_s", (uint64_t)(now_ms - session->heard_ms) / 1000);
-        fields_number(&fields, "leases", session->member.joined ? session->member.lessee.count : 0);
+        fields_text(&fields, "state", "%s", resumable && resumable->disconnected ? "away" : "connected");
+        fields_number(&fields, "age_s", (uint64_t)(now_ms - session->started_ms) / 1000);
+        fields_number(&fields, "idle_s", (uint64_t)(now_ms - session->last_recv_ms) / 1000);
+        fields_number(&fields, "leases", session->lease_client.joined ? session->lease_client.lessee.count : 0);
         fields_number(&fields, "locks", session->locker.count);
         fields_number(&fields, "held", session->held.count);
         fields_text(&fields, "user", "%s", session->user ? session->user->name : "");
@@ -552,16 +553,16 @@ int exec_KILL(struct exec *exec)
     struct session *session = TAILQ_FIRST(&store->all_sessions);
     while (session && session->id != exec->request->ticket)
         session = TAILQ_NEXT(session, all);
-    if (!session || (session->lasting && session->lasting->lapsed))
+    if (!session || (session->resumable && session->resumable->expired))
         return kv_reply_fail(exec->reply, -ENOENT, "kill: there is no session %llu; `kv clients` shows them",
                              (unsigned long long)exec->request->ticket);
-    if (session->lasting)
-        session->lasting->leaves = true;
-    if (!session->connection && !session->lasting)
+    if (session->resumable)
+        session->resumable->is_closing = true;
+    if (!session->connection && !session->resumable)
         return kv_reply_fail(exec->reply, -EPERM, "kill: that is the mount which runs this store; unmount it");
     exec->outcome->killed = session->connection;
     if (!session->connection)
-        forget(store, session->lasting);
+        forget(store, session->resumable);
     return 0;
 }
 
@@ -569,8 +570,8 @@ void sessions_info(const struct store *store, struct kv_fields *fields)
 {
     const struct sessions *sessions = &store->state.sessions;
     fields_number(fields, "sessions.lasting", sessions->by_key.count);
-    fields_number(fields, "sessions.expected", sessions->expected);
+    fields_number(fields, "sessions.expected", sessions->awaiting_reclaim);
     fields_number(fields, "sessions.resumed", sessions->resumed);
-    fields_number(fields, "sessions.lapsed", sessions->lapsed);
-    fields_number(fields, "sessions.requests_repeated", sessions->repeated);
+    fields_number(fields, "sessions.lapsed", sessions->expired);
+    fields_number(fields, "sessions.requests_repeated", sessions->replayed);
 }

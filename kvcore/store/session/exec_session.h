@@ -33,7 +33,7 @@ void sessions_info(const struct store *store, struct kv_fields *fields);
  * that is away, by a record of its own. KV_BUSY, -ENOMEM. */
 int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client);
 /* Writes a record with the session's present flags. Not inside a request that has changed something. */
-void store_log_session(struct store *store, const struct lasting *lasting);
+void store_log_session(struct store *store, const struct resumable_session *resumable);
 /* Frees store->ended_holds without releasing the inodes. */
 void store_drop_ended_holds(struct store *store);
 /* Frees the lasting sessions without logging anything, as if the process had ended here. */

@@ -26,9 +26,9 @@ static int check_id(struct exec *exec, uint64_t id)
 
 int fencing_check(struct exec *exec)
 {
-    struct node *node;
-    int rc = exec_node(exec, locked_ref(exec->request), &node);
-    return rc < 0 ? rc : check_id(exec, node->id);
+    struct node *inode;
+    int rc = exec_node(exec, locked_ref(exec->request), &inode);
+    return rc < 0 ? rc : check_id(exec, inode->id);
 }
 
 /* A key is not looked up, because the result would reveal whether it exists. */
@@ -41,18 +41,18 @@ void fencing_explain_denial(struct exec *exec)
 
 /* --- grants --- */
 
-void fencing_note_grant(struct store *store, uint64_t id, const struct lock_claim *claim)
+void fencing_note_grant(struct store *store, uint64_t id, const struct lock_claim *spec)
 {
     const struct lock_claim *expired;
-    while ((expired = locks_test(&store->expired_locks, id, claim)))
+    while ((expired = locks_test(&store->expired_locks, id, spec)))
         locks_end_on(&store->expired_locks, id, expired->locker);
 }
 
-int fencing_take(struct store *store, uint64_t id, const struct lock_claim *claim, struct lock_wait *wait)
+int fencing_take(struct store *store, uint64_t id, const struct lock_claim *spec, struct lock_wait *wait)
 {
-    int rc = locks_take(&store->locks, id, claim, wait);
+    int rc = locks_take(&store->locks, id, spec, wait);
     if (rc == 0)
-        fencing_note_grant(store, id, claim);
+        fencing_note_grant(store, id, spec);
     return rc;
 }
 
@@ -66,45 +66,45 @@ void fencing_delay_grant(const struct store *store, struct store_wait *wait)
 /* --- reclaims --- */
 
 /* A session loses all its locks on a file or none, so one failure also rejects its later reclaims on that file. */
-static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_claim *spec)
 {
     struct store *store = exec->store;
-    struct lasting *lasting = exec->session->lasting;
-    bool is_rejected = lasting->rejects_reclaims || radix_find(&lasting->failed_reclaims, id);
-    int rc = is_rejected ? -EAGAIN : fencing_take(store, id, claim, NULL);
+    struct resumable_session *resumable = exec->session->resumable;
+    bool is_rejected = resumable->rejects_reclaims || radix_find(&resumable->failed_reclaims, id);
+    int rc = is_rejected ? -EAGAIN : fencing_take(store, id, spec, NULL);
     if (rc == 0)
         return 0;
     locks_end_on(&store->locks, id, &exec->session->locker);
-    if (radix_set(&lasting->failed_reclaims, &store->state.sessions.mem, id, lasting) < 0)
-        lasting->rejects_reclaims = true;
+    if (radix_set(&resumable->failed_reclaims, &store->state.sessions.mem, id, resumable) < 0)
+        resumable->rejects_reclaims = true;
     return rc == -EAGAIN ? fail_as_lost(exec) : rc;
 }
 
-int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *claim)
+int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *spec)
 {
     struct store *store = exec->store;
     struct session *session = exec->session;
-    if (session->lasting && session->lasting->expected && !session->lasting->locks_unchecked)
-        return reclaim_in_grace_period(exec, id, claim);
+    if (session->resumable && session->resumable->awaiting_reclaim && !session->resumable->locks_unchecked)
+        return reclaim_in_grace_period(exec, id, spec);
     if (locks_held_by(&store->expired_locks, id, &session->expired_locker)) {
         locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
-        if (session->restricted)
+        if (session->non_admin)
             locks_end_unentitled(store, id);
     }
-    return locks_has_own(&store->locks, id, claim) ? 0 : fail_as_lost(exec);
+    return locks_has_own(&store->locks, id, spec) ? 0 : fail_as_lost(exec);
 }
 
 int fencing_note_checked(struct exec *exec)
 {
-    struct lasting *lasting = exec->session->lasting;
+    struct resumable_session *resumable = exec->session->resumable;
     if (exec->request->node_count)
         return kv_reply_fail(exec->reply, -EINVAL, "claim: the option checked takes no ids");
     /* In the grace period a reclaim that follows would be trusted. */
-    if (!lasting || !lasting->locks_unchecked || lasting->must_reconnect || lasting->expected)
+    if (!resumable || !resumable->locks_unchecked || resumable->must_reconnect || resumable->awaiting_reclaim)
         return 0;
-    sessions_before_change(&exec->store->state.sessions, lasting);
-    lasting->locks_unchecked = false;
-    store_log_session(exec->store, lasting);
+    sessions_before_change(&exec->store->state.sessions, resumable);
+    resumable->locks_unchecked = false;
+    store_log_session(exec->store, resumable);
     return 0;
 }
 
@@ -118,7 +118,7 @@ static void set_expiring(struct store *store, struct session *session, bool is_e
         LIST_REMOVE(session, expiring);
     session->is_expiring = is_expiring;
     if (!is_expiring)
-        session->expiring_node = 0;
+        session->expiring_inode = 0;
 }
 
 /* A session can reclaim all its locks on a file or none. So if a slice ends within a file, and either part of those
@@ -126,15 +126,15 @@ static void set_expiring(struct store *store, struct session *session, bool is_e
 void fencing_expire_locks(struct store *store, struct session *session, size_t max)
 {
     struct locker *held = &session->locker, *expired = &session->expired_locker;
-    if (session->expiring_node && !locks_held_by(&store->locks, session->expiring_node, held))
-        locks_end_on(&store->expired_locks, session->expiring_node, expired);
+    if (session->expiring_inode && !locks_held_by(&store->locks, session->expiring_inode, held))
+        locks_end_on(&store->expired_locks, session->expiring_inode, expired);
     while (held->count && max > 0) {
         uint64_t id = locker_any_node(held);
-        if (id == session->expiring_node && !locks_held_by(&store->expired_locks, id, expired))
+        if (id == session->expiring_inode && !locks_held_by(&store->expired_locks, id, expired))
             max -= locks_end_part(&store->locks, id, held, max);
         else
             max -= locks_move(&store->locks, id, held, &store->expired_locks, expired, max);
-        session->expiring_node = locks_held_by(&store->locks, id, held) ? id : 0;
+        session->expiring_inode = locks_held_by(&store->locks, id, held) ? id : 0;
     }
     set_expiring(store, session, held->count);
 }
@@ -154,14 +154,14 @@ void fencing_end_expired_locks(struct store *store, struct session *session)
 
 void fencing_note_revoked(struct store *store, struct session *session)
 {
-    struct lasting *lasting = session->lasting;
-    if (!lasting)
+    struct resumable_session *resumable = session->resumable;
+    if (!resumable)
         return;
-    lasting->must_reconnect = lasting->lease_ms != 0;
-    if (lasting->locks_unchecked)
+    resumable->must_reconnect = resumable->lease_ms != 0;
+    if (resumable->locks_unchecked)
         return;
-    sessions_before_change(&store->state.sessions, lasting);
-    lasting->locks_unchecked = lasting->revocation_unlogged = store->has_unlogged_revocations = true;
+    sessions_before_change(&store->state.sessions, resumable);
+    resumable->locks_unchecked = resumable->revocation_unlogged = store->has_unlogged_revocations = true;
 }
 
 void fencing_log_revocations(struct store *store)
@@ -171,22 +171,22 @@ void fencing_log_revocations(struct store *store)
         return;
     store->has_unlogged_revocations = false;
     TAILQ_FOREACH(session, &store->all_sessions, all) {
-        if (!session->lasting || !session->lasting->revocation_unlogged)
+        if (!session->resumable || !session->resumable->revocation_unlogged)
             continue;
-        session->lasting->revocation_unlogged = false;
-        store_log_session(store, session->lasting);
+        session->resumable->revocation_unlogged = false;
+        store_log_session(store, session->resumable);
         store->revoked_index = store->state.index;
     }
 }
 
 struct session *fencing_next_to_disconnect(struct store *store)
 {
-    struct lasting *lasting;
-    TAILQ_FOREACH(lasting, &store->state.sessions.connected, list) {
-        if (!lasting->must_reconnect)
+    struct resumable_session *resumable;
+    TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
+        if (!resumable->must_reconnect)
             continue;
-        lasting->must_reconnect = false;
-        return &lasting->session;
+        resumable->must_reconnect = false;
+        return &resumable->session;
     }
     return NULL;
 }

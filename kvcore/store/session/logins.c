@@ -21,27 +21,27 @@ const struct user *logins_restricted(const struct store *store, struct bytes nam
     return user ? restricted_of(user) : &removed_user;
 }
 
-static struct session *session_of(const struct lease_client *member)
+static struct session *session_of(const struct lease_client *client)
 {
-    return container_of(member, struct session, member);
+    return container_of(client, struct session, lease_client);
 }
 
 /* --- what mounts are not told --- */
 
-static bool hides_name(void *owner, const struct lease_client *member, uint64_t dir, struct bytes name)
+static bool hides_name(void *owner, const struct lease_client *client, uint64_t dir, struct bytes name)
 {
     const struct store *store = owner;
-    const struct user *user = session_of(member)->restricted;
-    const struct node *node = user ? tree_find(store->state.tree, dir) : NULL;
-    return node && node_is_dir(node) && reach_name(user, node, name) == RIGHT_NONE;
+    const struct user *user = session_of(client)->non_admin;
+    const struct node *inode = user ? tree_find(store->state.tree, dir) : NULL;
+    return inode && node_is_dir(inode) && effective_perm_of_name(user, inode, name) == RIGHT_NONE;
 }
 
-static bool hides_node(void *owner, const struct lease_client *member, uint64_t id)
+static bool hides_node(void *owner, const struct lease_client *client, uint64_t id)
 {
     const struct store *store = owner;
-    const struct user *user = session_of(member)->restricted;
-    const struct node *node = user ? tree_find(store->state.tree, id) : NULL;
-    return user && (!node || reach_node(user, node, RIGHT_PASS) == RIGHT_NONE);
+    const struct user *user = session_of(client)->non_admin;
+    const struct node *inode = user ? tree_find(store->state.tree, id) : NULL;
+    return user && (!inode || effective_perm_of_inode(user, inode, RIGHT_PASS) == RIGHT_NONE);
 }
 
 /* --- what a session loses --- */
@@ -56,19 +56,19 @@ struct loss {
 static void note_if_lost(const struct loss *loss, uint64_t id)
 {
     struct session *session = loss->session;
-    if (!session->restricted || !hides_node(loss->store, &session->member, id))
+    if (!session->non_admin || !hides_node(loss->store, &session->lease_client, id))
         return;
-    if (session->lost && session->lost->count >= SESSION_LOST_MAX)
-        hash_set_free(&session->lost);
-    (void)hash_set_add(&session->lost, session_lost_hash(id));
+    if (session->revoked_ids && session->revoked_ids->count >= SESSION_LOST_MAX)
+        hash_set_free(&session->revoked_ids);
+    (void)hash_set_add(&session->revoked_ids, session_revoked_hash(id));
 }
 
 /* True for every file with several names, since these may be too many to look at. */
-static bool may_be_within(const struct node *node, const struct node *top)
+static bool may_be_within(const struct node *inode, const struct node *top)
 {
-    if (node == top || (!node_is_dir(node) && node_nlink(node) > 1))
+    if (inode == top || (!node_is_dir(inode) && node_nlink(inode) > 1))
         return true;
-    for (const struct dentry *up = node_first_dentry(node); up; up = node_dir_dentry(up->dir))
+    for (const struct dentry *up = node_first_dentry(inode); up; up = node_dir_dentry(up->dir))
         if (up->dir == top)
             return true;
     return false;
@@ -77,10 +77,10 @@ static bool may_be_within(const struct node *node, const struct node *top)
 static bool is_recalled(void *user, uint64_t id)
 {
     const struct loss *loss = user;
-    const struct node *node = tree_find(loss->store->state.tree, id);
-    if (loss->below && !(node && may_be_within(node, loss->below)))
+    const struct node *inode = tree_find(loss->store->state.tree, id);
+    if (loss->below && !(inode && may_be_within(inode, loss->below)))
         return false;
-    if (node)
+    if (inode)
         note_if_lost(loss, id);
     return true;
 }
@@ -88,54 +88,55 @@ static bool is_recalled(void *user, uint64_t id)
 static void recall(struct store *store, struct session *session, const struct node *below)
 {
     struct loss loss = {store, session, below};
-    if (session->member.joined)
-        leases_recall_of(&store->coherence->leases, &session->member.lessee, is_recalled, &loss);
+    if (session->lease_client.joined)
+        leases_recall_of(&store->coherence->leases, &session->lease_client.lessee, is_recalled, &loss);
 }
 
 /* A node has got another key. */
-static void after_move(struct store *store, const struct node *node, uint64_t from_id, struct bytes from)
+static void after_move(struct store *store, const struct node *inode, uint64_t from_id, struct bytes from)
 {
     const struct node *from_dir = tree_find(store->state.tree, from_id);
-    struct lease_client *member;
-    TAILQ_FOREACH(member, &store->coherence->members, list) {
-        struct session *session = session_of(member);
-        enum right before = session->restricted ? reach_name(session->restricted, from_dir, from) : RIGHT_NONE;
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &store->coherence->members, list) {
+        struct session *session = session_of(client);
+        enum right before =
+            session->non_admin ? effective_perm_of_name(session->non_admin, from_dir, from) : RIGHT_NONE;
         if (before == RIGHT_NONE ||
-            (before >= RIGHT_READ && reach_node(session->restricted, node, RIGHT_READ) >= RIGHT_READ))
+            (before >= RIGHT_READ && effective_perm_of_inode(session->non_admin, inode, RIGHT_READ) >= RIGHT_READ))
             continue;
-        if (node_is_dir(node))
-            recall(store, session, node);
-        else if (leases_is_holder(&store->coherence->leases, &member->lessee, node->id)) /* the effect recalls it */
-            note_if_lost(&(struct loss){store, session, NULL}, node->id);
+        if (node_is_dir(inode))
+            recall(store, session, inode);
+        else if (leases_is_holder(&store->coherence->leases, &client->lessee, inode->id)) /* the effect recalls it */
+            note_if_lost(&(struct loss){store, session, NULL}, inode->id);
     }
 }
 
 /* The node has other keys than before, and so has all that lies below it. */
-static void judge_locks(struct store *store, const struct node *node)
+static void judge_locks(struct store *store, const struct node *inode)
 {
     struct session *session;
-    bool may_have_locks = node_is_dir(node) || locks_has(&store->locks, node->id);
+    bool may_have_locks = node_is_dir(inode) || locks_has(&store->locks, inode->id);
     if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->early_locks))
         TAILQ_FOREACH(session, &store->all_sessions, all)
             locks_dismiss_unentitled(store, session);
     if (may_have_locks)
-        locks_end_unentitled(store, node_is_dir(node) ? 0 : node->id);
+        locks_end_unentitled(store, node_is_dir(inode) ? 0 : inode->id);
 }
 
 /* Has a session with locks or waiting requests fewer rights in this directory than under its old name? */
 static bool weakens_a_locker(struct store *store, const struct node *dir, uint64_t from_id, struct bytes from)
 {
     struct session *session;
-    struct way before, now;
+    struct key_builder before, now;
     if (!store->locks.held && TAILQ_EMPTY(&store->early_locks))
         return false;
-    if (!way_begin_at(&before, tree_find(store->state.tree, from_id)) || !way_begin_at(&now, dir))
+    if (!key_builder_init_at(&before, tree_find(store->state.tree, from_id)) || !key_builder_init_at(&now, dir))
         return true;
-    way_down(&before, from);
+    key_builder_push(&before, from);
     TAILQ_FOREACH(session, &store->all_sessions, all) {
-        if (!session->restricted || (!session->locker.count && LIST_EMPTY(&session->deferred.all)))
+        if (!session->non_admin || (!session->locker.count && LIST_EMPTY(&session->deferred.all)))
             continue;
-        if (rights_may_fall(&session->restricted->rights, way_key(&before), way_key(&now)))
+        if (rights_may_fall(&session->non_admin->rights, key_builder_key(&before), key_builder_key(&now)))
             return true;
     }
     return false;
@@ -144,13 +145,13 @@ static bool weakens_a_locker(struct store *store, const struct node *dir, uint64
 /* The node of this id has lost a name. */
 static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, struct bytes name)
 {
-    const struct node *node = id ? tree_find(store->state.tree, id) : NULL;
-    if (!node || node_nlink(node) == 0)
+    const struct node *inode = id ? tree_find(store->state.tree, id) : NULL;
+    if (!inode || node_nlink(inode) == 0)
         return;
     if (store->coherence)
-        after_move(store, node, dir, name);
-    if (!node_is_dir(node) || weakens_a_locker(store, node, dir, name)) /* for a directory all locks are looked at */
-        judge_locks(store, node);
+        after_move(store, inode, dir, name);
+    if (!node_is_dir(inode) || weakens_a_locker(store, inode, dir, name)) /* for a directory all locks are looked at */
+        judge_locks(store, inode);
 }
 
 void logins_after_effect(struct store *store, const struct effect *effect)
@@ -179,10 +180,10 @@ static bool has_same_rights(const struct user *one, const struct user *other)
 /* Returns whether that changes its rights. */
 static bool set_user(struct session *session, const struct user *user)
 {
-    const struct user *before = session->restricted;
+    const struct user *before = session->non_admin;
     session->user = user;
-    session->restricted = restricted_of(user);
-    return !has_same_rights(before, session->restricted);
+    session->non_admin = restricted_of(user);
+    return !has_same_rights(before, session->non_admin);
 }
 
 /* Call it before locks end, which the session's waiting requests could be granted. */
@@ -208,7 +209,7 @@ void store_session_login(struct store *store, struct session *session, const str
 void store_use_users(struct store *store, const struct users *users)
 {
     struct session *session;
-    passages_use_users(&store->state.passages, users);
+    traverse_dirs_set_users(&store->state.traverse_dirs, users);
     store->users = users_count(users) ? users : NULL;
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         const struct user *user = session->user ? users_find(users, bytes_of(session->user->name)) : NULL;
@@ -219,13 +220,13 @@ void store_use_users(struct store *store, const struct users *users)
     fencing_log_revocations(store);
 }
 
-bool store_may_administer(const struct session *session) { return session->authenticated && !session->restricted; }
+bool store_may_administer(const struct session *session) { return session->authenticated && !session->non_admin; }
 
-static void add_right(struct kv_fields *fields, const char *user, enum right right, const char *prefix)
+static void add_right(struct kv_fields *fields, const char *user, enum right perm, const char *prefix)
 {
     fields_row(fields);
     fields_bytes(fields, "user", bytes_of(user));
-    fields_bytes(fields, "right", bytes_of(right_name(right)));
+    fields_bytes(fields, "right", bytes_of(right_name(perm)));
     fields_bytes(fields, "prefix", bytes_of(prefix));
 }
 

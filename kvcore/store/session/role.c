@@ -26,35 +26,35 @@ static void renumber(struct store *store, struct session_list *early)
         session->id = ++store->next_session;
 }
 
-static void expect(struct store *store, struct lasting *lasting)
+static void expect(struct store *store, struct resumable_session *resumable)
 {
-    struct session *session = &lasting->session;
-    int64_t lease_ms = lasting->lease_ms > store_term_ms(store) ? lasting->lease_ms : store_term_ms(store);
-    session->lasting = lasting;
+    struct session *session = &resumable->session;
+    int64_t lease_ms = resumable->lease_ms > store_term_ms(store) ? resumable->lease_ms : store_term_ms(store);
+    session->resumable = resumable;
     session->authenticated = true;
-    session->begun_ms = session->heard_ms = clock_mono_ms(store->options.clock);
+    session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
     /* What this node has inherited is committed with the first record of its epoch. */
-    lasting->covered_index = lasting->cached.bounded || lasting->locked.bounded ? store->state.index : 0;
+    resumable->scope_index = resumable->lease_scope.bounded || resumable->lock_scope.bounded ? store->state.index : 0;
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
-    if (lasting->expected && lasting->lease_ms)
+    if (resumable->awaiting_reclaim && resumable->lease_ms)
         open_inodes_await(store, session);
     /* Without memory for this, changes do not wait for the client's kernel. */
-    if (store->coherence && lasting->expected && lasting->lease_ms)
-        (void)coherence_expect(store->coherence, &session->member, &lasting->cached,
-                               lasting->same_host ? SESSION_NEARBY_MS : lease_ms);
+    if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
+        (void)coherence_expect(store->coherence, &session->lease_client, &resumable->lease_scope,
+                               resumable->same_host ? SESSION_NEARBY_MS : lease_ms);
 }
 
 static void expect_all(struct store *store)
 {
     struct session_list early = TAILQ_HEAD_INITIALIZER(early);
-    struct lasting *lasting;
+    struct resumable_session *resumable;
     uint64_t id;
     TAILQ_CONCAT(&early, &store->all_sessions, all);
-    sessions_expect(&store->state.sessions, clock_mono_ms(store->options.clock));
-    for (uint64_t from = 0; (lasting = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
-        expect(store, lasting);
+    sessions_start_grace(&store->state.sessions, clock_mono_ms(store->options.clock));
+    for (uint64_t from = 0; (resumable = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
+        expect(store, resumable);
     if (sessions_any(&store->state.sessions))
         renumber(store, &early);
     TAILQ_CONCAT(&store->all_sessions, &early, all);
@@ -63,7 +63,7 @@ static void expect_all(struct store *store)
 void store_expect_sessions(struct store *store, struct sessions *sessions)
 {
     sessions_move(&store->state.sessions, sessions);
-    sessions_forget_covers(&store->state.sessions); /* a node without replicas does not keep them up */
+    sessions_invalidate_scopes(&store->state.sessions); /* a node without replicas does not keep them up */
     expect_all(store);
 }
 
@@ -73,7 +73,7 @@ void store_lead(struct store *store)
     store->follows = store->is_ahead = false;
     store->primary[0] = '\0';
     locks_sweep(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
-    cluster_lead(&store->cluster);
+    shard_runtime_reset(&store->cluster);
     expect_all(store);
 }
 
@@ -83,25 +83,25 @@ static void take_everything(struct store *store, struct session *session)
 {
     fencing_end_locks(store, session);
     if (store->coherence)
-        coherence_end_session(store->coherence, &session->member);
+        coherence_end_session(store->coherence, &session->lease_client);
     radix_close(&session->held, &store->state.tree->mem);
     radix_close(&session->reserved, &store->state.tree->mem);
-    hash_set_free(&session->lost);
+    hash_set_free(&session->revoked_ids);
     open_inodes_end_session(store, session);
 }
 
-void store_retire(struct store *store, struct lasting *lasting)
+void store_retire(struct store *store, struct resumable_session *resumable)
 {
-    struct session *session = &lasting->session, bare = {.id = session->id};
+    struct session *session = &resumable->session, bare = {.id = session->id};
     take_everything(store, session);
     TAILQ_REMOVE(&store->all_sessions, session, all);
     store->session_count--;
     memcpy(bare.client, session->client, sizeof bare.client);
     *session = bare;
-    sessions_give_up(&store->state.sessions, lasting);
-    lasting->leaves = lasting->must_reconnect = lasting->revocation_unlogged = false;
-    if (!lasting->away)
-        sessions_leave(&store->state.sessions, lasting, 0);
+    sessions_end_reclaim(&store->state.sessions, resumable);
+    resumable->is_closing = resumable->must_reconnect = resumable->revocation_unlogged = false;
+    if (!resumable->disconnected)
+        sessions_disconnect(&store->state.sessions, resumable, 0);
 }
 
 void store_follow(struct store *store, const char *primary)
@@ -117,8 +117,8 @@ void store_follow(struct store *store, const char *primary)
         deferred_list_drop(&session->deferred); /* before any lock ends, which would be granted to those who wait */
     for (session = TAILQ_FIRST(&store->all_sessions); session; session = next) {
         next = TAILQ_NEXT(session, all);
-        if (session->lasting && !session->connection)
-            store_retire(store, session->lasting);
+        if (session->resumable && !session->connection)
+            store_retire(store, session->resumable);
         else
             take_everything(store, session);
     }

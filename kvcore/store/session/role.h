@@ -16,6 +16,6 @@ void store_lead(struct store *store);
 /* Takes over the lasting sessions of an earlier run, and expects their clients back. */
 void store_expect_sessions(struct store *store, struct sessions *sessions);
 /* In a store that follows: leaves of the session what the log describes, and records nothing. */
-void store_retire(struct store *store, struct lasting *lasting);
+void store_retire(struct store *store, struct resumable_session *resumable);
 
 #endif

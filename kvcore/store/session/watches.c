@@ -65,7 +65,7 @@ static uint64_t told_id(uint64_t id) { return id & ((1ull << 53) - 1); }
 static bool is_watched(const struct question *question, const struct history_event *event)
 {
     for (size_t i = 0; i < question->count; i++)
-        if (history_concerns(event, question->prefixes[i]))
+        if (history_event_matches(event, question->prefixes[i]))
             return true;
     return false;
 }
@@ -79,7 +79,7 @@ static bool is_visible(const struct user *user, struct bytes key, bool is_dir)
  * end, only that the other name has come or gone. */
 static bool concerns(const struct question *question, const struct history_event *event, struct history_event *ret_seen)
 {
-    const struct user *user = question->session->restricted;
+    const struct user *user = question->session->non_admin;
     *ret_seen = *event;
     if (!user)
         return is_watched(question, event);
@@ -96,7 +96,7 @@ static bool concerns(const struct question *question, const struct history_event
 
 static int check_rights(const struct question *question, struct kv_reply *reply)
 {
-    const struct user *user = question->session->restricted;
+    const struct user *user = question->session->non_admin;
     for (size_t i = 0; user && i < question->count; i++)
         if (!is_visible(user, question->prefixes[i], true))
             return permission_deny(reply, KV_OP_WATCH, user, RIGHT_READ, question->prefixes[i]);
@@ -114,7 +114,7 @@ static int say_gone(const struct watches *watches, uint64_t since, struct kv_rep
             "watch: there is no index %llu yet, the last is %llu: this is another store, or it has lost "
             "what it had; read the keys anew and watch from there",
             (unsigned long long)since, (unsigned long long)history->index);
-    if (history_lost(history, since))
+    if (history_is_in_gap(history, since))
         return kv_reply_fail(reply, -ERANGE,
                              "watch: the store has lost what it did up to index %llu: it was started again after a "
                              "failure; read the keys anew and watch from there",
@@ -146,20 +146,20 @@ static int add_event(struct buf *rows, const struct history_event *event)
 
 static int add_mark(struct buf *rows, const struct history_event *event)
 {
-    struct history_mark mark = history_mark_of(event);
+    struct history_marker marker = history_marker_of(event);
     const struct kv_field fields[] = {
         {.name = "index", .number = event->index, .begins = true},
-        {.name = "move", .number = mark.move},
-        {.name = "source", .number = mark.from},
-        {.name = "target", .number = mark.to},
-        {.name = "emptied", .number = mark.emptied},
+        {.name = "move", .number = marker.migration},
+        {.name = "source", .number = marker.from},
+        {.name = "target", .number = marker.to},
+        {.name = "emptied", .number = marker.emptied},
     };
     return buf_append(rows, fields, sizeof fields);
 }
 
 static bool ends_at(const struct question *question, const struct history_event *event)
 {
-    return event->kind == HISTORY_MARK && !question->takes_marks && history_mark_of(event).gives;
+    return event->kind == HISTORY_MARKER && !question->takes_marks && history_marker_of(event).is_source;
 }
 
 /* Gathers the events of whole requests, until there are enough or enough events were compared. *ret_index is the last
@@ -167,7 +167,7 @@ static bool ends_at(const struct question *question, const struct history_event 
 static int gather(struct watches *watches, const struct question *question, struct buf *rows, uint64_t *ret_index)
 {
     struct history *history = &watches->store->state.history;
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event, visible;
     size_t count = 0, bytes = 0, seen = 0;
     uint64_t index = question->since;
@@ -182,7 +182,7 @@ static int gather(struct watches *watches, const struct question *question, stru
         }
         index = event.index;
         seen++;
-        bool is_mark = event.kind == HISTORY_MARK;
+        bool is_mark = event.kind == HISTORY_MARKER;
         if (is_mark ? !question->takes_marks : !concerns(question, &event, &visible))
             continue;
         rc = is_mark ? add_mark(rows, &event) : add_event(rows, &visible);
@@ -229,9 +229,9 @@ static void watch_answer(struct deferred *deferred, struct kv_reply *reply)
     int rc = answer(watch->watches, &watch->question, reply, &index);
     if (rc < 0 && !reply->error)
         kv_reply_fail(reply, rc, "watch: %s", error_text(rc));
-    deferred->news = true;
+    deferred->reports_writes = true;
     if (store_reads_wait(store, store->options.durability))
-        deferred->safe = store_wait_least(
+        deferred->commit_wait = store_wait_least(
             store, (struct store_wait){state_index(&store->state, index), store->options.durability, true});
 }
 
@@ -301,7 +301,7 @@ static void wake(struct watch *watch, uint64_t index)
     deferred_ready(&watch->deferred);
 }
 
-static bool is_bulk(const struct history *history, struct history_place from)
+static bool is_bulk(const struct history *history, struct history_cursor from)
 {
     return history->end - from.block > BULK_BLOCKS;
 }
@@ -328,7 +328,7 @@ static struct spot *wake_spot(struct matching *matching, struct spot *spot)
     struct watch *watch = spot->watch;
     struct history_event visible;
     matching->watches->steps++;
-    if (!watch->deferred.ready && watch->question.session->restricted && matching->hidden < HIDDEN_EVENTS_MAX &&
+    if (!watch->deferred.ready && watch->question.session->non_admin && matching->hidden < HIDDEN_EVENTS_MAX &&
         !concerns(&watch->question, &matching->event, &visible)) {
         matching->hidden += watch->question.count;
         return next;
@@ -396,12 +396,12 @@ static void wake_all(const struct matching *matching)
 }
 
 /* Wakes the requests that the events since `place` concern. All these events come after `index`. */
-static void tell(struct watches *watches, struct history_place place, uint64_t index)
+static void tell(struct watches *watches, struct history_cursor place, uint64_t index)
 {
     const struct history *history = &watches->store->state.history;
     struct matching matching = {.watches = watches, .index = index, .is_bulk = is_bulk(history, place)};
     for (int rc; watches->count && (rc = history_next(history, &place, &matching.event)) != 0;) {
-        if (rc < 0 || matching.event.kind == HISTORY_MARK) {
+        if (rc < 0 || matching.event.kind == HISTORY_MARKER) {
             wake_all(&matching);
             return;
         }
@@ -428,9 +428,9 @@ static void on_end(struct store_sink *sink, uint64_t index)
         return;
     index = state_version(&watches->store->state, index);
     struct watch *first;
-    struct history_place before = watches->told;
+    struct history_cursor before = watches->told;
     uint64_t index_before = watches->told_index;
-    watches->told = history_here(&watches->store->state.history);
+    watches->told = history_tail(&watches->store->state.history);
     watches->told_index = index;
     tell(watches, before, index_before);
     while ((first = TAILQ_FIRST(&watches->waiting)) && is_overdue(first))
@@ -482,7 +482,7 @@ static int wait_for_news(struct exec *exec, const struct question *question)
     int rc = defer_watch(exec, question, &watch);
     if (!watch)
         return rc;
-    watches->told = history_here(&watches->store->state.history);
+    watches->told = history_tail(&watches->store->state.history);
     watches->told_index = watches->store->state.history.index;
     TAILQ_INSERT_TAIL(&watches->waiting, watch, list);
     for (size_t i = 0; i < question->count; i++) {
@@ -498,7 +498,7 @@ static int wait_for_news(struct exec *exec, const struct question *question)
 static bool defer_if_bulk(struct exec *exec, const struct question *question)
 {
     struct history *history = &exec->store->state.history;
-    struct history_place place;
+    struct history_cursor place;
     struct watch *watch = NULL;
     if (!exec->session->may_yield || history_find(history, question->since, &place) < 0 || !is_bulk(history, place))
         return false;
@@ -514,19 +514,20 @@ static bool defer_if_bulk(struct exec *exec, const struct question *question)
 /* Finds where a watcher begins to whom this shard is new: before the first mark after the watcher's map. */
 static int find_first_mark(struct exec *exec, uint64_t *ret_since)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct history *history = &exec->store->state.history;
     uint64_t version = exec->request->map_version;
-    struct history_place place = {history->first, 0};
+    struct history_cursor place = {history->first, 0};
     struct history_event event;
-    if (placement->map && placement->since <= version) {
+    if (ownership->map && ownership->since <= version) {
         *ret_since = history->index;
         return 0;
     }
     while (history_next(history, &place, &event) > 0) {
-        if (event.kind != HISTORY_MARK || event.index <= placement->born || history_mark_of(&event).map <= version)
+        if (event.kind != HISTORY_MARKER || event.index <= ownership->join_version ||
+            history_marker_of(&event).map <= version)
             continue;
-        if (history_mark_of(&event).previous > version)
+        if (history_marker_of(&event).previous > version)
             break;
         *ret_since = event.index - 1;
         return 0;
@@ -535,20 +536,20 @@ static int find_first_mark(struct exec *exec, uint64_t *ret_since)
         exec->reply, -ERANGE,
         "watch: what has happened at shard %u since it got slots is gone; read the keys anew and watch "
         "from there, or keep more (watch-history)",
-        placement->number);
+        ownership->number);
 }
 
 /* Refuses a watcher who knows one shard only, and has come to where that has given slots away. */
 static int check_next(struct exec *exec, const struct question *question)
 {
-    const struct placement *placement = &exec->store->state.placement;
+    const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct history *history = &exec->store->state.history;
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event;
     if (history_find(history, question->since, &place) < 0 || history_next(history, &place, &event) <= 0 ||
         !ends_at(question, &event))
         return 0;
-    if (!placement->map)
+    if (!ownership->map)
         return kv_reply_fail(
             exec->reply, -ERANGE,
             "watch: after index %llu keys were at other shards; read the keys anew and watch from there",
@@ -556,7 +557,7 @@ static int check_next(struct exec *exec, const struct question *question)
     kv_reply_fail(exec->reply, KV_MOVED,
                   "watch: slots have moved after index %llu; ask all shards, with the option map",
                   (unsigned long long)question->since);
-    exec->reply->stamp = placement->map->version;
+    exec->reply->stamp = ownership->map->version;
     return KV_MOVED;
 }
 
@@ -675,7 +676,7 @@ void watches_rename(struct watches *watches, uint64_t id)
 void watches_wake_session(struct session *session)
 {
     struct deferred *deferred;
-    LIST_FOREACH(deferred, &session->deferred.all, of_session)
+    LIST_FOREACH(deferred, &session->deferred.all, in_session)
         if (deferred->kind == &watch_kind && !deferred->ready)
             wake((struct watch *)deferred, ((struct watch *)deferred)->watches->told_index);
 }

@@ -33,9 +33,9 @@ struct watches {
     struct spots spots; /* the watched keys, in order */
     uint64_t steps;     /* lookups and visits of watched keys so far, for tests */
     uint64_t count;
-    size_t waiting_bytes;      /* memory of the waiting requests */
-    struct history_place told; /* all events before this place have been compared with the waiting requests, ... */
-    uint64_t told_index;       /* ... which are all up to this index */
+    size_t waiting_bytes;       /* memory of the waiting requests */
+    struct history_cursor told; /* all events before this place have been compared with the waiting requests, ... */
+    uint64_t told_index;        /* ... which are all up to this index */
     struct store_sink sink;
     struct store_info_source info;
 };

@@ -17,7 +17,7 @@ int deferred_begin(struct deferred_queue *queue, struct deferred_list *list, str
     if (list->count == DEFERRED_MAX)
         return KV_BUSY;
     *deferred = (struct deferred){.kind = kind, .queue = queue, .list = list};
-    LIST_INSERT_HEAD(&list->all, deferred, of_session);
+    LIST_INSERT_HEAD(&list->all, deferred, in_session);
     list->count++;
     return 0;
 }
@@ -33,10 +33,10 @@ void deferred_ready(struct deferred *deferred)
         queue->on_ready(queue);
 }
 
-/* Removes the answer from its session, so that it can no longer be cancelled or dropped. */
-static void leave_session(struct deferred *deferred)
+/* Removes the request from its session's list, so that it can no longer be cancelled or dropped. */
+static void detach_from_session(struct deferred *deferred)
 {
-    LIST_REMOVE(deferred, of_session);
+    LIST_REMOVE(deferred, in_session);
     deferred->list->count--;
     deferred->list = NULL;
 }
@@ -52,17 +52,17 @@ struct deferred *deferred_queue_next_of(struct deferred_queue *queue, bool is_bu
     if (!deferred)
         return NULL;
     TAILQ_REMOVE(&queue->ready[deferred->is_bulk], deferred, in_ready);
-    leave_session(deferred);
+    detach_from_session(deferred);
     return deferred;
 }
 
-void deferred_answer(struct deferred *deferred, struct kv_reply *reply)
+void deferred_build_reply(struct deferred *deferred, struct kv_reply *reply)
 {
     *reply = (struct kv_reply){.kind = KV_REPLY_NIL};
     if (deferred->cancelled)
-        kv_reply_fail(reply, -EINTR, "taken back before it was done");
+        kv_reply_fail(reply, -EINTR, "the request was cancelled");
     else
-        deferred->kind->answer(deferred, reply);
+        deferred->kind->build_reply(deferred, reply);
 }
 
 void deferred_free(struct deferred *deferred) { deferred->kind->free(deferred); }
@@ -71,7 +71,7 @@ void deferred_cancel(struct deferred *deferred)
 {
     if (deferred->ready)
         return;
-    deferred->kind->leave(deferred);
+    deferred->kind->withdraw(deferred);
     deferred->cancelled = true;
     deferred_ready(deferred);
 }
@@ -80,7 +80,7 @@ void deferred_list_cancel(struct deferred_list *list, uint32_t id)
 {
     struct deferred *deferred = LIST_FIRST(&list->all);
     while (deferred && deferred->id != id)
-        deferred = LIST_NEXT(deferred, of_session);
+        deferred = LIST_NEXT(deferred, in_session);
     if (deferred)
         deferred_cancel(deferred);
 }
@@ -90,8 +90,8 @@ void deferred_drop(struct deferred *deferred)
     if (deferred->ready)
         TAILQ_REMOVE(&deferred->queue->ready[deferred->is_bulk], deferred, in_ready);
     else
-        deferred->kind->leave(deferred);
-    leave_session(deferred);
+        deferred->kind->withdraw(deferred);
+    detach_from_session(deferred);
     deferred_free(deferred);
 }
 

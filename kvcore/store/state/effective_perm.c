@@ -3,150 +3,152 @@
 #include "kvcore/base/id.h"
 #include "kvcore/containers/xattr.h"
 
-/* A file may have any number of names. A search among them ends when their keys add up to SEARCH_BYTES_MAX, which takes
- * some milliseconds, and the remaining names give no right. */
+/* A file may have any number of names. A search stops when their keys add up to SEARCH_BYTES_MAX, which takes a few
+ * milliseconds. The remaining names grant no permission. */
 enum { SEARCH_BYTES_MAX = 4 << 20, NAME_COST_BYTES = 64 };
 
-/* --- ways --- */
+/* --- building keys --- */
 
-void way_down(struct way *way, struct bytes name)
+void key_builder_push(struct key_builder *path, struct bytes name)
 {
-    if (way->len > KEY_BYTES_MAX) {
-        way->beyond++;
+    if (path->len > KEY_BYTES_MAX) {
+        path->omitted++;
         return;
     }
-    if (way->len)
-        way->key[way->len++] = '/';
-    memcpy(way->key + way->len, name.data, name.len);
-    way->len += name.len;
+    if (path->len)
+        path->key[path->len++] = '/';
+    memcpy(path->key + path->len, name.data, name.len);
+    path->len += name.len;
 }
 
-void way_up(struct way *way)
+void key_builder_pop(struct key_builder *path)
 {
-    if (way->beyond) {
-        way->beyond--;
+    if (path->omitted) {
+        path->omitted--;
         return;
     }
-    const char *slash = memrchr(way->key, '/', way->len);
-    way->len = slash ? (size_t)(slash - way->key) : 0;
+    const char *slash = memrchr(path->key, '/', path->len);
+    path->len = slash ? (size_t)(slash - path->key) : 0;
 }
 
-/* `*ret_maker` has data only for a file from `tmpfile`. */
-static bool find_last_key(const struct node *node, struct bytes *ret_key, struct bytes *ret_maker)
+/* `ret_creator->data` is NULL except for a file from `tmpfile`. */
+static bool find_last_key(const struct node *inode, struct bytes *ret_key, struct bytes *ret_creator)
 {
     struct bytes value;
-    if (!node_ext(node) || !xattrs_get(node_ext(node)->xattrs, bytes_of(REACH_LAST_KEY), &value))
+    if (!node_ext(inode) || !xattrs_get(node_ext(inode)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
         return false;
     const char *end = value.len ? memchr(value.data, '\0', value.len) : NULL;
     *ret_key = bytes_make(value.data, end ? (size_t)(end - value.data) : value.len);
-    *ret_maker = end ? bytes_make(end + 1, value.len - ret_key->len - 1) : (struct bytes){0};
-    return ret_key->len <= sizeof((struct way *)0)->key;
+    *ret_creator = end ? bytes_make(end + 1, value.len - ret_key->len - 1) : (struct bytes){0};
+    return ret_key->len <= sizeof((struct key_builder *)0)->key;
 }
 
-/* The names are met from the last to the first, so their length is summed first. */
-bool way_begin_at(struct way *way, const struct node *dir)
+/* The components are visited from last to first, so a first pass sums their lengths. */
+bool key_builder_init_at(struct key_builder *path, const struct node *dir)
 {
     const struct node *top = dir;
     const struct dentry *dentry;
-    struct bytes base = {0}, maker;
+    struct bytes base = {0}, creator;
     size_t end = 0;
     for (; (dentry = node_dir_dentry(top)); top = dentry->dir)
         end += dentry->name_len + 1u;
-    if (top->id != ROOT_ID && !find_last_key(top, &base, &maker)) {
-        way->len = 0;
-        way->beyond = end;
+    if (top->id != ROOT_ID && !find_last_key(top, &base, &creator)) {
+        path->len = 0;
+        path->omitted = end;
         return false;
     }
     end = base.len ? end + base.len : end - (end > 0);
-    way->beyond = 0;
+    path->omitted = 0;
     for (; (dentry = node_dir_dentry(dir)) && end > KEY_BYTES_MAX + 1u + dentry->name_len; dir = dentry->dir) {
         end -= dentry->name_len + 1u;
-        way->beyond++;
+        path->omitted++;
     }
-    way->len = end;
+    path->len = end;
     for (; (dentry = node_dir_dentry(dir)); dir = dentry->dir) {
         end -= dentry->name_len;
-        memcpy(way->key + end, dentry->name, dentry->name_len);
+        memcpy(path->key + end, dentry->name, dentry->name_len);
         if (end)
-            way->key[--end] = '/';
+            path->key[--end] = '/';
     }
     if (base.len)
-        memcpy(way->key, base.data, base.len);
+        memcpy(path->key, base.data, base.len);
     return true;
 }
 
-/* --- rights --- */
+/* --- permissions --- */
 
-static enum right right_of_name(const struct user *user, const struct node *dir, struct bytes name, struct way *way)
+static enum right perm_of_name(const struct user *user, const struct node *dir, struct bytes name,
+                               struct key_builder *path)
 {
-    if (!way_begin_at(way, dir))
+    if (!key_builder_init_at(path, dir))
         return RIGHT_NONE;
-    way_down(way, name);
-    return rights_at(&user->rights, way_key(way));
+    key_builder_push(path, name);
+    return rights_at(&user->rights, key_builder_key(path));
 }
 
-enum right reach_name(const struct user *user, const struct node *dir, struct bytes name)
+enum right effective_perm_of_name(const struct user *user, const struct node *dir, struct bytes name)
 {
-    struct way way;
-    return right_of_name(user, dir, name, &way);
+    struct key_builder path;
+    return perm_of_name(user, dir, name, &path);
 }
 
-/* A search among the names of a node. */
-struct search {
+/* An iterator over the names of an inode. */
+struct name_search {
     const struct user *user;
-    const struct dentry *next; /* NULL: all names were looked at */
+    const struct dentry *next; /* NULL after the last name */
     size_t cost_bytes;
-    struct way *way; /* gets the key of each name */
+    struct key_builder *path; /* receives the key of each name */
 };
 
-/* The right for the next name. False: there is none, or the search has taken too long. */
-static bool search_step(struct search *search, enum right *ret_right)
+/* Gets the permission for the next name. Returns false after the last name or at the cost limit. */
+static bool search_step(struct name_search *search, enum right *ret_perm)
 {
     const struct dentry *name = search->next;
     if (!name || search->cost_bytes > SEARCH_BYTES_MAX)
         return false;
-    *ret_right = right_of_name(search->user, name->dir, dentry_name(name), search->way);
-    search->cost_bytes += NAME_COST_BYTES + search->way->len + search->way->beyond;
+    *ret_perm = perm_of_name(search->user, name->dir, dentry_name(name), search->path);
+    search->cost_bytes += NAME_COST_BYTES + search->path->len + search->path->omitted;
     search->next = node_next_dentry(name);
     return true;
 }
 
-static enum right right_without_name(const struct user *user, const struct node *node)
+static enum right perm_of_unlinked(const struct user *user, const struct node *inode)
 {
-    struct bytes key = {0}, maker = {0};
-    if (node->id != ROOT_ID && !find_last_key(node, &key, &maker))
+    struct bytes key = {0}, creator = {0};
+    if (inode->id != ROOT_ID && !find_last_key(inode, &key, &creator))
         return RIGHT_NONE;
-    if (maker.data && !bytes_equal(maker, bytes_of(user->name)))
+    if (creator.data && !bytes_equal(creator, bytes_of(user->name)))
         return RIGHT_NONE;
-    enum right right = rights_at(&user->rights, key);
-    return maker.data && right < RIGHT_WRITE && rights_write_below(&user->rights, key) ? RIGHT_WRITE : right;
+    enum right perm = rights_at(&user->rights, key);
+    return creator.data && perm < RIGHT_WRITE && rights_write_below(&user->rights, key) ? RIGHT_WRITE : perm;
 }
 
-enum right reach_node(const struct user *user, const struct node *node, enum right enough)
+enum right effective_perm_of_inode(const struct user *user, const struct node *inode, enum right enough)
 {
-    struct way way;
-    struct search search = {.user = user, .next = node_first_dentry(node), .way = &way};
-    enum right right, best = search.next ? RIGHT_NONE : reach_as(right_without_name(user, node), node);
-    while (best < enough && search_step(&search, &right))
-        best = reach_as(right, node) > best ? right : best;
+    struct key_builder path;
+    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = &path};
+    enum right perm, best = search.next ? RIGHT_NONE : effective_perm_for_type(perm_of_unlinked(user, inode), inode);
+    while (best < enough && search_step(&search, &perm))
+        best = effective_perm_for_type(perm, inode) > best ? perm : best;
     return best;
 }
 
-bool reach_has_all_names(const struct user *user, const struct node *node, enum right right)
+bool effective_perm_on_all_names(const struct user *user, const struct node *inode, enum right perm)
 {
-    struct way way;
-    struct search search = {.user = user, .next = node_first_dentry(node), .way = &way};
+    struct key_builder path;
+    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = &path};
     for (enum right found; search_step(&search, &found);)
-        if (found < right)
+        if (found < perm)
             return false;
     return !search.next;
 }
 
-bool reach_find_key(const struct user *user, const struct node *node, enum right right, struct way *ret_way)
+bool effective_perm_find_key(const struct user *user, const struct node *inode, enum right perm,
+                             struct key_builder *ret_path)
 {
-    struct search search = {.user = user, .next = node_first_dentry(node), .way = ret_way};
+    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = ret_path};
     for (enum right found; search_step(&search, &found);)
-        if (found >= right)
+        if (found >= perm)
             return true;
     return false;
 }

@@ -1,10 +1,10 @@
-/* The right that a user has on a node. Rights are given for keys (kvcore/auth/rights.h), so a node's right follows
- * from the keys that lead to it now. Pure.
+/* Computes a user's effective permission on an inode. Permissions are granted on key prefixes (kvcore/auth/rights.h),
+ * so the result depends on the keys that currently lead to the inode. Does no I/O.
  *
- * A NODE WITHOUT A NAME goes by its last key, which it keeps in the xattr REACH_LAST_KEY. So the log, the snapshots and
- * the replicas have it without a format of their own. No client can read, set or list that xattr, and only a store with
- * users writes it. A file from `tmpfile` has there the key of its directory, a NUL, and the name of the user who made
- * it. Of a long key only the beginning is kept (way_deciding_part), since one record may hold thousands of them.
+ * An unlinked inode is checked against its last key, which is stored in the xattr XATTR_LAST_KEY. The log, snapshots
+ * and replicas therefore need no extra format for it. Clients cannot read, set or list this xattr, and only a store
+ * with users writes it. For a file from `tmpfile` the value is the directory's key, a NUL, and the name of the creating
+ * user. A long key is truncated (key_builder_truncated), because one log record may hold thousands of them.
  */
 #ifndef KV_STORE_STATE_EFFECTIVE_PERM_H
 #define KV_STORE_STATE_EFFECTIVE_PERM_H
@@ -12,45 +12,48 @@
 #include "kvcore/auth/users.h"
 #include "kvcore/tree/node.h"
 
-#define REACH_LAST_KEY "user.kv.last-key"
+#define XATTR_LAST_KEY "user.kv.last-key"
 
-/* A key that is built name by name. Names that lie deeper than any prefix can are only counted. */
-struct way {
+/* Builds a key one component at a time. Components deeper than any prefix can reach are only counted. */
+struct key_builder {
     size_t len;
-    size_t beyond; /* the names that are left out */
+    size_t omitted; /* number of components that did not fit */
     char key[KEY_BYTES_MAX + 1 + NAME_BYTES_MAX];
 };
 
-/* Begins at the root. */
-static inline void way_begin(struct way *way) { way->len = way->beyond = 0; }
-/* Begins at a directory. False: it has been removed, and its last key is not known. */
-bool way_begin_at(struct way *way, const struct node *dir);
-void way_down(struct way *way, struct bytes name);
-void way_up(struct way *way);
-static inline struct bytes way_key(const struct way *way) { return bytes_make(way->key, way->len); }
+/* Starts at the root. */
+static inline void key_builder_init(struct key_builder *path) { path->len = path->omitted = 0; }
+/* Starts at a directory. Returns false if the directory was removed and its last key is unknown. */
+bool key_builder_init_at(struct key_builder *path, const struct node *dir);
+void key_builder_push(struct key_builder *path, struct bytes name);
+void key_builder_pop(struct key_builder *path);
+static inline struct bytes key_builder_key(const struct key_builder *path) { return bytes_make(path->key, path->len); }
 
-/* The beginning of the key that is longer than any prefix, and so has the same rights as the whole. */
-static inline struct bytes way_deciding_part(const struct way *way)
+/* Returns the key, truncated to one byte more than the longest possible prefix. The result has the same permissions as
+ * the whole key. */
+static inline struct bytes key_builder_truncated(const struct key_builder *path)
 {
-    return bytes_make(way->key, way->len > PREFIX_BYTES_MAX ? PREFIX_BYTES_MAX + 1 : way->len);
+    return bytes_make(path->key, path->len > PREFIX_BYTES_MAX ? PREFIX_BYTES_MAX + 1 : path->len);
 }
 
-/* The right for a name in a directory, whatever has that name. */
-enum right reach_name(const struct user *user, const struct node *dir, struct bytes name);
+/* Returns the permission for a name in a directory, regardless of the inode that the name refers to. */
+enum right effective_perm_of_name(const struct user *user, const struct node *dir, struct bytes name);
 
-/* The best right among the node's names. Only a directory can have RIGHT_PASS. Stops looking at `enough`. */
-enum right reach_node(const struct user *user, const struct node *node, enum right enough);
+/* Returns the highest permission among the inode's names, but stops searching once it reaches `enough`. Only a
+ * directory can have RIGHT_PASS. */
+enum right effective_perm_of_inode(const struct user *user, const struct node *inode, enum right enough);
 
-/* Has the user this right for every name of the node? */
-bool reach_has_all_names(const struct user *user, const struct node *node, enum right right);
+/* Returns whether the user has this permission for every name of the inode. */
+bool effective_perm_on_all_names(const struct user *user, const struct node *inode, enum right perm);
 
-/* Writes a key of the node for which the user has this right. False: it has none. */
-bool reach_find_key(const struct user *user, const struct node *node, enum right right, struct way *ret_way);
+/* Finds a key of the inode for which the user has this permission. Returns false if there is none. */
+bool effective_perm_find_key(const struct user *user, const struct node *inode, enum right perm,
+                             struct key_builder *ret_path);
 
-/* The right that holds for a node at a key with this right. */
-static inline enum right reach_as(enum right right, const struct node *node)
+/* Adjusts a key's permission to the inode at that key: traverse permission applies only to directories. */
+static inline enum right effective_perm_for_type(enum right perm, const struct node *inode)
 {
-    return right == RIGHT_PASS && node && !node_is_dir(node) ? RIGHT_NONE : right;
+    return perm == RIGHT_PASS && inode && !node_is_dir(inode) ? RIGHT_NONE : perm;
 }
 
 #endif

@@ -1,19 +1,19 @@
-/* The timeline, by which keys expire. A time to live is a length. The wall clock cannot measure it, since people and
- * NTP set that clock. Pure.
+/* The clock by which keys expire. A time to live is a duration, which the wall clock cannot measure because operators
+ * and NTP set it. The caller passes in all times.
  *
  *   wall clock       12:00 ──────── 12:10 │ 13:10 ─────── 13:20     set an hour ahead by mistake
- *   timeline         12:00 ──────── 12:10 ─────────────── 12:20     goes on as CLOCK_BOOTTIME does
- *   ahead_ns         0                    │ an hour
+ *   expiry clock     12:00 ──────── 12:10 ─────────────── 12:20     follows CLOCK_BOOTTIME
+ *   wall_offset_ns   0                    │ one hour
  *
- * The timeline begins at the wall clock's time and then advances with CLOCK_BOOTTIME, which goes on while the machine
- * sleeps. INVARIANT: every expiry in the tree, the log and the snapshots is a time of the timeline. Clients are shown
- * the wall clock's time instead, which is later by `ahead_ns`; that changes only when somebody sets the wall clock.
+ * The expiry clock starts at the wall clock's time and then advances with CLOCK_BOOTTIME, which keeps counting during
+ * suspend. Invariant: every expiry time in the tree, the log and snapshots is on the expiry clock. Clients see
+ * wall-clock times, which are later by `wall_offset_ns`. That offset changes only when the wall clock is set.
  *
- * A RESTART goes on with the timeline of the run before, of which the data directory has an anchor. While the machine
- * has run on, the timeline is exact. After a reboot only the wall clock tells how much time has passed. If it shows a
- * time before the last change, no time counts as passed: no key then lives longer than it still had.
+ * After a restart the clock resumes from a checkpoint in the data directory. It is exact unless the machine has
+ * rebooted, in which case only the wall clock shows how much time has passed. If the wall clock is earlier than the
+ * last write, no time counts as passed, so no key lives longer than its remaining time to live.
  *
- * The times of changes (mtime, ctime) are the wall clock's, since people and programs compare them with it.
+ * Timestamps (mtime, ctime) use the wall clock, because users and programs compare them with it.
  */
 #ifndef KV_STORE_STATE_EXPIRY_CLOCK_H
 #define KV_STORE_STATE_EXPIRY_CLOCK_H
@@ -21,41 +21,43 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-struct timeline {
-    int64_t offset_ns; /* from CLOCK_BOOTTIME to the timeline */
-    int64_t ahead_ns;  /* from the timeline to the wall clock */
+struct expiry_clock {
+    int64_t offset_ns;      /* expiry clock minus CLOCK_BOOTTIME */
+    int64_t wall_offset_ns; /* wall clock minus expiry clock */
 };
 
-/* A timeline that begins at the wall clock's time. `mono_ms` and `real_ns` are the clocks' present times (clock.h). */
-struct timeline timeline_begin(int64_t mono_ms, int64_t real_ns);
+/* Returns an expiry clock that starts at the wall clock's time. `mono_ms` and `real_ns` are the current times
+ * (clock.h). */
+struct expiry_clock expiry_clock_start(int64_t mono_ms, int64_t real_ns);
 
-static inline int64_t timeline_now_ns(const struct timeline *timeline, int64_t mono_ms)
+static inline int64_t expiry_clock_now_ns(const struct expiry_clock *clock, int64_t mono_ms)
 {
-    return mono_ms * 1000000 + timeline->offset_ns;
+    return mono_ms * 1000000 + clock->offset_ns;
 }
 
-/* What a restart has to know of a timeline. */
-struct timeline_anchor {
-    uint64_t run; /* of the machine, in which offset_ns holds (disk_run); 0: unknown */
-    struct timeline timeline;
-    uint64_t index; /* changes up to this one have their times by another setting of the wall clock */
+/* The state from which the clock resumes after a restart. */
+struct expiry_checkpoint {
+    uint64_t boot_id; /* the boot for which offset_ns is valid (disk_run); 0 if unknown */
+    struct expiry_clock clock;
+    uint64_t index; /* writes up to this index were timestamped before the wall clock was last set */
 };
 
-/* Goes on with an earlier timeline in this run of the machine. `last_ns`: the time of the last change; INT64_MIN if it
- * is by another setting of the wall clock. */
-struct timeline timeline_continue(const struct timeline_anchor *anchor, uint64_t run, int64_t mono_ms, int64_t real_ns,
-                                  int64_t last_ns);
+/* Resumes the clock from a checkpoint. `last_ns` is the time of the last write, or INT64_MIN if the wall clock has been
+ * set since that write. */
+struct expiry_clock expiry_clock_resume(const struct expiry_checkpoint *checkpoint, uint64_t boot_id, int64_t mono_ms,
+                                        int64_t real_ns, int64_t last_ns);
 
-/* Notices if the wall clock has been set since the last call, and adapts ahead_ns. */
-void timeline_look(struct timeline *timeline, int64_t mono_ms, int64_t real_ns);
+/* Adjusts wall_offset_ns if the wall clock has been set since the last call. */
+void expiry_clock_update(struct expiry_clock *clock, int64_t mono_ms, int64_t real_ns);
 
-/* Goes by another node's timeline, which showed `now_ns` a moment ago, when a message left there. So the timeline is
- * never behind that, and set back only if it is ahead by more than a message takes. Returns whether it has jumped. */
-bool timeline_heed(struct timeline *timeline, int64_t now_ns, int64_t mono_ms);
+/* Synchronizes with another node's expiry clock, which read `now_ns` when that node sent a message. This clock is never
+ * left behind that time, and is set back only if it is ahead by more than the message delay. Returns whether it has
+ * jumped. */
+bool expiry_clock_sync(struct expiry_clock *clock, int64_t now_ns, int64_t mono_ms);
 
-/* The time of the next change, if the last one had `last_ns`. It is later, so that two changes of a file differ in
- * mtime, unless the wall clock was set back by more than a minute. Then it is the wall clock's time: otherwise all
- * changes would have a time in the future until the clock has caught up, which may take years. */
-int64_t timeline_stamp(int64_t last_ns, int64_t real_ns);
+/* Returns the timestamp for the next write, given that of the last one. Timestamps strictly increase, so that two
+ * writes to a file differ in mtime. The exception is a wall clock that was set back by more than a minute: its time is
+ * then used, because otherwise all timestamps would be in the future until it caught up, possibly for years. */
+int64_t expiry_clock_write_time(int64_t last_ns, int64_t real_ns);
 
 #endif

@@ -10,12 +10,12 @@
 
 enum {
     PAGE = 64,
-    WALK_PAGES = 32,             /* of a root with few names in the slots, at a time */
-    FORWARD_BYTES_MAX = 1 << 20, /* a longer value is sent by the walk */
+    WALK_PAGES = 32,             /* limits one export_walk, because the root may have few names in the slots */
+    FORWARD_BYTES_MAX = 1 << 20, /* a larger value is left to the walk */
 };
 
-/* The entries of a directory behind a cookie, or a range of a file's bytes. */
-struct work {
+/* Still to be sent: a directory's entries after the cookie `at`, or a byte range of a file. */
+struct export_work {
     uint64_t id, at, end;
 };
 
@@ -23,15 +23,19 @@ struct exporter {
     const struct store_state *state;
     struct slot_set slots;
     struct mem mem;
-    struct radix sent; /* ids */
-    struct buf work;   /* a stack of struct work */
-    struct buf stream; /* from the position `acknowledged` on */
-    uint64_t acknowledged, nodes;
-    bool from_inside, to_inside, replaces; /* of the running effect's names */
+    struct radix sent; /* ids of the sent inodes */
+    struct buf work;   /* stack of struct export_work */
+    struct buf stream; /* starts at the position `acknowledged` */
+    uint64_t acknowledged, inodes;
+    /* whether the current effect's names are in the slots, and replace a sent inode */
+    bool from_inside, to_inside, replaces;
     char failure[ERROR_TEXT_BYTES];
 };
 
-static struct node *find(const struct exporter *exporter, uint64_t id) { return tree_find(exporter->state->tree, id); }
+static struct node *find_inode(const struct exporter *exporter, uint64_t id)
+{
+    return tree_find(exporter->state->tree, id);
+}
 
 static bool has_slot(const struct exporter *exporter, int slot)
 {
@@ -43,146 +47,147 @@ static bool is_sent(const struct exporter *exporter, uint64_t id)
     return id == ROOT_ID || radix_find(&exporter->sent, id);
 }
 
-static void check(struct exporter *exporter, int rc)
+static void check_result(struct exporter *exporter, int rc)
 {
     if (exporter->failure[0])
         return;
     if (rc < 0)
         snprintf(exporter->failure, sizeof exporter->failure, "the source cannot copy the slots: %s", error_text(rc));
     else if (exporter->stream.len > MOVE_BACKLOG_BYTES_MAX)
-        snprintf(exporter->failure, sizeof exporter->failure, "the slots change faster than the target takes them");
+        snprintf(exporter->failure, sizeof exporter->failure,
+                 "the slots are written faster than the target can import them");
 }
 
 static void put(struct exporter *exporter, const struct effect *effect)
 {
-    check(exporter, parcel_put(&exporter->stream, effect));
+    check_result(exporter, inode_stream_put(&exporter->stream, effect));
 }
 
-static void mark(struct exporter *exporter, uint64_t id)
+static void mark_sent(struct exporter *exporter, uint64_t id)
 {
-    check(exporter, radix_set(&exporter->sent, &exporter->mem, id, exporter));
-    exporter->nodes++;
+    check_result(exporter, radix_set(&exporter->sent, &exporter->mem, id, exporter));
+    exporter->inodes++;
 }
 
 static void add_work(struct exporter *exporter, uint64_t id, uint64_t at, uint64_t end)
 {
-    check(exporter, buf_append(&exporter->work, &(struct work){id, at, end}, sizeof(struct work)));
+    check_result(exporter, buf_append(&exporter->work, &(struct export_work){id, at, end}, sizeof(struct export_work)));
 }
 
-/* --- sending nodes --- */
+/* --- sending inodes --- */
 
-static void fail_tied(struct exporter *exporter, const struct node *node, int other)
+static void fail_cross_slot_link(struct exporter *exporter, const struct node *inode, int other)
 {
     char key[KEY_BYTES_MAX];
-    int len = tree_key_of(node, key);
+    int len = tree_key_of(inode, key);
     snprintf(exporter->failure, sizeof exporter->failure,
-             "'%.*s' has a name in these slots and one in slot %d; slots that hard links join can only move together",
+             "'%.*s' has a name in these slots and one in slot %d; slots joined by hard links must migrate together",
              len < 0     ? 0
              : len < 160 ? len
                          : 160,
              key, other);
 }
 
-/* Its directories have been sent. */
-static void send_node(struct exporter *exporter, const struct node *node)
+/* The inode's parent directories must have been sent. */
+static void send_inode(struct exporter *exporter, const struct node *inode)
 {
-    bool is_made = false;
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
-        if (node->flags & NODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
-            continue; /* in an expired directory */
-        int rc =
-            is_made ? parcel_put_name(&exporter->stream, node, name) : parcel_put_node(&exporter->stream, node, name);
-        check(exporter, rc);
+    bool is_created = false;
+    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
+        if (inode->flags & NODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
+            continue; /* the name is in an expired directory */
+        int rc = is_created ? inode_stream_put_name(&exporter->stream, inode, name)
+                            : inode_stream_put_inode(&exporter->stream, inode, name);
+        check_result(exporter, rc);
         if (rc > 0)
-            add_work(exporter, node->id, 0, node_size(node));
-        is_made = true;
+            add_work(exporter, inode->id, 0, node_size(inode));
+        is_created = true;
     }
-    mark(exporter, node->id);
-    if (node_is_dir(node))
-        add_work(exporter, node->id, 0, 0);
+    mark_sent(exporter, inode->id);
+    if (node_is_dir(inode))
+        add_work(exporter, inode->id, 0, 0);
 }
 
-static void ensure_dir(struct exporter *exporter, const struct node *dir)
+static void ensure_dir_sent(struct exporter *exporter, const struct node *dir)
 {
     while (!exporter->failure[0] && !is_sent(exporter, dir->id)) {
         const struct node *top = dir;
         while (!is_sent(exporter, node_dir_dentry(top)->dir->id))
             top = node_dir_dentry(top)->dir;
-        send_node(exporter, top);
+        send_inode(exporter, top);
     }
 }
 
-/* Sends a node that has a name in the slots, unless that has been done. Accepts NULL. */
-static void ensure(struct exporter *exporter, const struct node *node)
+/* Sends an inode that has a name in the slots, unless it was already sent. Accepts NULL. */
+static void ensure_sent(struct exporter *exporter, const struct node *inode)
 {
-    if (!node || is_sent(exporter, node->id) || placement_intent_for(&exporter->state->placement, node->id))
+    if (!inode || is_sent(exporter, inode->id) || slot_ownership_intent_for(&exporter->state->ownership, inode->id))
         return;
-    for (const struct dentry *name = node_first_dentry(node); name; name = node_next_dentry(name)) {
+    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
         int slot = tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name));
         if (has_slot(exporter, slot))
-            ensure_dir(exporter, name->dir);
+            ensure_dir_sent(exporter, name->dir);
         else if (slot >= 0)
-            fail_tied(exporter, node, slot);
+            fail_cross_slot_link(exporter, inode, slot);
     }
     if (!exporter->failure[0])
-        send_node(exporter, node);
+        send_inode(exporter, inode);
 }
 
-/* --- following changes --- */
+/* --- forwarding writes --- */
 
-/* Is the name in the slots? Then its directory has been sent, and the node that has it. */
-static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct bytes name, bool *ret_is_there)
+/* Returns whether the name is in the slots. If so, first sends its directory and the inode that it refers to. */
+static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct bytes name, bool *ret_is_at_target)
 {
-    const struct node *dir = find(exporter, dir_id);
+    const struct node *dir = find_inode(exporter, dir_id);
     if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_entry_slot(exporter->state->tree, dir, name)))
         return false;
-    const struct node *node = tree_lookup(dir, name);
-    ensure_dir(exporter, dir);
-    ensure(exporter, node);
-    *ret_is_there = node && is_sent(exporter, node->id);
+    const struct node *inode = tree_lookup(dir, name);
+    ensure_dir_sent(exporter, dir);
+    ensure_sent(exporter, inode);
+    *ret_is_at_target = inode && is_sent(exporter, inode->id);
     return true;
 }
 
 void export_before(struct exporter *exporter, const struct effect *effect)
 {
-    bool is_there = false, has_name = effect->kind == EFFECT_UNLINK || effect->kind == EFFECT_RMDIR ||
-                                      effect->kind == EFFECT_DETACH || effect->kind == EFFECT_RENAME ||
-                                      effect->kind == EFFECT_LINK ||
-                                      (effect->kind == EFFECT_CREATE && !(effect->flags & EFFECT_HOLD));
+    bool is_at_target = false, has_name = effect->kind == EFFECT_UNLINK || effect->kind == EFFECT_RMDIR ||
+                                          effect->kind == EFFECT_DETACH || effect->kind == EFFECT_RENAME ||
+                                          effect->kind == EFFECT_LINK ||
+                                          (effect->kind == EFFECT_CREATE && !(effect->flags & EFFECT_HOLD));
     exporter->from_inside = exporter->to_inside = exporter->replaces = false;
     if (exporter->failure[0] || !has_name)
         return;
-    exporter->from_inside = prepare_name(exporter, effect->dir, effect->name, &is_there);
+    exporter->from_inside = prepare_name(exporter, effect->dir, effect->name, &is_at_target);
     if (effect->kind == EFFECT_RENAME)
         exporter->to_inside = prepare_name(exporter, effect->to_dir, effect->to_name, &exporter->replaces);
     else
-        exporter->replaces = is_there;
-    const struct node *linked = effect->kind == EFFECT_LINK ? find(exporter, effect->id) : NULL;
+        exporter->replaces = is_at_target;
+    const struct node *linked = effect->kind == EFFECT_LINK ? find_inode(exporter, effect->id) : NULL;
     if (linked && has_slot(exporter, tree_inode_slot(exporter->state->tree, linked)))
-        ensure(exporter, linked);
+        ensure_sent(exporter, linked);
 }
 
 static void forward(struct exporter *exporter, const struct effect *effect)
 {
     struct effect copy = *effect;
-    copy.flags &= ~(uint32_t)EFFECT_HOLD; /* a node without a name stays here */
+    copy.flags &= ~(uint32_t)EFFECT_HOLD; /* an unlinked inode stays at the source */
     put(exporter, &copy);
 }
 
-static void stamp(struct exporter *exporter, uint64_t id)
+static void put_stamp(struct exporter *exporter, uint64_t id)
 {
     if (id != ROOT_ID)
-        check(exporter, parcel_put_stamp(&exporter->stream, find(exporter, id)));
+        check_result(exporter, inode_stream_put_stamp(&exporter->stream, find_inode(exporter, id)));
 }
 
-static void unmark_if_gone(struct exporter *exporter, uint64_t id)
+static void unmark_if_outside(struct exporter *exporter, uint64_t id)
 {
-    const struct node *node = find(exporter, id);
-    if (id && !(node && has_slot(exporter, tree_inode_slot(exporter->state->tree, node))))
+    const struct node *inode = find_inode(exporter, id);
+    if (id && !(inode && has_slot(exporter, tree_inode_slot(exporter->state->tree, inode))))
         radix_remove(&exporter->sent, &exporter->mem, id);
 }
 
-/* Removes a name at the target, as the effect has done here in another way. */
+/* Removes a name at the target, where the effect itself cannot be applied. */
 static void put_unlink(struct exporter *exporter, const struct effect *effect, uint64_t dir, struct bytes name)
 {
     put(exporter,
@@ -190,24 +195,24 @@ static void put_unlink(struct exporter *exporter, const struct effect *effect, u
             .kind = EFFECT_UNLINK, .version = effect->version, .time_ns = effect->time_ns, .dir = dir, .name = name});
 }
 
-static void follow_rename(struct exporter *exporter, const struct effect *effect)
+static void forward_rename(struct exporter *exporter, const struct effect *effect)
 {
     if (exporter->from_inside && exporter->to_inside) {
         forward(exporter, effect);
     } else if (exporter->from_inside) {
         put_unlink(exporter, effect, effect->dir, effect->name);
-        unmark_if_gone(exporter, effect->ret_inode->id);
+        unmark_if_outside(exporter, effect->ret_inode->id);
     } else if (exporter->to_inside) {
         if (exporter->replaces)
             put_unlink(exporter, effect, effect->to_dir, effect->to_name);
-        ensure(exporter, effect->ret_inode);
-        stamp(exporter, effect->to_dir);
+        ensure_sent(exporter, effect->ret_inode);
+        put_stamp(exporter, effect->to_dir);
     }
-    unmark_if_gone(exporter, effect->ret_other);
+    unmark_if_outside(exporter, effect->ret_other);
 }
 
-/* Lets the walk send a range of a file that the effect has written. */
-static void follow_range(struct exporter *exporter, const struct effect *effect, uint64_t offset, uint64_t length)
+/* Queues a written byte range for the walk. */
+static void forward_range(struct exporter *exporter, const struct effect *effect, uint64_t offset, uint64_t length)
 {
     put(exporter, &(struct effect){.kind = EFFECT_PUNCH,
                                    .flags = EFFECT_EXTEND | effect->flags,
@@ -219,40 +224,40 @@ static void follow_range(struct exporter *exporter, const struct effect *effect,
     add_work(exporter, effect->id, offset, offset + length);
 }
 
-static void follow_node(struct exporter *exporter, const struct effect *effect)
+static void forward_inode_write(struct exporter *exporter, const struct effect *effect)
 {
     struct effect empty = *effect;
-    if (effect->kind == EFFECT_COPY && effect->length) { /* its source may not be there */
-        follow_range(exporter, effect, effect->offset, effect->length);
+    if (effect->kind == EFFECT_COPY && effect->length) { /* the target may not have the source file */
+        forward_range(exporter, effect, effect->offset, effect->length);
     } else if (effect->kind == EFFECT_COPY) {
-        stamp(exporter, effect->id);
+        put_stamp(exporter, effect->id);
     } else if (effect->value.len > FORWARD_BYTES_MAX) {
         empty.value.len = 0;
         if (effect->kind != EFFECT_WRITE)
             forward(exporter, &empty);
-        follow_range(exporter, effect, effect->kind == EFFECT_WRITE ? effect->offset : 0, effect->value.len);
+        forward_range(exporter, effect, effect->kind == EFFECT_WRITE ? effect->offset : 0, effect->value.len);
     } else {
         forward(exporter, effect);
     }
 }
 
-static void follow_name(struct exporter *exporter, const struct effect *effect)
+static void forward_name_write(struct exporter *exporter, const struct effect *effect)
 {
     if (effect->kind == EFFECT_CREATE) {
-        follow_node(exporter, effect);
-        mark(exporter, effect->id);
+        forward_inode_write(exporter, effect);
+        mark_sent(exporter, effect->id);
     } else if (effect->kind == EFFECT_LINK && is_sent(exporter, effect->id) && node_nlink(effect->ret_inode) > 1) {
         forward(exporter, effect);
     } else if (effect->kind == EFFECT_LINK) {
         radix_remove(&exporter->sent, &exporter->mem, effect->id);
-        ensure(exporter, effect->ret_inode);
-        stamp(exporter, effect->dir);
+        ensure_sent(exporter, effect->ret_inode);
+        put_stamp(exporter, effect->dir);
     } else {
         if (exporter->replaces)
             forward(exporter, effect);
         if (!exporter->replaces || effect->kind == EFFECT_DETACH)
-            stamp(exporter, effect->dir);
-        unmark_if_gone(exporter, effect->ret_other);
+            put_stamp(exporter, effect->dir);
+        unmark_if_outside(exporter, effect->ret_other);
     }
 }
 
@@ -262,7 +267,7 @@ void export_after(struct exporter *exporter, const struct effect *effect)
         return;
     switch (effect->kind) {
     case EFFECT_RENAME:
-        follow_rename(exporter, effect);
+        forward_rename(exporter, effect);
         return;
     case EFFECT_CREATE:
     case EFFECT_LINK:
@@ -270,10 +275,10 @@ void export_after(struct exporter *exporter, const struct effect *effect)
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
         if (exporter->from_inside)
-            follow_name(exporter, effect);
+            forward_name_write(exporter, effect);
         else if (effect->ret_inode && effect->ret_other && is_sent(exporter, effect->ret_other) &&
                  has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
-            stamp(exporter, effect->ret_other); /* it has lost a name in an expired directory */
+            put_stamp(exporter, effect->ret_other); /* the inode has lost a name in an expired directory */
         return;
     case EFFECT_RELEASE:
     case EFFECT_ALIGN:
@@ -282,15 +287,15 @@ void export_after(struct exporter *exporter, const struct effect *effect)
     default:
         if (radix_find(&exporter->sent, effect->id) &&
             has_slot(exporter, tree_inode_slot(exporter->state->tree, effect->ret_inode)))
-            follow_node(exporter, effect);
+            forward_inode_write(exporter, effect);
     }
 }
 
 void export_withdraw(struct exporter *exporter, uint64_t id)
 {
-    const struct node *node = radix_remove(&exporter->sent, &exporter->mem, id) ? find(exporter, id) : NULL;
+    const struct node *inode = radix_remove(&exporter->sent, &exporter->mem, id) ? find_inode(exporter, id) : NULL;
     const struct dentry *name =
-        node && tree_inode_slot(exporter->state->tree, node) >= 0 ? node_first_dentry(node) : NULL;
+        inode && tree_inode_slot(exporter->state->tree, inode) >= 0 ? node_first_dentry(inode) : NULL;
     if (name)
         put(exporter,
             &(struct effect){
@@ -299,14 +304,14 @@ void export_withdraw(struct exporter *exporter, uint64_t id)
 
 void export_restore(struct exporter *exporter, uint64_t id)
 {
-    const struct node *node = find(exporter, id);
-    if (node && has_slot(exporter, tree_inode_slot(exporter->state->tree, node)))
-        ensure(exporter, node);
+    const struct node *inode = find_inode(exporter, id);
+    if (inode && has_slot(exporter, tree_inode_slot(exporter->state->tree, inode)))
+        ensure_sent(exporter, inode);
 }
 
 /* --- the walk --- */
 
-static void walk_page(struct exporter *exporter, const struct node *dir, struct work work)
+static void walk_page(struct exporter *exporter, const struct node *dir, struct export_work work)
 {
     struct dir_scan_entry found[PAGE];
     size_t count = dir_scan(node_dir(dir), work.at, found, PAGE);
@@ -314,23 +319,23 @@ static void walk_page(struct exporter *exporter, const struct node *dir, struct 
         add_work(exporter, work.id, found[count - 1].cookie, 0);
     for (size_t i = 0; i < count; i++)
         if (dir->id != ROOT_ID || slot_set_has(&exporter->slots, key_slot(dentry_name(found[i].dentry))))
-            ensure(exporter, dentry_node(found[i].dentry));
+            ensure_sent(exporter, dentry_node(found[i].dentry));
 }
 
 static void walk_step(struct exporter *exporter)
 {
-    struct work work;
+    struct export_work work;
     exporter->work.len -= sizeof work;
     memcpy(&work, exporter->work.data + exporter->work.len, sizeof work);
-    const struct node *node = is_sent(exporter, work.id) ? find(exporter, work.id) : NULL;
-    if (!node || (work.id != ROOT_ID && !has_slot(exporter, tree_inode_slot(exporter->state->tree, node))))
+    const struct node *inode = is_sent(exporter, work.id) ? find_inode(exporter, work.id) : NULL;
+    if (!inode || (work.id != ROOT_ID && !has_slot(exporter, tree_inode_slot(exporter->state->tree, inode))))
         return;
-    if (node_is_dir(node)) {
-        walk_page(exporter, node, work);
+    if (node_is_dir(inode)) {
+        walk_page(exporter, inode, work);
         return;
     }
-    int rc = parcel_put_bytes(&exporter->stream, node, &work.at, work.end);
-    check(exporter, rc);
+    int rc = inode_stream_put_bytes(&exporter->stream, inode, &work.at, work.end);
+    check_result(exporter, rc);
     if (rc == 0)
         add_work(exporter, work.id, work.at, work.end);
 }
@@ -345,16 +350,17 @@ bool export_walk(struct exporter *exporter, size_t bytes)
 
 /* --- the stream --- */
 
-/* A lost shard's heir is aligned by the loan of one slot, and then gets slots without a move. The lost shard may have
- * gone on from the same sequence as the lender, and files that it made may live on other shards. The gap differs
- * from move to move, since the lost shard may itself have begun with one slot. */
-static uint64_t id_gap(const struct placement *placement)
+/* Returns the number of ids that the target must skip. The replacement for a lost shard aligns its id sequence by
+ * temporarily importing one slot, and then receives the lost slots without a migration. The lost shard may have
+ * continued from the same sequence as this one, and files that it created may still exist on other shards. The gap
+ * differs between migrations, because the lost shard may itself have started with one slot. */
+static uint64_t id_gap(const struct slot_ownership *ownership)
 {
     struct slot_set owned;
-    if (!placement->move || slot_set_count(&placement->move->slots) != 1)
+    if (!ownership->migration || slot_set_count(&ownership->migration->slots) != 1)
         return 0;
-    slot_map_slots_of(placement->map, placement->move->to, &owned);
-    uint64_t scattered = (placement->map->cluster + placement->move->number) * 0x9e3779b97f4a7c15ull;
+    slot_map_slots_of(ownership->map, ownership->migration->to, &owned);
+    uint64_t scattered = (ownership->map->cluster + ownership->migration->number) * 0x9e3779b97f4a7c15ull;
     return slot_set_count(&owned) ? 0 : (1ull << 26) + (scattered >> 33); /* 2^30 on average */
 }
 
@@ -364,7 +370,7 @@ static void put_alignment(struct exporter *exporter)
     put(exporter, &(struct effect){.kind = EFFECT_ALIGN,
                                    .offset = tree->hash_seed,
                                    .length = tree->base_sequence,
-                                   .source_offset = tree_next_sequence(tree) + id_gap(&exporter->state->placement)});
+                                   .source_offset = tree_next_sequence(tree) + id_gap(&exporter->state->ownership)});
 }
 
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots)
@@ -376,14 +382,14 @@ struct exporter *export_new(const struct store_state *state, const struct slot_s
     exporter->state = state;
     exporter->slots = *slots;
     put_alignment(exporter);
-    /* A target without slots takes the root's attributes, which new nodes inherit from. */
+    /* A target without slots adopts the root's attributes, because new inodes inherit from them. */
     put(exporter, &(struct effect){.kind = EFFECT_ATTR,
                                    .id = ROOT_ID,
                                    .mask = EFFECT_MODE | EFFECT_UID | EFFECT_GID,
                                    .mode = root->mode,
                                    .uid = root->uid,
                                    .gid = root->gid});
-    check(exporter, parcel_put_xattrs(&exporter->stream, root));
+    check_result(exporter, inode_stream_put_xattrs(&exporter->stream, root));
     add_work(exporter, ROOT_ID, 0, 0);
     return exporter;
 }
@@ -406,7 +412,7 @@ struct bytes export_batch(const struct exporter *exporter, size_t bytes)
     struct effect effect;
     size_t at = all.len <= bytes ? all.len : 0;
     while (at < all.len && at < bytes)
-        CHECK(parcel_next(all, &at, &effect) == 0);
+        CHECK(inode_stream_next(all, &at, &effect) == 0);
     return bytes_make(all.data, at);
 }
 
@@ -423,5 +429,5 @@ bool export_acknowledge(struct exporter *exporter, uint64_t position)
 struct export_progress export_progress(const struct exporter *exporter)
 {
     return (struct export_progress){exporter->acknowledged, exporter->acknowledged + exporter->stream.len,
-                                    exporter->nodes, exporter->failure[0] ? exporter->failure : NULL};
+                                    exporter->inodes, exporter->failure[0] ? exporter->failure : NULL};
 }

@@ -1,18 +1,21 @@
-/* The stream by which a source copies moving slots while they are in use: effects that the target applies in order.
- * Pure.
+/* The source side of a slot migration: copies slots while clients keep writing to them. The output is a stream of
+ * effects, which the target applies in order. Does no I/O.
  *
- * A walk sends the nodes as they are when it comes to them. Each change of a node that has been sent follows as the
- * effect that made it. A change of names first has the nodes sent that it needs, so it applies there as it did here.
+ * A tree walk sends each inode in the state in which it finds it. Later writes to a sent inode are forwarded as
+ * effects. Before an effect on names is forwarded, the inodes that it involves are sent, so that it applies at the
+ * target as it did here.
  *
- * INVARIANT. The stream so far makes equal copies of the sent nodes, but for their entries and bytes that the list of
- * work still names. Every other node of the slots lies below such an entry. So when that list is empty the copy is
- * complete, and stays so; the freeze has only the stream's end to wait for.
+ * Invariant: the stream so far produces exact copies of the sent inodes, except for the directory entries and byte
+ * ranges that are still on the work list. Every other inode of the slots is below such an entry. Once the work list is
+ * empty the copy is complete and stays complete, so the freeze only has to wait for the end of the stream.
  *
- * A file that is renamed into the slots is sent, one that is renamed out of them is removed there. The gate lets
- * nothing else cross that border. Rejected: to send changed nodes again, round after round, which never ends for a long
- * file that somebody appends to.
+ * A file that is renamed into the slots is sent, and a file that is renamed out of them is removed at the target.
+ * slot_check.h rejects every other operation that crosses the boundary.
  *
- * MEMORY: about 8 bytes for each sent node, and at most MOVE_BACKLOG_BYTES_MAX of the stream.
+ * Rejected: resending modified inodes in rounds, which never finishes for a large file that a client keeps appending
+ * to.
+ *
+ * Memory: about 8 bytes for each sent inode, plus at most MOVE_BACKLOG_BYTES_MAX of unacknowledged stream.
  */
 #ifndef KV_STORE_STATE_EXPORT_H
 #define KV_STORE_STATE_EXPORT_H
@@ -21,34 +24,37 @@
 
 struct exporter;
 
-/* The state is borrowed. NULL: out of memory. */
+/* Borrows `state`. Returns NULL if out of memory. */
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots);
 /* Accepts NULL. */
 void export_free(struct exporter *exporter);
 
-/* The store calls these around each of its effects; export_after only if the effect was applied. */
+/* The store calls these around each effect. export_after is called only if the effect was applied. */
 void export_before(struct exporter *exporter, const struct effect *effect);
 void export_after(struct exporter *exporter, const struct effect *effect);
 
-/* A file has begun to go to another shard by a transfer, or stays after all. */
+/* export_withdraw excludes a file from the migration when its cross-shard rename starts. export_restore includes it
+ * again if the rename fails. */
 void export_withdraw(struct exporter *exporter, uint64_t id);
 void export_restore(struct exporter *exporter, uint64_t id);
 
-/* Walks until the stream has `bytes` that were not acknowledged, or for a fraction of a millisecond. True: the list of
- * work is empty. */
+/* Continues the walk until the stream has `bytes` unacknowledged bytes, or for a fraction of a millisecond. Returns
+ * whether the work list is empty. */
 bool export_walk(struct exporter *exporter, size_t bytes);
-/* The slots are frozen: ends the stream with the ids that have been given. */
+/* Ends the stream with the source's id sequence. Call this once the slots are frozen. */
 void export_finish(struct exporter *exporter);
 
-/* Whole effects from the first byte that was not acknowledged, about `bytes` at most; borrowed until the next call. */
+/* Returns about `bytes` of whole effects, from the first unacknowledged byte. The result is valid until the next
+ * call. */
 struct bytes export_batch(const struct exporter *exporter, size_t bytes);
-/* The target has the stream up to this position. False: that is no position within the last batch. */
+/* Discards the stream up to `position`, which the target has received. Returns false if the position is outside the
+ * unacknowledged part. */
 bool export_acknowledge(struct exporter *exporter, uint64_t position);
 
 struct export_progress {
     uint64_t acknowledged, end; /* positions in the stream */
-    uint64_t nodes;
-    const char *failure; /* why the move cannot be done; NULL: it can. Borrowed */
+    uint64_t inodes;
+    const char *failure; /* why the migration has failed, or NULL; borrowed */
 };
 
 struct export_progress export_progress(const struct exporter *exporter);

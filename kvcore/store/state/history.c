@@ -1,6 +1,6 @@
-/* A block holds events one after the other, each aligned to 8 bytes:
+/* A block holds consecutive events, each aligned to 8 bytes:
  *
- *   struct head | key | to | padding
+ *   struct event_header | key | to | padding
  */
 #include "kvcore/store/state/history.h"
 
@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-enum { HISTORY_BLOCK_BYTES = 1 << 16, HISTORY_BLOCKS_MIN = 2, QUIET_PART = 8 };
+enum { HISTORY_BLOCK_BYTES = 1 << 16, HISTORY_BLOCKS_MIN = 2, IDLE_DIVISOR = 8 };
 
 struct history_block {
     uint64_t last_index;
@@ -17,7 +17,7 @@ struct history_block {
     char bytes[HISTORY_BLOCK_BYTES - 16];
 };
 
-struct head {
+struct event_header {
     uint64_t index;
     int64_t time_ns;
     uint16_t key_len, to_len;
@@ -25,7 +25,8 @@ struct head {
 };
 
 static_assert(sizeof(struct history_block) == HISTORY_BLOCK_BYTES, "a block is a power of two");
-static_assert(sizeof(struct head) + 2 * (KEY_BYTES_MAX + 1) < HISTORY_BLOCK_BYTES / 3, "every event fits a block");
+static_assert(sizeof(struct event_header) + 2 * (KEY_BYTES_MAX + 1) < HISTORY_BLOCK_BYTES / 3,
+              "every event fits a block");
 
 static struct history_block *block_of(const struct history *history, uint64_t number)
 {
@@ -61,18 +62,18 @@ void history_close(struct history *history)
 
 static size_t event_bytes(size_t key_len, size_t to_len)
 {
-    return (sizeof(struct head) + key_len + to_len + 7) & ~(size_t)7;
+    return (sizeof(struct event_header) + key_len + to_len + 7) & ~(size_t)7;
 }
 
 static uint64_t blocks_to_keep(const struct history *history)
 {
-    uint64_t quiet = history->max / QUIET_PART;
-    if (history->end < history->wanted)
+    uint64_t idle = history->max / IDLE_DIVISOR;
+    if (history->end < history->full_size_until)
         return history->max;
-    return quiet < HISTORY_BLOCKS_MIN ? HISTORY_BLOCKS_MIN : quiet;
+    return idle < HISTORY_BLOCKS_MIN ? HISTORY_BLOCKS_MIN : idle;
 }
 
-/* Adds a block: a new one, or the oldest once the bound is reached. */
+/* Appends a block, reusing the oldest one at the size limit. */
 static struct history_block *add_block(struct history *history)
 {
     struct history_block *block = NULL;
@@ -92,13 +93,13 @@ static struct history_block *add_block(struct history *history)
     return block;
 }
 
-/* A key in two parts: the directory's key with a '/' behind it (empty in the root), and the name in that directory. */
-struct key {
+/* A key in two parts: the directory's key with a trailing '/' (empty for the root), and the name in that directory. */
+struct split_key {
     struct bytes dir, name;
 };
 
-static void note(struct history *history, const struct effect *effect, enum history_kind kind, bool dir,
-                 const struct key *key, struct bytes to)
+static void append_event(struct history *history, const struct effect *effect, enum history_kind kind, bool dir,
+                         const struct split_key *key, struct bytes to)
 {
     size_t key_len = key->dir.len + key->name.len, bytes = event_bytes(key_len, to.len);
     struct history_block *block = history->last;
@@ -109,10 +110,10 @@ static void note(struct history *history, const struct effect *effect, enum hist
         return;
     }
     char *at = block->bytes + block->len;
-    /* Written in place. A copy made first would be read back at once, which would wait for all earlier stores. */
-    *(struct head *)(void *)at =
-        (struct head){effect->version, effect->time_ns, (uint16_t)key_len, (uint16_t)to.len, (uint8_t)kind, dir};
-    at += sizeof(struct head);
+    /* Write the header in place. A temporary would be read back immediately, which stalls on all earlier stores. */
+    *(struct event_header *)(void *)at = (struct event_header){effect->version,  effect->time_ns, (uint16_t)key_len,
+                                                               (uint16_t)to.len, (uint8_t)kind,   dir};
+    at += sizeof(struct event_header);
     if (key->dir.len)
         memcpy(at, key->dir.data, key->dir.len);
     if (key->name.len)
@@ -120,89 +121,90 @@ static void note(struct history *history, const struct effect *effect, enum hist
     if (to.len)
         memcpy(at + key_len, to.data, to.len);
     block->len += bytes;
-    __builtin_prefetch(at + 2 * bytes, 1); /* the event after the next goes here, into memory that is in no cache */
+    /* the event after the next is written here, and this memory is not cached */
+    __builtin_prefetch(at + 2 * bytes, 1);
     block->last_index = effect->version;
     history->events++;
     history->events_of_index++;
     history->bytes_of_index += bytes;
 }
 
-/* Finds the key of a name in a directory, borrowed until the next call. False: the name has no key, or one that is too
- * long. */
-static bool find_key(const struct tree *tree, const struct node *dir, struct bytes name, struct key *ret_key)
+/* Finds the key of a name in a directory; the result is valid until the next call. Returns false if the name has no key
+ * or the key is too long. */
+static bool find_key(const struct tree *tree, const struct node *dir, struct bytes name, struct split_key *ret_key)
 {
     if (!dir)
         return false;
     const struct dir_path *path = dir_path_of(tree, dir);
-    *ret_key = (struct key){{path->key, path->len}, name};
+    *ret_key = (struct split_key){{path->key, path->len}, name};
     return path->top == tree->root && path->len + name.len <= KEY_BYTES_MAX;
 }
 
-static void note_name(struct history *history, const struct tree *tree, const struct effect *effect,
-                      enum history_kind kind, bool dir)
+static void record_name(struct history *history, const struct tree *tree, const struct effect *effect,
+                        enum history_kind kind, bool dir)
 {
-    struct key key;
+    struct split_key key;
     if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
-        note(history, effect, kind, dir, &key, (struct bytes){0});
+        append_event(history, effect, kind, dir, &key, (struct bytes){0});
 }
 
-/* Has this request already reported a change of the node that covers this one? A created node is not reported as
- * changed too, and a changed value implies changed times. */
-static bool is_told(const struct history *history, const struct node *node, enum history_kind kind)
+/* Returns whether this request already has an event for the inode that implies this one: CREATE implies CHANGE, and
+ * CHANGE implies ATTR. */
+static bool is_already_recorded(const struct history *history, const struct node *inode, enum history_kind kind)
 {
-    return history->events_of_index && history->last_id == node->id && history->last_kind <= kind;
+    return history->events_of_index && history->last_id == inode->id && history->last_kind <= kind;
 }
 
-static void note_node(struct history *history, const struct tree *tree, const struct effect *effect,
-                      enum history_kind kind)
+static void record_inode(struct history *history, const struct tree *tree, const struct effect *effect,
+                         enum history_kind kind)
 {
-    const struct node *node = effect->ret_inode;
-    struct key key = {0};
-    if (!node || is_told(history, node, kind))
+    const struct node *inode = effect->ret_inode;
+    struct split_key key = {0};
+    if (!inode || is_already_recorded(history, inode, kind))
         return;
-    history->last_id = node->id;
+    history->last_id = inode->id;
     history->last_kind = kind;
-    if (node->id == ROOT_ID) {
-        note(history, effect, kind, true, &key, (struct bytes){0});
-    } else if (!(node->flags & NODE_LINKED)) {
-        if (find_key(tree, node->dentry.dir, dentry_name(&node->dentry), &key))
-            note(history, effect, kind, false, &key, (struct bytes){0});
+    if (inode->id == ROOT_ID) {
+        append_event(history, effect, kind, true, &key, (struct bytes){0});
+    } else if (!(inode->flags & NODE_LINKED)) {
+        if (find_key(tree, inode->dentry.dir, dentry_name(&inode->dentry), &key))
+            append_event(history, effect, kind, false, &key, (struct bytes){0});
     } else {
-        const struct link *link = node_ext(node)->links;
+        const struct link *link = node_ext(inode)->links;
         for (int left = HISTORY_NAMES_MAX; link && left > 0; left--, link = link->next)
             if (find_key(tree, link->dentry.dir, dentry_name(&link->dentry), &key))
-                note(history, effect, kind, node_is_dir(node), &key, (struct bytes){0});
+                append_event(history, effect, kind, node_is_dir(inode), &key, (struct bytes){0});
     }
 }
 
-static void note_rename(struct history *history, const struct tree *tree, const struct effect *effect)
+static void record_rename(struct history *history, const struct tree *tree, const struct effect *effect)
 {
     bool both = effect->flags & EFFECT_EXCHANGE, dir = node_is_dir(effect->ret_inode);
     const struct node *to_dir = tree_find(tree, effect->to_dir);
     const struct node *other = both ? tree_find(tree, effect->ret_other) : NULL;
-    struct key key;
+    struct split_key key;
     if (effect->ret_inode->version != effect->version)
-        return; /* both names belong to one file: rename(2) does nothing */
+        return; /* both names refer to the same file, so rename(2) does nothing */
     dir = dir || (other && node_is_dir(other));
     if (!find_key(tree, to_dir, effect->to_name, &key))
         return;
     memcpy(mempcpy(history->to, key.dir.data, key.dir.len), key.name.data, key.name.len);
     struct bytes to = {history->to, key.dir.len + key.name.len};
     if (find_key(tree, tree_find(tree, effect->dir), effect->name, &key))
-        note(history, effect, both ? HISTORY_EXCHANGE : HISTORY_RENAME, dir, &key, to);
+        append_event(history, effect, both ? HISTORY_EXCHANGE : HISTORY_RENAME, dir, &key, to);
 }
 
-static enum history_kind removal(const struct effect *effect)
+static enum history_kind removal_kind(const struct effect *effect)
 {
     if (effect->flags & EFFECT_EXPIRED)
         return HISTORY_EXPIRE;
     return effect->flags & EFFECT_EVICTED ? HISTORY_EVICT : HISTORY_REMOVE;
 }
 
-void history_note(struct history *history, const struct tree *tree, const struct effect *effect)
+void history_record(struct history *history, const struct tree *tree, const struct effect *effect)
 {
     if (effect->flags & EFFECT_MIGRATING)
-        history->last_id = 0; /* a directory may come back with another key */
+        history->last_id = 0; /* a directory may migrate back under another key */
     if (!history->max || effect->flags & EFFECT_MIGRATING)
         return;
     switch (effect->kind) {
@@ -211,18 +213,18 @@ void history_note(struct history *history, const struct tree *tree, const struct
             return;
         /* fall through */
     case EFFECT_LINK:
-        note_name(history, tree, effect, HISTORY_CREATE, effect->kind == EFFECT_CREATE && S_ISDIR(effect->mode));
+        record_name(history, tree, effect, HISTORY_CREATE, effect->kind == EFFECT_CREATE && S_ISDIR(effect->mode));
         history->last_id = effect->id;
         history->last_kind = HISTORY_CREATE;
         return;
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
-        note_name(history, tree, effect, removal(effect), effect->kind != EFFECT_UNLINK);
+        record_name(history, tree, effect, removal_kind(effect), effect->kind != EFFECT_UNLINK);
         history->last_id = 0;
         return;
     case EFFECT_RENAME:
-        note_rename(history, tree, effect);
+        record_rename(history, tree, effect);
         history->last_id = 0;
         return;
     case EFFECT_SET:
@@ -230,14 +232,14 @@ void history_note(struct history *history, const struct tree *tree, const struct
     case EFFECT_TRUNCATE:
     case EFFECT_PUNCH:
     case EFFECT_COPY:
-        note_node(history, tree, effect, HISTORY_CHANGE);
+        record_inode(history, tree, effect, HISTORY_CHANGE);
         return;
     case EFFECT_ATTR:
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
         if (!(effect->flags & EFFECT_QUIET))
-            note_node(history, tree, effect, HISTORY_ATTR);
+            record_inode(history, tree, effect, HISTORY_ATTR);
         return;
     case EFFECT_RELEASE:
     case EFFECT_RESTORE_TIMES:
@@ -247,12 +249,11 @@ void history_note(struct history *history, const struct tree *tree, const struct
     }
 }
 
-/* If a request has more events than fit an answer, none of them is reported. */
-void history_note_mark(struct history *history, const struct effect *effect, const struct history_mark *mark)
+void history_record_marker(struct history *history, const struct effect *effect, const struct history_marker *marker)
 {
-    const struct key key = {.name = bytes_make((const char *)mark, sizeof *mark)};
+    const struct split_key key = {.name = bytes_make((const char *)marker, sizeof *marker)};
     if (history->max)
-        note(history, effect, HISTORY_MARK, false, &key, (struct bytes){0});
+        append_event(history, effect, HISTORY_MARKER, false, &key, (struct bytes){0});
 }
 
 void history_end(struct history *history, uint64_t index)
@@ -275,7 +276,7 @@ void history_skip(struct history *history, uint64_t after, uint64_t index)
 
 /* --- reading --- */
 
-bool history_lost(const struct history *history, uint64_t since)
+bool history_is_in_gap(const struct history *history, uint64_t since)
 {
     for (int i = 0; i < HISTORY_GAPS_MAX; i++)
         if (since > history->gaps[i].after && since < history->gaps[i].index)
@@ -283,18 +284,18 @@ bool history_lost(const struct history *history, uint64_t since)
     return false;
 }
 
-static size_t read_head(const struct history_block *block, size_t at, struct head *ret_head)
+static size_t read_header(const struct history_block *block, size_t at, struct event_header *ret_header)
 {
-    memcpy(ret_head, block->bytes + at, sizeof *ret_head);
-    return event_bytes(ret_head->key_len, ret_head->to_len);
+    memcpy(ret_header, block->bytes + at, sizeof *ret_header);
+    return event_bytes(ret_header->key_len, ret_header->to_len);
 }
 
-void history_want(struct history *history) { history->wanted = history->end + history->max; }
+void history_expect_reader(struct history *history) { history->full_size_until = history->end + history->max; }
 
-int history_find(struct history *history, uint64_t since, struct history_place *ret_place)
+int history_find(struct history *history, uint64_t since, struct history_cursor *ret_cursor)
 {
-    history_want(history);
-    if (since < history->floor || since > history->index || history_lost(history, since))
+    history_expect_reader(history);
+    if (since < history->floor || since > history->index || history_is_in_gap(history, since))
         return -ERANGE;
     uint64_t from = history->first, end = history->end;
     while (from < end) { /* find the first block that ends after `since` */
@@ -304,62 +305,62 @@ int history_find(struct history *history, uint64_t since, struct history_place *
         else
             end = middle;
     }
-    struct history_place place = {from, 0};
-    struct head head;
+    struct history_cursor cursor = {from, 0};
+    struct event_header header;
     if (from < history->end)
-        for (size_t bytes; (bytes = read_head(block_of(history, from), place.at, &head)), head.index <= since;)
-            place.at += bytes;
-    *ret_place = place;
+        for (size_t bytes; (bytes = read_header(block_of(history, from), cursor.at, &header)), header.index <= since;)
+            cursor.at += bytes;
+    *ret_cursor = cursor;
     return 0;
 }
 
-int history_next(const struct history *history, struct history_place *place, struct history_event *ret_event)
+int history_next(const struct history *history, struct history_cursor *cursor, struct history_event *ret_event)
 {
-    if (place->block < history->first)
+    if (cursor->block < history->first)
         return -ERANGE;
-    if (place->block < history->end && place->at == block_of(history, place->block)->len &&
-        place->block + 1 < history->end) {
-        place->block++;
-        place->at = 0;
+    if (cursor->block < history->end && cursor->at == block_of(history, cursor->block)->len &&
+        cursor->block + 1 < history->end) {
+        cursor->block++;
+        cursor->at = 0;
     }
-    if (place->block == history->end || place->at == block_of(history, place->block)->len)
+    if (cursor->block == history->end || cursor->at == block_of(history, cursor->block)->len)
         return 0;
-    const struct history_block *block = block_of(history, place->block);
-    const char *key = block->bytes + place->at + sizeof(struct head);
-    struct head head;
-    place->at += read_head(block, place->at, &head);
-    *ret_event = (struct history_event){head.index, head.time_ns,        head.kind,
-                                        head.dir,   {key, head.key_len}, {key + head.key_len, head.to_len}};
+    const struct history_block *block = block_of(history, cursor->block);
+    const char *key = block->bytes + cursor->at + sizeof(struct event_header);
+    struct event_header header;
+    cursor->at += read_header(block, cursor->at, &header);
+    *ret_event = (struct history_event){header.index, header.time_ns,        header.kind,
+                                        header.dir,   {key, header.key_len}, {key + header.key_len, header.to_len}};
     return 1;
 }
 
-struct history_mark history_mark_of(const struct history_event *event)
+struct history_marker history_marker_of(const struct history_event *event)
 {
-    struct history_mark mark;
-    CHECK(event->kind == HISTORY_MARK && event->key.len == sizeof mark);
-    memcpy(&mark, event->key.data, sizeof mark);
-    return mark;
+    struct history_marker marker;
+    CHECK(event->kind == HISTORY_MARKER && event->key.len == sizeof marker);
+    memcpy(&marker, event->key.data, sizeof marker);
+    return marker;
 }
 
-struct history_place history_here(const struct history *history)
+struct history_cursor history_tail(const struct history *history)
 {
     if (!history->last)
-        return (struct history_place){history->end, 0};
-    return (struct history_place){history->end - 1, history->last->len};
+        return (struct history_cursor){history->end, 0};
+    return (struct history_cursor){history->end - 1, history->last->len};
 }
 
-/* Is `key` the key `of`, or below it? */
+/* Returns whether `key` equals `of` or is below it. */
 static bool is_below(struct bytes key, struct bytes of)
 {
     return of.len == 0 || (key.len >= of.len && memcmp(key.data, of.data, of.len) == 0 &&
                            (key.len == of.len || key.data[of.len] == '/'));
 }
 
-bool history_concerns(const struct history_event *event, struct bytes prefix)
+bool history_event_matches(const struct history_event *event, struct bytes prefix)
 {
     if (is_below(event->key, prefix))
         return true;
-    if (event->kind == HISTORY_EXPIRE) /* an expired directory takes everything below it along */
+    if (event->kind == HISTORY_EXPIRE) /* the expiry of a directory removes everything below it */
         return event->dir && is_below(prefix, event->key);
     if (event->kind != HISTORY_RENAME && event->kind != HISTORY_EXCHANGE)
         return false;

@@ -1,7 +1,8 @@
-/* Writes a node as effects that make an equal one in another tree, with its id, times and version. Pure.
+/* Encodes an inode as effects that recreate it in another tree, with the same id, times and version. Used by slot
+ * migrations and cross-shard renames. Does no I/O.
  *
- * A value of more than one piece is only given its size; its bytes follow by parcel_put_bytes, as far apart as the
- * caller likes. None of these effects changes the times of another node.
+ * For a value of more than one piece only the size is encoded at first. The caller sends the data with
+ * inode_stream_put_bytes, at any later time. None of these effects changes the times of another inode.
  */
 #ifndef KV_STORE_STATE_INODE_STREAM_H
 #define KV_STORE_STATE_INODE_STREAM_H
@@ -9,21 +10,22 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/tree/tree.h"
 
-/* Each appends to `out`. -ENOMEM. */
+/* Each inode_stream_put function appends to `out`, and returns -ENOMEM on failure. */
 
-int parcel_put(struct buf *out, const struct effect *effect);
+int inode_stream_put(struct buf *out, const struct effect *effect);
 
-/* Makes the node under this name; without one it is held. 1: the bytes of its value have to follow. */
-int parcel_put_node(struct buf *out, const struct node *node, const struct dentry *name);
-int parcel_put_name(struct buf *out, const struct node *node, const struct dentry *name);
-int parcel_put_xattrs(struct buf *out, const struct node *node);
-/* Gives the node its present times and version. */
-int parcel_put_stamp(struct buf *out, const struct node *node);
-/* Writes the next data from *offset on, at most a chunk, and moves *offset behind them. 1: none are left before
+/* Creates the inode under this name, or as a held, unlinked inode if `name` is NULL. Returns 1 if its data must follow,
+ * otherwise 0. */
+int inode_stream_put_inode(struct buf *out, const struct node *inode, const struct dentry *name);
+int inode_stream_put_name(struct buf *out, const struct node *inode, const struct dentry *name);
+int inode_stream_put_xattrs(struct buf *out, const struct node *inode);
+/* Sets the inode's current times and version. */
+int inode_stream_put_stamp(struct buf *out, const struct node *inode);
+/* Encodes at most one chunk of data from *offset on, and advances *offset. Returns 1 if no data is left before
  * `end`. */
-int parcel_put_bytes(struct buf *out, const struct node *node, uint64_t *offset, uint64_t end);
+int inode_stream_put_bytes(struct buf *out, const struct node *inode, uint64_t *offset, uint64_t end);
 
-/* As effect_decode. */
-int parcel_next(struct bytes bytes, size_t *at, struct effect *ret_effect);
+/* Decodes the next effect; see effect_decode. */
+int inode_stream_next(struct bytes bytes, size_t *at, struct effect *ret_effect);
 
 #endif

@@ -8,63 +8,64 @@
 enum {
     SLOT_MASK = 0xffff,
     SLOTS_FIRST = 8,
-    ANSWERED_BYTES = 192, /* a node's attributes with the envelope; a longer answer makes its buffer grow */
+    CACHED_REPLY_BYTES = 192, /* fits a reply with an inode's attributes; the buffer grows for a longer reply */
 };
 
 void sessions_init(struct sessions *sessions)
 {
     *sessions = (struct sessions){.max = SESSIONS_MAX};
     TAILQ_INIT(&sessions->connected);
-    TAILQ_INIT(&sessions->away);
+    TAILQ_INIT(&sessions->disconnected);
 }
 
-struct lasting *sessions_any(const struct sessions *sessions)
+struct resumable_session *sessions_any(const struct sessions *sessions)
 {
-    struct lasting *lasting = TAILQ_FIRST(&sessions->connected);
-    return lasting ? lasting : TAILQ_FIRST(&sessions->away);
+    struct resumable_session *resumable = TAILQ_FIRST(&sessions->connected);
+    return resumable ? resumable : TAILQ_FIRST(&sessions->disconnected);
 }
 
-static struct lasting_list *list_of(struct sessions *sessions, const struct lasting *lasting)
+static struct resumable_list *list_of(struct sessions *sessions, const struct resumable_session *resumable)
 {
-    return lasting->away ? &sessions->away : &sessions->connected;
+    return resumable->disconnected ? &sessions->disconnected : &sessions->connected;
 }
 
-int sessions_begin(struct sessions *sessions, uint64_t key, uint64_t id, int64_t now_ms, struct lasting **ret_lasting)
+int sessions_add(struct sessions *sessions, uint64_t key, uint64_t id, int64_t now_ms,
+                 struct resumable_session **ret_resumable)
 {
     CHECK(key && id && !radix_find(&sessions->by_key, key) && !radix_find(&sessions->by_id, id));
     if (sessions->by_key.count >= sessions->max)
         return KV_BUSY;
-    struct lasting *lasting = calloc(1, sizeof *lasting);
-    if (!lasting)
+    struct resumable_session *resumable = calloc(1, sizeof *resumable);
+    if (!resumable)
         return -ENOMEM;
-    int rc = radix_set(&sessions->by_key, &sessions->mem, key, lasting);
+    int rc = radix_set(&sessions->by_key, &sessions->mem, key, resumable);
     if (rc < 0)
-        goto err_lasting;
-    rc = radix_set(&sessions->by_id, &sessions->mem, id, lasting);
+        goto err_resumable;
+    rc = radix_set(&sessions->by_id, &sessions->mem, id, resumable);
     if (rc < 0)
         goto err_key;
-    lasting->key = key;
-    lasting->walk = sessions->walks;
-    lasting->session.id = id;
-    lasting->since_ms = now_ms;
-    TAILQ_INSERT_TAIL(&sessions->connected, lasting, list);
-    *ret_lasting = lasting;
+    resumable->key = key;
+    resumable->walk = sessions->walks;
+    resumable->session.id = id;
+    resumable->since_ms = now_ms;
+    TAILQ_INSERT_TAIL(&sessions->connected, resumable, list);
+    *ret_resumable = resumable;
     return 0;
 
 err_key:
     radix_remove(&sessions->by_key, &sessions->mem, key);
-err_lasting:
-    free(lasting);
+err_resumable:
+    free(resumable);
     return rc;
 }
 
-struct lasting *sessions_find(const struct sessions *sessions, uint64_t key)
+struct resumable_session *sessions_find(const struct sessions *sessions, uint64_t key)
 {
-    struct lasting *lasting = radix_find(&sessions->by_key, key);
-    return lasting && !lasting->leaves ? lasting : NULL;
+    struct resumable_session *resumable = radix_find(&sessions->by_key, key);
+    return resumable && !resumable->is_closing ? resumable : NULL;
 }
 
-struct lasting *sessions_by_id(const struct sessions *sessions, uint64_t id)
+struct resumable_session *sessions_by_id(const struct sessions *sessions, uint64_t id)
 {
     return radix_find(&sessions->by_id, id);
 }
@@ -75,223 +76,229 @@ void sessions_move(struct sessions *sessions, struct sessions *from)
     sessions->mem = from->mem;
     sessions->by_key = from->by_key;
     sessions->by_id = from->by_id;
-    sessions->answers = from->answers;
-    TAILQ_CONCAT(&sessions->away, &from->away, list);
+    sessions->reply_slots = from->reply_slots;
+    TAILQ_CONCAT(&sessions->disconnected, &from->disconnected, list);
     sessions_init(from);
 }
 
-void sessions_expect(struct sessions *sessions, int64_t now_ms)
+void sessions_start_grace(struct sessions *sessions, int64_t now_ms)
 {
-    struct lasting *lasting;
+    struct resumable_session *resumable;
     CHECK(TAILQ_EMPTY(&sessions->connected));
-    sessions->expected_since_ms = now_ms;
-    TAILQ_FOREACH(lasting, &sessions->away, list) {
-        lasting->since_ms = now_ms;
-        lasting->expected = !lasting->lapsed;
-        sessions->expected += lasting->expected;
+    sessions->grace_start_ms = now_ms;
+    TAILQ_FOREACH(resumable, &sessions->disconnected, list) {
+        resumable->since_ms = now_ms;
+        resumable->awaiting_reclaim = !resumable->expired;
+        sessions->awaiting_reclaim += resumable->awaiting_reclaim;
     }
 }
 
-void sessions_give_up(struct sessions *sessions, struct lasting *lasting)
+void sessions_end_reclaim(struct sessions *sessions, struct resumable_session *resumable)
 {
-    sessions->expected -= lasting->expected;
-    lasting->expected = lasting->rejects_reclaims = false;
-    radix_close(&lasting->failed_reclaims, &sessions->mem);
-    lasting->failed_reclaims = (struct radix){0};
+    sessions->awaiting_reclaim -= resumable->awaiting_reclaim;
+    resumable->awaiting_reclaim = resumable->rejects_reclaims = false;
+    radix_close(&resumable->failed_reclaims, &sessions->mem);
+    resumable->failed_reclaims = (struct radix){0};
 }
 
-static void move(struct sessions *sessions, struct lasting *lasting, bool away, int64_t now_ms)
+static void set_disconnected(struct sessions *sessions, struct resumable_session *resumable, bool disconnected,
+                             int64_t now_ms)
 {
-    TAILQ_REMOVE(list_of(sessions, lasting), lasting, list);
-    lasting->away = away;
-    lasting->since_ms = now_ms;
-    TAILQ_INSERT_TAIL(list_of(sessions, lasting), lasting, list);
+    TAILQ_REMOVE(list_of(sessions, resumable), resumable, list);
+    resumable->disconnected = disconnected;
+    resumable->since_ms = now_ms;
+    TAILQ_INSERT_TAIL(list_of(sessions, resumable), resumable, list);
 }
 
-void sessions_leave(struct sessions *sessions, struct lasting *lasting, int64_t now_ms)
+void sessions_disconnect(struct sessions *sessions, struct resumable_session *resumable, int64_t now_ms)
 {
-    move(sessions, lasting, true, now_ms);
+    set_disconnected(sessions, resumable, true, now_ms);
 }
 
-void sessions_return(struct sessions *sessions, struct lasting *lasting, int64_t now_ms)
+void sessions_resume(struct sessions *sessions, struct resumable_session *resumable, int64_t now_ms)
 {
     sessions->resumed++;
-    if (lasting->lapsed)
-        sessions_before_change(sessions, lasting);
-    lasting->lapsed = false;
-    move(sessions, lasting, false, now_ms);
+    if (resumable->expired)
+        sessions_before_change(sessions, resumable);
+    resumable->expired = false;
+    set_disconnected(sessions, resumable, false, now_ms);
 }
 
-void sessions_forget(struct sessions *sessions, struct lasting *lasting)
+void sessions_remove(struct sessions *sessions, struct resumable_session *resumable)
 {
-    CHECK(!lasting->session.member.joined && !lasting->session.held.count);
-    sessions_before_change(sessions, lasting);
-    sessions_give_up(sessions, lasting);
-    for (uint32_t i = 0; i < lasting->slot_count; i++)
-        if (lasting->slots[i]) {
-            buf_close(&lasting->slots[i]->answer);
-            free(lasting->slots[i]);
+    CHECK(!resumable->session.lease_client.joined && !resumable->session.held.count);
+    sessions_before_change(sessions, resumable);
+    sessions_end_reclaim(sessions, resumable);
+    for (uint32_t i = 0; i < resumable->slot_count; i++)
+        if (resumable->slots[i]) {
+            buf_close(&resumable->slots[i]->encoded);
+            free(resumable->slots[i]);
         }
-    sessions->answers -= lasting->slot_count;
-    free(lasting->slots);
-    lasting_reset_covers(lasting, false);
-    radix_remove(&sessions->by_key, &sessions->mem, lasting->key);
-    radix_remove(&sessions->by_id, &sessions->mem, lasting->session.id);
-    TAILQ_REMOVE(list_of(sessions, lasting), lasting, list);
-    free(lasting);
+    sessions->reply_slots -= resumable->slot_count;
+    free(resumable->slots);
+    session_reset_scopes(resumable, false);
+    radix_remove(&sessions->by_key, &sessions->mem, resumable->key);
+    radix_remove(&sessions->by_id, &sessions->mem, resumable->session.id);
+    TAILQ_REMOVE(list_of(sessions, resumable), resumable, list);
+    free(resumable);
 }
 
-struct lasting *sessions_next_over(struct sessions *sessions, int64_t now_ms, int64_t term_ms)
+struct resumable_session *sessions_next_timed_out(struct sessions *sessions, int64_t now_ms, int64_t lease_ms)
 {
-    struct lasting *lasting;
-    TAILQ_FOREACH(lasting, &sessions->away, list) {
-        int64_t away_ms = now_ms - lasting->since_ms;
-        if (away_ms < term_ms)
-            return NULL; /* all others went away later */
-        if (lasting->was_unknown && !lasting->lease_ms && away_ms < SESSION_ALONG_MS)
-            continue; /* no recall has told its client of this shard */
-        if (lasting->lapsed ? away_ms >= SESSION_KEPT_MS : !lasting->session.member.joined)
-            return lasting;
+    struct resumable_session *resumable;
+    TAILQ_FOREACH(resumable, &sessions->disconnected, list) {
+        int64_t disconnected_ms = now_ms - resumable->since_ms;
+        if (disconnected_ms < lease_ms)
+            return NULL; /* all remaining sessions disconnected later */
+        if (resumable->was_unknown && !resumable->lease_ms && disconnected_ms < SESSION_ALONG_MS)
+            continue; /* the client has no leases, so no recall has led it to this shard */
+        if (resumable->expired ? disconnected_ms >= SESSION_KEPT_MS : !resumable->session.lease_client.joined)
+            return resumable;
     }
     return NULL;
 }
 
-/* --- what a new primary knows --- */
+/* --- state for a new primary --- */
 
-void lasting_reset_covers(struct lasting *lasting, bool bounded)
+void session_reset_scopes(struct resumable_session *resumable, bool bounded)
 {
-    cover_close(&lasting->cached);
-    cover_close(&lasting->locked);
-    lasting->cached.bounded = lasting->locked.bounded = bounded;
+    cover_close(&resumable->lease_scope);
+    cover_close(&resumable->lock_scope);
+    resumable->lease_scope.bounded = resumable->lock_scope.bounded = bounded;
 }
 
-void sessions_forget_covers(struct sessions *sessions)
+void sessions_invalidate_scopes(struct sessions *sessions)
 {
-    struct lasting *lasting;
-    for (uint64_t id = 0; (lasting = radix_next(&sessions->by_id, id, &id)); id++) {
-        sessions_before_change(sessions, lasting);
-        lasting_reset_covers(lasting, false);
+    struct resumable_session *resumable;
+    for (uint64_t id = 0; (resumable = radix_next(&sessions->by_id, id, &id)); id++) {
+        sessions_before_change(sessions, resumable);
+        session_reset_scopes(resumable, false);
     }
 }
 
-void sessions_forget_hosts(struct sessions *sessions)
+void sessions_clear_same_host(struct sessions *sessions)
 {
-    struct lasting *lasting;
-    for (uint64_t id = 0; (lasting = radix_next(&sessions->by_id, id, &id)); id++) {
-        sessions_before_change(sessions, lasting);
-        lasting->same_host = false;
+    struct resumable_session *resumable;
+    for (uint64_t id = 0; (resumable = radix_next(&sessions->by_id, id, &id)); id++) {
+        sessions_before_change(sessions, resumable);
+        resumable->same_host = false;
     }
 }
 
-static bool any_may_claim_lock(const struct lasting_list *list, uint64_t id)
+static bool any_may_reclaim_lock(const struct resumable_list *list, uint64_t id)
 {
-    const struct lasting *lasting;
-    TAILQ_FOREACH(lasting, list, list)
-        if (lasting->expected && cover_has(&lasting->locked, id))
+    const struct resumable_session *resumable;
+    TAILQ_FOREACH(resumable, list, list)
+        if (resumable->awaiting_reclaim && cover_has(&resumable->lock_scope, id))
             return true;
     return false;
 }
 
-bool sessions_may_claim_lock(const struct sessions *sessions, uint64_t id)
+bool sessions_may_reclaim_lock(const struct sessions *sessions, uint64_t id)
 {
-    return sessions->expected &&
-           (any_may_claim_lock(&sessions->away, id) || any_may_claim_lock(&sessions->connected, id));
+    return sessions->awaiting_reclaim &&
+           (any_may_reclaim_lock(&sessions->disconnected, id) || any_may_reclaim_lock(&sessions->connected, id));
 }
 
-static bool any_may_claim(const struct lasting_list *list)
+static bool any_may_reclaim(const struct resumable_list *list)
 {
-    const struct lasting *lasting;
-    TAILQ_FOREACH(lasting, list, list)
-        if (lasting->expected && (lasting->lease_ms || !lasting->locked.bounded || lasting->locked.count))
+    const struct resumable_session *resumable;
+    TAILQ_FOREACH(resumable, list, list)
+        if (resumable->awaiting_reclaim &&
+            (resumable->lease_ms || !resumable->lock_scope.bounded || resumable->lock_scope.count))
             return true;
     return false;
 }
 
-bool sessions_may_claim_any(const struct sessions *sessions)
+bool sessions_may_reclaim_any(const struct sessions *sessions)
 {
-    return sessions->expected && (any_may_claim(&sessions->away) || any_may_claim(&sessions->connected));
+    return sessions->awaiting_reclaim &&
+           (any_may_reclaim(&sessions->disconnected) || any_may_reclaim(&sessions->connected));
 }
 
-struct bytes session_covers_encode(char *out, const struct cover *cached, const struct cover *locked, bool replaces)
+struct bytes session_scopes_encode(char *out, const struct cover *lease_scope, const struct cover *lock_scope,
+                                   bool replaces)
 {
-    out[0] = SESSION_COVERS;
-    const char *end = cover_encode(cover_encode(out + 1, cached, replaces), locked, replaces);
+    out[0] = SESSION_SCOPES;
+    const char *end = cover_encode(cover_encode(out + 1, lease_scope, replaces), lock_scope, replaces);
     return bytes_make(out, (size_t)(end - out));
 }
 
-/* --- answers --- */
+/* --- reply cache --- */
 
-static struct answered *slot_of(const struct lasting *lasting, uint64_t message)
+static struct cached_reply *slot_of(const struct resumable_session *resumable, uint64_t message)
 {
     uint32_t slot = message & SLOT_MASK;
-    return slot < lasting->slot_count ? lasting->slots[slot] : NULL;
+    return slot < resumable->slot_count ? resumable->slots[slot] : NULL;
 }
 
-const struct answered *lasting_repeats(struct sessions *sessions, struct lasting *lasting, uint64_t message)
+const struct cached_reply *session_find_reply(struct sessions *sessions, struct resumable_session *resumable,
+                                              uint64_t message)
 {
-    struct answered *answered = slot_of(lasting, message);
-    if (!answered || answered->message == 0)
+    struct cached_reply *cached = slot_of(resumable, message);
+    if (!cached || cached->message == 0)
         return NULL;
-    if (answered->message == message)
-        return answered;
-    lasting_clear(sessions, lasting, message);
+    if (cached->message == message)
+        return cached;
+    session_clear_reply(sessions, resumable, message);
     return NULL;
 }
 
-bool lasting_has_later(struct lasting *lasting, uint64_t message)
+bool session_has_later_reply(struct resumable_session *resumable, uint64_t message)
 {
-    const struct answered *answered = slot_of(lasting, message);
-    return answered && answered->message > message;
+    const struct cached_reply *cached = slot_of(resumable, message);
+    return cached && cached->message > message;
 }
 
-void lasting_clear(struct sessions *sessions, struct lasting *lasting, uint64_t message)
+void session_clear_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message)
 {
-    struct answered *answered = slot_of(lasting, message);
-    if (!answered || answered->message == 0)
+    struct cached_reply *cached = slot_of(resumable, message);
+    if (!cached || cached->message == 0)
         return;
-    sessions_before_change(sessions, lasting);
-    answered->message = 0;
+    sessions_before_change(sessions, resumable);
+    cached->message = 0;
 }
 
-/* The bound is on the size of the tables, not on the answers in them, since one request can fill any slot. */
-static int slots_grow(struct sessions *sessions, struct lasting *lasting, uint32_t slot)
+/* The limit applies to the table sizes rather than to the cached replies, because one request can use any reply
+ * slot. */
+static int slots_grow(struct sessions *sessions, struct resumable_session *resumable, uint32_t slot)
 {
-    uint32_t count = lasting->slot_count ? lasting->slot_count : SLOTS_FIRST;
+    uint32_t count = resumable->slot_count ? resumable->slot_count : SLOTS_FIRST;
     while (count <= slot)
         count *= 2;
-    if (sessions->answers + count - lasting->slot_count > SESSION_ANSWERS_MAX)
+    if (sessions->reply_slots + count - resumable->slot_count > SESSION_ANSWERS_MAX)
         return KV_BUSY;
-    struct answered **slots = realloc(lasting->slots, count * sizeof(struct answered *));
+    struct cached_reply **slots = realloc(resumable->slots, count * sizeof(struct cached_reply *));
     if (!slots)
         return -ENOMEM;
-    memset(slots + lasting->slot_count, 0, (count - lasting->slot_count) * sizeof(struct answered *));
-    sessions->answers += count - lasting->slot_count;
-    lasting->slots = slots;
-    lasting->slot_count = count;
+    memset(slots + resumable->slot_count, 0, (count - resumable->slot_count) * sizeof(struct cached_reply *));
+    sessions->reply_slots += count - resumable->slot_count;
+    resumable->slots = slots;
+    resumable->slot_count = count;
     return 0;
 }
 
-int lasting_prepare(struct sessions *sessions, struct lasting *lasting, uint64_t message)
+int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message)
 {
     uint32_t slot = message & SLOT_MASK;
-    sessions_before_change(sessions, lasting);
-    int rc = slot < lasting->slot_count ? 0 : slots_grow(sessions, lasting, slot);
+    sessions_before_change(sessions, resumable);
+    int rc = slot < resumable->slot_count ? 0 : slots_grow(sessions, resumable, slot);
     if (rc < 0)
         return rc;
-    struct answered *answered = lasting->slots[slot];
-    if (!answered)
-        answered = lasting->slots[slot] = calloc(1, sizeof *answered);
-    if (!answered)
+    struct cached_reply *cached = resumable->slots[slot];
+    if (!cached)
+        cached = resumable->slots[slot] = calloc(1, sizeof *cached);
+    if (!cached)
         return -ENOMEM;
-    answered->answer.len = 0;
-    answered->held = 0;
-    answered->footprint = (struct footprint){0};
-    return buf_reserve(&answered->answer, ANSWERED_BYTES);
+    cached->encoded.len = 0;
+    cached->held = 0;
+    cached->write_set = (struct footprint){0};
+    return buf_reserve(&cached->encoded, CACHED_REPLY_BYTES);
 }
 
-struct answered *lasting_slot(struct lasting *lasting, uint64_t message)
+struct cached_reply *session_reply_slot(struct resumable_session *resumable, uint64_t message)
 {
-    struct answered *answered = slot_of(lasting, message);
-    CHECK(answered && answered->message == 0 && answered->answer.len == 0);
-    return answered;
+    struct cached_reply *cached = slot_of(resumable, message);
+    CHECK(cached && cached->message == 0 && cached->encoded.len == 0);
+    return cached;
 }

@@ -1,8 +1,9 @@
 #include "kvcore/store/state/shard_runtime.h"
 
-void cluster_lead(struct cluster *cluster)
+void shard_runtime_reset(struct shard_runtime *runtime)
 {
-    struct buf verdicts = cluster->verdicts;
-    verdicts.len = 0;
-    *cluster = (struct cluster){.terms = cluster->terms + 1, .verdicts = verdicts, .parked = cluster->parked};
+    struct buf rename_results = runtime->rename_results;
+    rename_results.len = 0;
+    *runtime = (struct shard_runtime){
+        .promotions = runtime->promotions + 1, .rename_results = rename_results, .parked = runtime->parked};
 }

@@ -1,17 +1,17 @@
-/* A store as one shard of a cluster: what its primary keeps in memory about that, and what replica/migrate/mover.h does
- * to it. Pure. The parts:
+/* The in-memory cluster state of a shard's primary. The store shares it with the migrator (replica/migrate/migrator.h),
+ * which does the I/O. Nothing here is logged. Related modules:
  *
- *   slot_ownership.h   what the log knows: the slot map, the stage of a move, renames between shards
- *   gate.h        which requests are served here, wait, or are sent elsewhere
- *   export.h      a move's source: the stream of the moving slots' nodes and changes
- *   transfer.h    a rename's source: the file's way to another shard
- *   carry.h       the messages between shards; exec_carry.c and exec_take.c receive them
- *   companions.h  the sessions and locks that go along
- *   sweep.c       removes what has left
+ *   slot_ownership.h   the logged state: slot map, migration stage, cross-shard renames
+ *   slot_check.h       decides whether a request is served, parked or redirected
+ *   export.h           source of a slot migration: streams the slots' inodes and writes
+ *   rename_source.h    source of a cross-shard rename
+ *   migrate_msg.h      messages between shards; migrate_target.c and rename_target.c receive them
+ *   lock_handoff.h     sessions and locks that migrate with their inodes
+ *   purge.h            removes the slots that have migrated away
  *
- * NODES THAT NOBODY SEES. A target builds the arriving slots in its own tree, and a source removes its own only after
- * the move, little by little. No request reaches a node below a name whose slot is not open. So to open or close slots
- * costs the same for one key as for a million.
+ * The target of a migration builds the slots in its own tree, and the source removes its copy incrementally after the
+ * migration. Requests cannot reach an inode below a name whose slot is not open, so opening or closing slots takes the
+ * same time for one key as for a million.
  */
 #ifndef KV_STORE_STATE_SHARD_RUNTIME_H
 #define KV_STORE_STATE_SHARD_RUNTIME_H
@@ -22,32 +22,35 @@
 
 struct exporter;
 
-struct cluster {
-    uint64_t terms;            /* how often the store has begun to lead */
-    struct exporter *exporter; /* NULL: no slots are being sent; borrowed */
-    bool is_closing;           /* the moving slots are about to freeze, so no transfer from them begins */
-    bool rests;                /* a transfer has met another one; none begins for a moment */
-    bool is_behind;            /* a client has named a shard that is newer than the map; the mover reads that anew */
-    bool is_crowded;           /* set by the owner: it has no room to park more requests */
+struct shard_runtime {
+    uint64_t promotions;       /* number of times that the store has become primary */
+    struct exporter *exporter; /* borrowed; NULL unless slots are being sent */
+    /* the migrating slots are about to freeze, so no cross-shard rename may start from them */
+    bool is_freezing;
+    bool renames_paused; /* two cross-shard renames have conflicted, so new ones back off briefly */
+    /* a client has named a shard that is newer than the slot map; the migrator must reload the map */
+    bool map_is_stale;
+    bool is_parking_full; /* set by the server when it cannot park more requests */
     struct {
-        uint64_t move, run; /* whose stream is being received; 0: none */
-        uint64_t position;  /* bytes of it so far */
-        uint64_t bytes;     /* memory that it has added to the tree */
+        uint64_t migration, attempt; /* the migration and attempt whose stream is being received; 0 if none */
+        uint64_t position;           /* stream bytes received so far */
+        uint64_t bytes;              /* memory that the stream has added to the tree */
     } import;
-    bool is_swept; /* the tree has nothing but owned and arriving slots */
-    uint64_t swept_cookie, swept_dir;
-    struct buf verdicts; /* how transfers have ended, for their parked requests (transfer.c) */
-    /* For `info`: */
-    uint64_t sent_nodes, sent_bytes, parked, failed_move;
+    bool is_purged; /* the tree contains only slots that the shard owns or is importing */
+    uint64_t purge_cookie, purge_dir;
+    struct buf rename_results; /* results of cross-shard renames, for their parked requests (rename_source.c) */
+    /* Reported by `info`: */
+    uint64_t sent_inodes, sent_bytes, parked, failed_migration;
     char failure[ERROR_TEXT_BYTES];
-    char trouble[ERROR_TEXT_BYTES]; /* why a transfer does not end; "": none has failed */
+    char rename_error[ERROR_TEXT_BYTES]; /* why a cross-shard rename is stalled; "" if none has failed */
 };
 
-/* The store begins to lead: forgets all that an earlier term was doing. */
-void cluster_lead(struct cluster *cluster);
+/* Call this when the store becomes primary. Discards the state of any earlier period as primary. */
+void shard_runtime_reset(struct shard_runtime *runtime);
 
-/* What is about to leave this shard: some slots, or else one node. */
-struct leaving {
+/* The inodes that are about to migrate to another shard: those in `slots`, or the single inode `id` if `slots` is
+ * NULL. */
+struct migrating_set {
     const struct slot_set *slots;
     uint64_t id;
 };

@@ -5,65 +5,74 @@
 
 #include <stdlib.h>
 
-enum note { NOTE_MAP = 1, NOTE_STAGE, NOTE_INTENT, NOTE_INTENT_END, NOTE_RECEIPT, NOTE_COUNTERS, NOTE_INCOMING };
-enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_TOUCHED = 4, FLAG_USER = 8 };
+enum ownership_record_kind {
+    OWNERSHIP_MAP = 1,
+    OWNERSHIP_STAGE,
+    OWNERSHIP_INTENT,
+    OWNERSHIP_INTENT_END,
+    OWNERSHIP_COMMIT,
+    OWNERSHIP_COUNTERS,
+    OWNERSHIP_INCOMING
+};
+enum { FLAG_LINKS = 1, FLAG_NOREPLACE = 2, FLAG_POST_OP_ATTRS = 4, FLAG_USER = 8 };
 
-static void free_intent(struct intent *intent) { free((void *)(uintptr_t)intent->target.name.data); }
+static void free_intent(struct rename_intent *intent) { free((void *)(uintptr_t)intent->target.name.data); }
 
-void placement_close(struct placement *placement)
+void slot_ownership_close(struct slot_ownership *ownership)
 {
-    slot_map_free(placement->map);
-    for (uint32_t i = 0; i < placement->intent_count; i++)
-        free_intent(&placement->intents[i]);
-    free(placement->intents);
-    free(placement->receipts);
-    free(placement->incomings);
-    *placement = (struct placement){0};
+    slot_map_free(ownership->map);
+    for (uint32_t i = 0; i < ownership->intent_count; i++)
+        free_intent(&ownership->intents[i]);
+    free(ownership->intents);
+    free(ownership->commits);
+    free(ownership->incomings);
+    *ownership = (struct slot_ownership){0};
 }
 
-const struct intent *placement_intent(const struct placement *placement, uint64_t number)
+const struct rename_intent *slot_ownership_intent(const struct slot_ownership *ownership, uint64_t number)
 {
-    for (uint32_t i = 0; i < placement->intent_count; i++)
-        if (placement->intents[i].number == number)
-            return &placement->intents[i];
+    for (uint32_t i = 0; i < ownership->intent_count; i++)
+        if (ownership->intents[i].number == number)
+            return &ownership->intents[i];
     return NULL;
 }
 
-const struct intent *placement_intent_for(const struct placement *placement, uint64_t id)
+const struct rename_intent *slot_ownership_intent_for(const struct slot_ownership *ownership, uint64_t id)
 {
-    for (uint32_t i = 0; i < placement->intent_count; i++)
-        if (placement->intents[i].id == id)
-            return &placement->intents[i];
+    for (uint32_t i = 0; i < ownership->intent_count; i++)
+        if (ownership->intents[i].id == id)
+            return &ownership->intents[i];
     return NULL;
 }
 
-struct incoming *placement_incoming(const struct placement *placement, uint32_t from, uint64_t number)
+struct incoming_file *slot_ownership_incoming(const struct slot_ownership *ownership, uint32_t from, uint64_t number)
 {
-    for (size_t i = 0; i < placement->incoming_count; i++)
-        if (placement->incomings[i].from == from && placement->incomings[i].number == number)
-            return &placement->incomings[i];
+    for (size_t i = 0; i < ownership->incoming_count; i++)
+        if (ownership->incomings[i].from == from && ownership->incomings[i].number == number)
+            return &ownership->incomings[i];
     return NULL;
 }
 
-bool placement_is_incoming(const struct placement *placement, uint64_t id)
+bool slot_ownership_is_incoming(const struct slot_ownership *ownership, uint64_t id)
 {
-    for (size_t i = 0; i < placement->incoming_count; i++)
-        if (placement->incomings[i].id == id)
+    for (size_t i = 0; i < ownership->incoming_count; i++)
+        if (ownership->incomings[i].id == id)
             return true;
     return false;
 }
 
-const struct receipt *placement_receipt(const struct placement *placement, uint32_t from, uint64_t number)
+const struct commit_record *slot_ownership_commit(const struct slot_ownership *ownership, uint32_t from,
+                                                  uint64_t number)
 {
-    for (size_t i = 0; i < placement->receipt_count; i++) {
-        const struct receipt *receipt = &placement->receipts[i];
-        if (receipt->from == from && (receipt->is_floor ? number < receipt->number : number == receipt->number))
-            return receipt;
+    for (size_t i = 0; i < ownership->commit_count; i++) {
+        const struct commit_record *commit = &ownership->commits[i];
+        if (commit->from == from && (commit->is_low_water ? number < commit->number : number == commit->number))
+            return commit;
     }
     return NULL;
 }
 
-/* --- writing notes --- */
+/* --- encoding records --- */
 
 int ref_encode(struct buf *out, const struct kv_ref *ref)
 {
@@ -79,67 +88,71 @@ struct kv_ref ref_decode(struct decode *decode)
     return ref;
 }
 
-int placement_note_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map)
+int slot_ownership_put_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map)
 {
-    int rc = PEER_CODEC_PUT(out, NOTE_MAP, number, version);
+    int rc = PEER_CODEC_PUT(out, OWNERSHIP_MAP, number, version);
     return rc < 0 ? rc : peer_codec_put_bytes(out, map);
 }
 
-int placement_note_stage(struct buf *out, enum stage stage, uint64_t lead)
+int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64_t version_offset)
 {
-    return PEER_CODEC_PUT(out, NOTE_STAGE, stage, lead);
+    return PEER_CODEC_PUT(out, OWNERSHIP_STAGE, stage, version_offset);
 }
 
-int placement_note_intent(struct buf *out, const struct intent *intent)
+int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent)
 {
-    unsigned flags = (intent->links ? FLAG_LINKS : 0) | (intent->noreplace ? FLAG_NOREPLACE : 0) |
-                     (intent->tells_touched ? FLAG_TOUCHED : 0) | (intent->user[0] ? FLAG_USER : 0);
-    int rc = PEER_CODEC_PUT(out, NOTE_INTENT, intent->number, intent->floor, intent->id, intent->to, flags,
+    unsigned flags = (intent->is_link ? FLAG_LINKS : 0) | (intent->noreplace ? FLAG_NOREPLACE : 0) |
+                     (intent->wants_post_op_attrs ? FLAG_POST_OP_ATTRS : 0) | (intent->user[0] ? FLAG_USER : 0);
+    int rc = PEER_CODEC_PUT(out, OWNERSHIP_INTENT, intent->number, intent->low_water, intent->id, intent->to, flags,
                             intent->session, intent->message);
     if (rc == 0)
         rc = ref_encode(out, &intent->target);
     return rc == 0 && intent->user[0] ? peer_codec_put_bytes(out, bytes_of(intent->user)) : rc;
 }
 
-int placement_note_intent_end(struct buf *out, uint64_t number) { return PEER_CODEC_PUT(out, NOTE_INTENT_END, number); }
-
-int placement_note_incoming(struct buf *out, const struct incoming *incoming)
+int slot_ownership_put_intent_end(struct buf *out, uint64_t number)
 {
-    return PEER_CODEC_PUT(out, NOTE_INCOMING, incoming->from, incoming->number, incoming->id);
+    return PEER_CODEC_PUT(out, OWNERSHIP_INTENT_END, number);
 }
 
-int placement_note_receipt(struct buf *out, const struct receipt *receipt, uint64_t floor, uint64_t lead)
+int slot_ownership_put_incoming(struct buf *out, const struct incoming_file *incoming)
 {
-    int rc = PEER_CODEC_PUT(out, NOTE_RECEIPT, receipt->from, receipt->number, floor, lead);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(receipt->error ? error_name(receipt->error) : ""));
+    return PEER_CODEC_PUT(out, OWNERSHIP_INCOMING, incoming->from, incoming->number, incoming->id);
 }
 
-/* --- applying notes --- */
-
-static void derive(struct placement *placement)
+int slot_ownership_put_commit(struct buf *out, const struct commit_record *commit, uint64_t low_water,
+                              uint64_t version_offset)
 {
-    const struct map_migration *move = placement->move;
-    bool waits = move && (placement->stage == STAGE_FROZEN || placement->stage == STAGE_ARRIVED);
-    placement->waiting = waits ? move->slots : (struct slot_set){0};
-    for (size_t i = 0; i < sizeof placement->open.words / sizeof placement->open.words[0]; i++)
-        placement->open.words[i] = placement->owned.words[i] & ~placement->waiting.words[i];
-    placement->has_all = slot_set_count(&placement->open) == SLOTS && placement->map->shard_count == 1;
+    int rc = PEER_CODEC_PUT(out, OWNERSHIP_COMMIT, commit->from, commit->number, low_water, version_offset);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(commit->error ? error_name(commit->error) : ""));
 }
 
-static void raise_lead(struct placement *placement, uint64_t lead)
+/* --- applying records --- */
+
+static void update_slot_sets(struct slot_ownership *ownership)
 {
-    placement->lead = lead > placement->lead ? lead : placement->lead;
+    const struct map_migration *migration = ownership->migration;
+    bool waits = migration && (ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED);
+    ownership->waiting = waits ? migration->slots : (struct slot_set){0};
+    for (size_t i = 0; i < sizeof ownership->open.words / sizeof ownership->open.words[0]; i++)
+        ownership->open.words[i] = ownership->owned.words[i] & ~ownership->waiting.words[i];
+    ownership->is_only_shard = slot_set_count(&ownership->open) == SLOTS && ownership->map->shard_count == 1;
 }
 
-static void leave(struct placement *placement)
+static void raise_version_offset(struct slot_ownership *ownership, uint64_t version_offset)
 {
-    uint64_t lead = placement->lead, changes = placement->changes;
-    placement_close(placement);
-    placement->lead = lead;
-    placement->changes = changes;
+    ownership->version_offset = version_offset > ownership->version_offset ? version_offset : ownership->version_offset;
 }
 
-static int apply_map(struct placement *placement, struct decode *decode)
+static void leave_cluster(struct slot_ownership *ownership)
+{
+    uint64_t version_offset = ownership->version_offset, generation = ownership->generation;
+    slot_ownership_close(ownership);
+    ownership->version_offset = version_offset;
+    ownership->generation = generation;
+}
+
+static int apply_map(struct slot_ownership *ownership, struct decode *decode)
 {
     uint32_t number = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
     uint64_t version = decode_varint(decode);
@@ -149,220 +162,220 @@ static int apply_map(struct placement *placement, struct decode *decode)
     if (decode->bad)
         return -EBADMSG;
     if (bytes.len == 0) {
-        leave(placement);
+        leave_cluster(ownership);
         return 0;
     }
     int rc = slot_map_decode(bytes, &map);
     if (rc < 0)
         return rc == -ENOMEM ? rc : -EBADMSG;
-    const struct map_migration *move = slot_map_migration_of(map, number);
+    const struct map_migration *migration = slot_map_migration_of(map, number);
     slot_map_slots_of(map, number, &owned);
-    if (number != placement->number) {
-        placement->born = version;
-        placement->since = 0;
+    if (number != ownership->number) {
+        ownership->join_version = version;
+        ownership->since = 0;
     }
-    if (memcmp(&owned, &placement->owned, sizeof owned) != 0)
-        placement->since = map->version;
-    if (!move || !placement->move || move->number != placement->move->number)
-        placement->stage = STAGE_NONE;
-    slot_map_free(placement->map);
-    placement->map = map;
-    placement->number = number;
-    placement->move = move;
-    placement->owned = owned;
-    derive(placement);
+    if (memcmp(&owned, &ownership->owned, sizeof owned) != 0)
+        ownership->since = map->version;
+    if (!migration || !ownership->migration || migration->number != ownership->migration->number)
+        ownership->stage = STAGE_NONE;
+    slot_map_free(ownership->map);
+    ownership->map = map;
+    ownership->number = number;
+    ownership->migration = migration;
+    ownership->owned = owned;
+    update_slot_sets(ownership);
     return 0;
 }
 
-static int apply_stage(struct placement *placement, struct decode *decode)
+static int apply_stage(struct slot_ownership *ownership, struct decode *decode)
 {
-    enum stage stage = (enum stage)decode_varint_to(decode, STAGE_ARRIVED);
-    uint64_t lead = decode_varint(decode);
-    if (decode->bad || (stage != STAGE_NONE && !placement->move))
+    enum migration_stage stage = (enum migration_stage)decode_varint_to(decode, STAGE_IMPORTED);
+    uint64_t version_offset = decode_varint(decode);
+    if (decode->bad || (stage != STAGE_NONE && !ownership->migration))
         return -EBADMSG;
-    placement->stage = stage;
-    raise_lead(placement, lead);
-    derive(placement);
+    ownership->stage = stage;
+    raise_version_offset(ownership, version_offset);
+    update_slot_sets(ownership);
     return 0;
 }
 
-static int apply_intent(struct placement *placement, struct decode *decode)
+static int apply_intent(struct slot_ownership *ownership, struct decode *decode)
 {
-    struct intent intent = {.number = decode_varint(decode)};
-    intent.floor = decode_varint(decode);
+    struct rename_intent intent = {.number = decode_varint(decode)};
+    intent.low_water = decode_varint(decode);
     intent.id = decode_varint(decode);
     intent.to = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX);
     uint64_t flags = decode_varint(decode);
-    intent.links = flags & FLAG_LINKS;
+    intent.is_link = flags & FLAG_LINKS;
     intent.noreplace = flags & FLAG_NOREPLACE;
-    intent.tells_touched = flags & FLAG_TOUCHED;
+    intent.wants_post_op_attrs = flags & FLAG_POST_OP_ATTRS;
     intent.session = decode_varint(decode);
     intent.message = decode_varint(decode);
     intent.target = ref_decode(decode);
     if (flags & FLAG_USER)
         peer_codec_get_text(decode, intent.user, sizeof intent.user);
-    if (decode->bad || !placement->map || placement->intent_count == TRANSFERS_MAX)
+    if (decode->bad || !ownership->map || ownership->intent_count == TRANSFERS_MAX)
         return -EBADMSG;
-    if (!placement->intents && !(placement->intents = calloc(TRANSFERS_MAX, sizeof intent)))
+    if (!ownership->intents && !(ownership->intents = calloc(TRANSFERS_MAX, sizeof intent)))
         return -ENOMEM;
     char *name = malloc(intent.target.name.len + 1);
     if (!name)
         return -ENOMEM;
     memcpy(name, intent.target.name.data, intent.target.name.len);
     intent.target.name.data = name;
-    placement->intents[placement->intent_count++] = intent;
+    ownership->intents[ownership->intent_count++] = intent;
     return 0;
 }
 
-static int apply_intent_end(struct placement *placement, struct decode *decode)
+static int apply_intent_end(struct slot_ownership *ownership, struct decode *decode)
 {
-    const struct intent *found = placement_intent(placement, decode_varint(decode));
+    const struct rename_intent *found = slot_ownership_intent(ownership, decode_varint(decode));
     if (!found)
         return -EBADMSG;
-    struct intent *intent = &placement->intents[found - placement->intents];
+    struct rename_intent *intent = &ownership->intents[found - ownership->intents];
     free_intent(intent);
-    *intent = placement->intents[--placement->intent_count];
+    *intent = ownership->intents[--ownership->intent_count];
     return 0;
 }
 
-static int apply_incoming(struct placement *placement, struct decode *decode)
+static int apply_incoming(struct slot_ownership *ownership, struct decode *decode)
 {
-    struct incoming incoming = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
+    struct incoming_file incoming = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
     incoming.number = decode_varint(decode);
     incoming.id = decode_varint(decode);
     if (decode->bad)
         return -EBADMSG;
-    struct incoming *all = realloc(placement->incomings, (placement->incoming_count + 1) * sizeof *all);
+    struct incoming_file *all = realloc(ownership->incomings, (ownership->incoming_count + 1) * sizeof *all);
     if (!all)
         return -ENOMEM;
-    placement->incomings = all;
-    all[placement->incoming_count++] = incoming;
+    ownership->incomings = all;
+    all[ownership->incoming_count++] = incoming;
     return 0;
 }
 
-/* A receipt with the number 0 only sets the floor. */
-static int apply_receipt(struct placement *placement, struct decode *decode)
+/* A commit record with the number 0 only sets the low-water mark. */
+static int apply_commit(struct slot_ownership *ownership, struct decode *decode)
 {
-    struct receipt receipt = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
-    receipt.number = decode_varint(decode);
-    struct receipt floor = {receipt.from, decode_varint(decode), KV_BUSY, true};
-    uint64_t lead = decode_varint(decode);
+    struct commit_record commit = {.from = (uint32_t)decode_varint_to(decode, SHARD_NUMBER_MAX)};
+    commit.number = decode_varint(decode);
+    struct commit_record low_water = {commit.from, decode_varint(decode), KV_BUSY, true};
+    uint64_t version_offset = decode_varint(decode);
     struct bytes error = decode_bytes(decode);
     if (decode->bad)
         return -EBADMSG;
-    receipt.error = error.len ? error_from_name(error.data, error.len) : 0;
-    struct receipt *receipts = realloc(placement->receipts, (placement->receipt_count + 2) * sizeof *receipts);
-    if (!receipts)
+    commit.error = error.len ? error_from_name(error.data, error.len) : 0;
+    struct commit_record *commits = realloc(ownership->commits, (ownership->commit_count + 2) * sizeof *commits);
+    if (!commits)
         return -ENOMEM;
-    placement->receipts = receipts;
-    bool is_new = receipt.number && !placement_receipt(placement, receipt.from, receipt.number);
+    ownership->commits = commits;
+    bool is_new = commit.number && !slot_ownership_commit(ownership, commit.from, commit.number);
     size_t kept = 0;
-    for (size_t i = 0; i < placement->receipt_count; i++) {
-        if (receipts[i].from == floor.from && receipts[i].is_floor)
-            floor.number = receipts[i].number > floor.number ? receipts[i].number : floor.number;
-        else if (receipts[i].from != floor.from || receipts[i].number >= floor.number)
-            receipts[kept++] = receipts[i];
+    for (size_t i = 0; i < ownership->commit_count; i++) {
+        if (commits[i].from == low_water.from && commits[i].is_low_water)
+            low_water.number = commits[i].number > low_water.number ? commits[i].number : low_water.number;
+        else if (commits[i].from != low_water.from || commits[i].number >= low_water.number)
+            commits[kept++] = commits[i];
     }
     if (is_new)
-        receipts[kept++] = receipt;
-    receipts[kept++] = floor;
-    placement->receipt_count = kept;
-    struct incoming *incoming = placement_incoming(placement, receipt.from, receipt.number);
+        commits[kept++] = commit;
+    commits[kept++] = low_water;
+    ownership->commit_count = kept;
+    struct incoming_file *incoming = slot_ownership_incoming(ownership, commit.from, commit.number);
     if (incoming)
-        *incoming = placement->incomings[--placement->incoming_count];
-    placement->arrivals += is_new && !receipt.error;
-    raise_lead(placement, lead);
+        *incoming = ownership->incomings[--ownership->incoming_count];
+    ownership->renames_received += is_new && !commit.error;
+    raise_version_offset(ownership, version_offset);
     return 0;
 }
 
-static int apply_counters(struct placement *placement, struct decode *decode)
+static int apply_counters(struct slot_ownership *ownership, struct decode *decode)
 {
-    uint64_t since = decode_varint(decode), arrivals = decode_varint(decode);
+    uint64_t since = decode_varint(decode), renames_received = decode_varint(decode);
     if (decode->bad)
         return -EBADMSG;
-    placement->since = since;
-    placement->arrivals = arrivals;
+    ownership->since = since;
+    ownership->renames_received = renames_received;
     return 0;
 }
 
-static int apply_next(struct placement *placement, struct decode *decode)
+static int apply_next(struct slot_ownership *ownership, struct decode *decode)
 {
     switch (decode_varint(decode)) {
-    case NOTE_MAP:
-        return apply_map(placement, decode);
-    case NOTE_STAGE:
-        return apply_stage(placement, decode);
-    case NOTE_INTENT:
-        return apply_intent(placement, decode);
-    case NOTE_INTENT_END:
-        return apply_intent_end(placement, decode);
-    case NOTE_RECEIPT:
-        return apply_receipt(placement, decode);
-    case NOTE_INCOMING:
-        return apply_incoming(placement, decode);
-    case NOTE_COUNTERS:
-        return apply_counters(placement, decode);
+    case OWNERSHIP_MAP:
+        return apply_map(ownership, decode);
+    case OWNERSHIP_STAGE:
+        return apply_stage(ownership, decode);
+    case OWNERSHIP_INTENT:
+        return apply_intent(ownership, decode);
+    case OWNERSHIP_INTENT_END:
+        return apply_intent_end(ownership, decode);
+    case OWNERSHIP_COMMIT:
+        return apply_commit(ownership, decode);
+    case OWNERSHIP_INCOMING:
+        return apply_incoming(ownership, decode);
+    case OWNERSHIP_COUNTERS:
+        return apply_counters(ownership, decode);
     default:
         return -EBADMSG;
     }
 }
 
-int placement_apply(struct placement *placement, struct bytes note)
+int slot_ownership_apply(struct slot_ownership *ownership, struct bytes record)
 {
-    struct decode decode = {note.data, note.data + note.len, false};
-    placement->changes++;
-    return apply_next(placement, &decode);
+    struct decode decode = {record.data, record.data + record.len, false};
+    ownership->generation++;
+    return apply_next(ownership, &decode);
 }
 
-/* --- in a snapshot: as a session with the number 0, whose event is the notes that rebuild the placement --- */
+/* --- snapshots: stored as session 0, whose event holds the records that rebuild the state --- */
 
-static int note_all(const struct placement *placement, struct buf *out)
+static int put_all(const struct slot_ownership *ownership, struct buf *out)
 {
     struct buf map = {0};
-    int rc = placement->map ? slot_map_encode(&map, placement->map) : 0;
+    int rc = ownership->map ? slot_map_encode(&map, ownership->map) : 0;
     if (rc == 0)
-        rc = placement_note_map(out, placement->number, placement->born, buf_bytes(&map));
+        rc = slot_ownership_put_map(out, ownership->number, ownership->join_version, buf_bytes(&map));
     buf_close(&map);
     if (rc == 0)
-        rc = placement_note_stage(out, placement->stage, placement->lead);
-    for (uint32_t i = 0; rc == 0 && i < placement->intent_count; i++)
-        rc = placement_note_intent(out, &placement->intents[i]);
-    for (size_t i = 0; rc == 0 && i < placement->receipt_count; i++) {
-        const struct receipt *receipt = &placement->receipts[i], none = {.from = receipt->from};
-        rc = placement_note_receipt(out, receipt->is_floor ? &none : receipt, receipt->is_floor ? receipt->number : 0,
-                                    0);
+        rc = slot_ownership_put_stage(out, ownership->stage, ownership->version_offset);
+    for (uint32_t i = 0; rc == 0 && i < ownership->intent_count; i++)
+        rc = slot_ownership_put_intent(out, &ownership->intents[i]);
+    for (size_t i = 0; rc == 0 && i < ownership->commit_count; i++) {
+        const struct commit_record *commit = &ownership->commits[i], none = {.from = commit->from};
+        rc = slot_ownership_put_commit(out, commit->is_low_water ? &none : commit,
+                                       commit->is_low_water ? commit->number : 0, 0);
     }
-    for (size_t i = 0; rc == 0 && i < placement->incoming_count; i++)
-        rc = placement_note_incoming(out, &placement->incomings[i]);
-    return rc < 0 ? rc : PEER_CODEC_PUT(out, NOTE_COUNTERS, placement->since, placement->arrivals);
+    for (size_t i = 0; rc == 0 && i < ownership->incoming_count; i++)
+        rc = slot_ownership_put_incoming(out, &ownership->incomings[i]);
+    return rc < 0 ? rc : PEER_CODEC_PUT(out, OWNERSHIP_COUNTERS, ownership->since, ownership->renames_received);
 }
 
-int placement_to_notes(const struct placement *placement, struct buf *out)
+int slot_ownership_save(const struct slot_ownership *ownership, struct buf *out)
 {
-    struct buf notes = {0};
-    if (!placement->map && !placement->lead)
+    struct buf metadata = {0};
+    if (!ownership->map && !ownership->version_offset)
         return 0;
-    int rc = note_all(placement, &notes);
+    int rc = put_all(ownership, &metadata);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, 0);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, buf_bytes(&notes));
-    buf_close(&notes);
+        rc = peer_codec_put_bytes(out, buf_bytes(&metadata));
+    buf_close(&metadata);
     return rc < 0 ? rc : PEER_CODEC_PUT(out, 0);
 }
 
-int placement_from_notes(struct placement *placement, struct bytes *notes)
+int slot_ownership_load(struct slot_ownership *ownership, struct bytes *metadata)
 {
-    struct decode outer = {notes->data, notes->data + notes->len, false};
-    if (notes->len == 0 || decode_varint(&outer) != 0)
+    struct decode outer = {metadata->data, metadata->data + metadata->len, false};
+    if (metadata->len == 0 || decode_varint(&outer) != 0)
         return 0;
     struct bytes own = decode_bytes(&outer);
     if (decode_varint(&outer) != 0 || outer.bad)
         return -EBADMSG;
-    *notes = bytes_make(outer.at, (size_t)(outer.end - outer.at));
+    *metadata = bytes_make(outer.at, (size_t)(outer.end - outer.at));
     struct decode decode = {own.data, own.data + own.len, false};
     int rc = 0;
     while (rc == 0 && decode.at < decode.end)
-        rc = apply_next(placement, &decode);
+        rc = apply_next(ownership, &decode);
     return rc;
 }

@@ -1,21 +1,22 @@
-/* A shard's place in its cluster, as far as the log and the snapshots describe it. Pure.
+/* The persistent cluster state of a shard: its slot map, the stage of its slot migration, and its cross-shard renames.
+ * Does no I/O.
  *
- * It changes only by notes, each the value of an EFFECT_SLOT_OWNERSHIP, so the primary, its replicas and a restart
- * agree on it. The placement_note functions write notes, and placement_apply carries one out. docs/reference/formats.md
- * has the bytes.
+ * The state changes only through ownership records, each stored as the value of an EFFECT_PLACE, so the primary, its
+ * replicas and recovery agree on it. The slot_ownership_put functions encode a record, and slot_ownership_apply applies
+ * one. docs/reference/formats.md has the encoding.
  *
- * WHICH SLOTS ARE SERVED follows from the map and from the shard's stage in its move:
+ * The map and the migration stage determine how requests for the migrating slots are handled:
  *
  *   source   NONE ──────────────────> FROZEN ───┐
- *            serves the moving slots  they wait ├──> a map without the move: NONE; who owns them by that serves them
- *   target   NONE ──> ARRIVING ─────> ARRIVED ──┘
- *            they are the source's    they wait
+ *            served                   parked    ├──> a map without the migration: NONE, and the owner serves them
+ *   target   NONE ──> IMPORTING ────> IMPORTED ─┘
+ *            redirected to the source parked
  *
- * THE LEAD. Nodes keep their versions when they come from another shard, and versions must only rise. So a shard's
- * versions run ahead of the indexes of its log, by a lead that grows when nodes arrive. Rejected: to let the index
- * jump, which takes a new epoch, and so a change of the roster, for each renamed file.
+ * Version offset: inodes keep their versions when they come from another shard, and versions must never decrease. A
+ * shard's versions therefore exceed its log indexes by an offset, which grows when inodes are imported. Rejected:
+ * letting the index jump, which needs a new epoch, and so a membership change, for each renamed file.
  *
- * INTENTS AND RECEIPTS are the two ends of a rename between shards (transfer.h).
+ * A cross-shard rename (rename_source.h) logs an intent at the source and a commit record at the target.
  */
 #ifndef KV_STORE_STATE_SLOT_OWNERSHIP_H
 #define KV_STORE_STATE_SLOT_OWNERSHIP_H
@@ -23,95 +24,107 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/topology/slot_map.h"
 
-/* The numbers are stored. */
-enum stage { STAGE_NONE, STAGE_FROZEN, STAGE_ARRIVING, STAGE_ARRIVED };
+/* These values are stored on disk. */
+enum migration_stage { STAGE_NONE, STAGE_FROZEN, STAGE_IMPORTING, STAGE_IMPORTED };
 
-/* A file that this shard is giving to another. */
-struct intent {
-    uint64_t number; /* rises */
-    uint64_t floor;  /* the lowest number of an open intent with the same target at that time */
+/* A cross-shard rename in progress, at the source. */
+struct rename_intent {
+    uint64_t number;    /* increases with each intent */
+    uint64_t low_water; /* lowest number among the open intents for the same target when this one was logged */
     uint64_t id;
     uint32_t to;
-    struct kv_ref target; /* the new name; its bytes belong to the placement */
-    bool links;           /* the request is `link`, of a file without a name */
-    bool noreplace, tells_touched;
-    char user[USER_NAME_BYTES]; /* whose right for the new name the target checks; "": none is needed */
-    uint64_t session, message;  /* the request; session 0: it is not one that lasts */
-    uint64_t asker;             /* its session of any kind, on the node that began the transfer; not stored */
-    uint64_t readable_term;     /* cluster.terms + 1 while transfer_is_readable; not stored */
+    struct kv_ref target; /* the new name; struct slot_ownership owns its bytes */
+    bool is_link;         /* the request is a `link` of an unlinked file */
+    bool noreplace, wants_post_op_attrs;
+    /* the target checks this user's permission for the new name; "" if no check is needed */
+    char user[USER_NAME_BYTES];
+    uint64_t session, message; /* identify the request; `session` is 0 unless the session is resumable */
+    /* id of the session, resumable or not, on the node that started the rename; not stored */
+    uint64_t caller;
+    uint64_t readable_promotion; /* shard_runtime.promotions + 1 while rename_source_is_readable; not stored */
 };
 
-/* What this shard has answered to another one's intent. It outlasts that shard's removal, as a late message may. */
-struct receipt {
+/* The target's decision on another shard's intent. It is kept even after that shard is removed from the cluster,
+ * because a delayed message may still arrive. */
+struct commit_record {
     uint32_t from;
     uint64_t number;
-    int error;     /* 0: the file was taken */
-    bool is_floor; /* no answer, but the lowest number that is still taken from that shard */
+    int error;         /* 0 if the file was accepted */
+    bool is_low_water; /* not a decision: `number` is the lowest intent number still accepted from that shard */
 };
 
-/* A long file of which this shard has got some pieces. It has no name, and nobody sees it. The receipt ends that. */
-struct incoming {
+/* A large file that this shard has partly received. It stays unlinked and invisible until the commit record is
+ * logged. */
+struct incoming_file {
     uint32_t from;
     uint64_t number, id;
-    uint64_t term, position; /* how far it is, known to the primary of that cluster.terms alone; not stored */
-    int64_t stalled_ms;      /* when it is given up, unless a piece comes; 0: one has just come; not stored */
+    /* progress, valid only while shard_runtime.promotions equals `promotion`; not stored */
+    uint64_t promotion, position;
+    /* when the rename is aborted unless more data arrives; 0 just after data has arrived; not stored */
+    int64_t deadline_ms;
 };
 
-/* Zeroed: in no cluster. */
-struct placement {
-    struct slot_map *map; /* NULL: the shard is in no cluster */
+/* A zeroed struct describes a store that is not in a cluster. */
+struct slot_ownership {
+    struct slot_map *map; /* NULL if the shard is not in a cluster */
     uint32_t number;
-    enum stage stage;
-    uint64_t since;    /* version of the map by which it last gained or lost slots */
-    uint64_t born;     /* the shard's own version when it joined */
-    uint64_t lead;     /* stays when the shard leaves its cluster */
-    uint64_t arrivals; /* files taken from other shards */
-    struct intent *intents;
+    enum migration_stage stage;
+    uint64_t since;            /* version of the map in which the shard last gained or lost slots */
+    uint64_t join_version;     /* the shard's own version when it joined the cluster */
+    uint64_t version_offset;   /* kept when the shard leaves its cluster */
+    uint64_t renames_received; /* number of files accepted from other shards */
+    struct rename_intent *intents;
     uint32_t intent_count;
-    struct receipt *receipts;
-    size_t receipt_count;
-    struct incoming *incomings;
+    struct commit_record *commits;
+    size_t commit_count;
+    struct incoming_file *incomings;
     size_t incoming_count;
-    /* These follow from the rest. */
-    const struct map_migration *move; /* in which the shard takes part; NULL: none */
+    /* Derived from the fields above: */
+    const struct map_migration *migration; /* the migration that involves this shard, or NULL */
     struct slot_set owned;
-    struct slot_set open;    /* owned, and not frozen */
-    struct slot_set waiting; /* frozen or arrived */
-    bool has_all;            /* it is the only shard */
-    uint64_t changes;        /* moves whenever a request that waits may be able to go on; not stored */
+    struct slot_set open;    /* slots that are owned and not frozen */
+    struct slot_set waiting; /* slots that are frozen or imported; their requests are parked */
+    bool is_only_shard;      /* the cluster has one shard, and all slots are open */
+    uint64_t generation;     /* incremented whenever a parked request may be able to continue; not stored */
 };
 
-void placement_close(struct placement *placement);
+void slot_ownership_close(struct slot_ownership *ownership);
 
-/* -EBADMSG, -ENOMEM: nothing has changed. */
-int placement_apply(struct placement *placement, struct bytes note);
+/* Applies one record. Returns -EBADMSG or -ENOMEM on failure, leaving the state unchanged. */
+int slot_ownership_apply(struct slot_ownership *ownership, struct bytes record);
 
-/* Each appends one note to `out`. -ENOMEM. */
+/* Each slot_ownership_put function appends one record to `out`, and returns -ENOMEM on failure. */
 
-/* The shard has this number in this map, which is encoded; an empty one: it leaves. `version`: the shard's own. */
-int placement_note_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map);
-/* `lead`: the least lead from now on, here and in a receipt. */
-int placement_note_stage(struct buf *out, enum stage stage, uint64_t lead);
-int placement_note_intent(struct buf *out, const struct intent *intent);
-int placement_note_intent_end(struct buf *out, uint64_t number);
-int placement_note_incoming(struct buf *out, const struct incoming *incoming);
-/* Receipts of that shard below `floor` are dropped. */
-int placement_note_receipt(struct buf *out, const struct receipt *receipt, uint64_t floor, uint64_t lead);
+/* Sets the encoded slot map and the shard's number in it. An empty map means that the shard leaves the cluster.
+ * `version` is the shard's own current version. */
+int slot_ownership_put_map(struct buf *out, uint32_t number, uint64_t version, struct bytes map);
+/* `version_offset`, here and in slot_ownership_put_commit, is the minimum offset from now on. */
+int slot_ownership_put_stage(struct buf *out, enum migration_stage stage, uint64_t version_offset);
+int slot_ownership_put_intent(struct buf *out, const struct rename_intent *intent);
+int slot_ownership_put_intent_end(struct buf *out, uint64_t number);
+int slot_ownership_put_incoming(struct buf *out, const struct incoming_file *incoming);
+/* Applying the record also drops the source shard's commit records below `low_water`. */
+int slot_ownership_put_commit(struct buf *out, const struct commit_record *commit, uint64_t low_water,
+                              uint64_t version_offset);
 
-/* Appends the placement to the empty notes of a snapshot; nothing, if the shard never was in a cluster. -ENOMEM. */
-int placement_to_notes(const struct placement *placement, struct buf *out);
-/* Takes it from the front of such notes into a zeroed struct. -EBADMSG, -ENOMEM. */
-int placement_from_notes(struct placement *placement, struct bytes *notes);
+/* Writes the state as the first part of a snapshot's metadata; `out` must be empty. Writes nothing if the shard has
+ * never been in a cluster. Returns -ENOMEM on failure. */
+int slot_ownership_save(const struct slot_ownership *ownership, struct buf *out);
+/* Consumes the output of slot_ownership_save from the front of `metadata`, into a zeroed struct. Returns -EBADMSG or
+ * -ENOMEM on failure. */
+int slot_ownership_load(struct slot_ownership *ownership, struct bytes *metadata);
 
-/* NULL: there is none. Borrowed until the next note. */
-const struct intent *placement_intent(const struct placement *placement, uint64_t number);
-const struct intent *placement_intent_for(const struct placement *placement, uint64_t id);
-struct incoming *placement_incoming(const struct placement *placement, uint32_t from, uint64_t number);
-bool placement_is_incoming(const struct placement *placement, uint64_t id);
-/* The receipt for this intent, or the floor if the number is below that. */
-const struct receipt *placement_receipt(const struct placement *placement, uint32_t from, uint64_t number);
+/* The lookup functions return NULL if there is no match. A result is valid until the next record is applied. */
+const struct rename_intent *slot_ownership_intent(const struct slot_ownership *ownership, uint64_t number);
+const struct rename_intent *slot_ownership_intent_for(const struct slot_ownership *ownership, uint64_t id);
+struct incoming_file *slot_ownership_incoming(const struct slot_ownership *ownership, uint32_t from, uint64_t number);
+bool slot_ownership_is_incoming(const struct slot_ownership *ownership, uint64_t id);
+/* Returns the commit record for this intent, or the low-water entry if the number is below the low-water mark. */
+const struct commit_record *slot_ownership_commit(const struct slot_ownership *ownership, uint32_t from,
+                                                  uint64_t number);
 
-/* A node as a request names it, within a note or a message. The decoded name is borrowed. */
+/* Encode and decode a request's inode reference, within a record or a message. The decoded name points into the
+ * input. */
 int ref_encode(struct buf *out, const struct kv_ref *ref);
 struct kv_ref ref_decode(struct decode *decode);
 

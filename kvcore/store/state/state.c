@@ -9,25 +9,25 @@ void state_init(struct store_state *state)
     sessions_init(&state->sessions);
 }
 
-static int apply_place(struct store_state *state, const struct effect *effect)
+static int apply_ownership(struct store_state *state, const struct effect *effect)
 {
-    const struct placement *placement = &state->placement;
-    uint64_t lead = placement->lead;
-    struct history_mark mark = {.previous = placement->since};
-    if (placement->move) {
-        mark.move = placement->move->number;
-        mark.from = placement->move->from;
-        mark.to = placement->move->to;
+    const struct slot_ownership *ownership = &state->ownership;
+    uint64_t version_offset = ownership->version_offset;
+    struct history_marker marker = {.previous = ownership->since};
+    if (ownership->migration) {
+        marker.migration = ownership->migration->number;
+        marker.from = ownership->migration->from;
+        marker.to = ownership->migration->to;
     }
-    int rc = placement_apply(&state->placement, effect->value);
-    if (mark.move && placement->since > mark.previous) {
-        mark.map = placement->since;
-        mark.gives = mark.from == placement->number;
-        mark.emptied = slot_set_count(&placement->owned) == 0;
-        history_note_mark(&state->history, effect, &mark);
+    int rc = slot_ownership_apply(&state->ownership, effect->value);
+    if (marker.migration && ownership->since > marker.previous) {
+        marker.map = ownership->since;
+        marker.is_source = marker.from == ownership->number;
+        marker.emptied = slot_set_count(&ownership->owned) == 0;
+        history_record_marker(&state->history, effect, &marker);
     }
-    if (state->placement.lead != lead)
-        state->names_index = effect->version + state->placement.lead - lead;
+    if (state->ownership.version_offset != version_offset)
+        state->names_index = effect->version + state->ownership.version_offset - version_offset;
     return rc;
 }
 
@@ -37,15 +37,15 @@ int state_apply(struct store_state *state, struct effect *effect)
     if (rc < 0)
         return rc;
     if (effect->kind == EFFECT_SLOT_OWNERSHIP)
-        return apply_place(state, effect);
-    if (state->passages.by_dir.count)
-        passages_note(&state->passages, effect);
+        return apply_ownership(state, effect);
+    if (state->traverse_dirs.by_dir.count)
+        traverse_dirs_apply(&state->traverse_dirs, effect);
     if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MIGRATING) &&
         (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_inode)))
-        state->names_index = effect->version; /* all nodes below have new keys, but keep their versions */
-    /* A change of the root is sent to every shard, and told by one. */
-    if (effect->id != ROOT_ID || !state->placement.map || slot_set_has(&state->placement.owned, 0))
-        history_note(&state->history, state->tree, effect);
+        state->names_index = effect->version; /* all inodes below get new keys, but keep their versions */
+    /* A write to the root goes to every shard, but only the owner of slot 0 reports it to watchers. */
+    if (effect->id != ROOT_ID || !state->ownership.map || slot_set_has(&state->ownership.owned, 0))
+        history_record(&state->history, state->tree, effect);
     return 0;
 }
 
@@ -58,12 +58,12 @@ void state_end(struct store_state *state, uint64_t index, int64_t time_ns)
 
 void state_close(struct store_state *state)
 {
-    struct lasting *lasting;
-    while (state->sessions.max && (lasting = sessions_any(&state->sessions)))
-        sessions_forget(&state->sessions, lasting);
+    struct resumable_session *resumable;
+    while (state->sessions.max && (resumable = sessions_any(&state->sessions)))
+        sessions_remove(&state->sessions, resumable);
     history_close(&state->history);
-    placement_close(&state->placement);
-    passages_close(&state->passages);
+    slot_ownership_close(&state->ownership);
+    traverse_dirs_close(&state->traverse_dirs);
     tree_free(state->tree);
     *state = (struct store_state){0};
 }

@@ -1,9 +1,9 @@
-/* The part of a store that the log and the snapshots describe: names and nodes, the lasting sessions with their
- * answers, the history, and the place in a cluster. Pure.
+/* The persistent, replicated state of a store: the tree, the resumable sessions with their cached replies, the watch
+ * history, and slot ownership. Does no I/O.
  *
- * Two things change this state: a request (exec_apply), and a record that a start or a replica reads
- * (kvcore/engine/apply.h). Both use the functions below, so equal records give equal states. Connections, leases, locks
- * and waiting requests are in struct store (store.h): no record describes them.
+ * The state is changed by requests (exec_apply) and by log records that recovery or a replica applies
+ * (kvcore/engine/apply.h). Both use the functions below, so equal records produce equal states. Connections, leases,
+ * locks and waiting requests are not logged, and are kept in struct store (store.h).
  */
 #ifndef KV_STORE_STATE_STATE_H
 #define KV_STORE_STATE_STATE_H
@@ -18,36 +18,38 @@ struct store_state {
     struct tree *tree;
     struct sessions sessions;
     struct history history;
-    struct placement placement;
-    struct passages passages; /* no record describes these, but every effect concerns them */
-    uint64_t index;           /* of the last change */
-    int64_t last_time_ns;     /* time of the last change */
-    uint64_t names_index;     /* version of the last change that moved a directory, or raised the lead */
+    struct slot_ownership ownership;
+    struct traverse_dirs traverse_dirs; /* not logged, but updated by every effect */
+    uint64_t index;                     /* log index of the last write */
+    int64_t last_time_ns;               /* time of the last write */
+    uint64_t names_index; /* version of the last write that renamed a directory or raised the version offset */
 };
 
-/* The version that the change with this index gives. Clients see only versions, also as the indexes of `watch`. */
+/* Returns the version that the write with this log index assigns. Clients see only versions, including as the indexes
+ * of `watch`. */
 static inline uint64_t state_version(const struct store_state *state, uint64_t index)
 {
-    return index + state->placement.lead;
+    return index + state->ownership.version_offset;
 }
 
-/* The index of the change that gave this version, or of a later one. */
+/* Returns the log index of the write that assigned this version, or of a later write. */
 static inline uint64_t state_index(const struct store_state *state, uint64_t version)
 {
     version = version > state->names_index ? version : state->names_index;
-    return version > state->placement.lead ? version - state->placement.lead : version != 0;
+    return version > state->ownership.version_offset ? version - state->ownership.version_offset : version != 0;
 }
 
-/* Makes an empty state, without a tree and a history. */
+/* Initializes an empty state, without a tree or a history. */
 void state_init(struct store_state *state);
 
-/* Applies an effect to the tree and notes it in the history. Negative: nothing has changed (tree_apply). */
+/* Applies an effect to the tree and records it in the history. On failure returns an error of tree_apply, leaving the
+ * state unchanged. */
 int state_apply(struct store_state *state, struct effect *effect);
 
-/* Ends a change: the effects since the last call were the change `index`, made at this time. */
+/* Ends a write: the effects since the last call have this index and time. */
 void state_end(struct store_state *state, uint64_t index, int64_t time_ns);
 
-/* The sessions must hold nothing but answers. Accepts a zeroed state. */
+/* The sessions must hold nothing but cached replies. Accepts a zeroed state. */
 void state_close(struct store_state *state);
 
 #endif

@@ -2,130 +2,129 @@
 
 #include "kvcore/store/state/effective_perm.h"
 
-struct passage {
-    struct passage *next; /* of the same directory */
+struct traverse_dir {
+    struct traverse_dir *next; /* next entry for the same directory */
     const struct user *user;
-    struct passage_stamp stamp;
+    struct traverse_stamp stamp;
     size_t key_len;
     char key[];
 };
 
-static struct bytes key_of(const struct passage *passage) { return bytes_make(passage->key, passage->key_len); }
+static struct bytes key_of(const struct traverse_dir *entry) { return bytes_make(entry->key, entry->key_len); }
 
-static void drop_dir(struct passages *passages, uint64_t dir)
+static void drop_dir(struct traverse_dirs *table, uint64_t dir)
 {
-    for (struct passage *passage = radix_remove(&passages->by_dir, &passages->mem, dir), *next; passage;
-         passage = next) {
-        next = passage->next;
-        mem_free(&passages->mem, passage);
+    for (struct traverse_dir *entry = radix_remove(&table->by_dir, &table->mem, dir), *next; entry; entry = next) {
+        next = entry->next;
+        mem_free(&table->mem, entry);
     }
 }
 
-void passages_close(struct passages *passages)
+void traverse_dirs_close(struct traverse_dirs *table)
 {
     uint64_t dir;
-    while (radix_next(&passages->by_dir, 0, &dir))
-        drop_dir(passages, dir);
-    radix_close(&passages->by_dir, &passages->mem);
+    while (radix_next(&table->by_dir, 0, &dir))
+        drop_dir(table, dir);
+    radix_close(&table->by_dir, &table->mem);
 }
 
-static void move_on(struct passage_stamp *stamp, struct passage_stamp now)
+static void advance_stamp(struct traverse_stamp *stamp, struct traverse_stamp now)
 {
     stamp->time_ns = now.time_ns > stamp->time_ns ? now.time_ns : stamp->time_ns + 1;
     stamp->version = now.version;
 }
 
-struct passage_stamp passages_look(struct passages *passages, const struct user *user, uint64_t dir, struct bytes key,
-                                   struct passage_stamp now)
+struct traverse_stamp traverse_dirs_get_stamp(struct traverse_dirs *table, const struct user *user, uint64_t dir,
+                                              struct bytes key, struct traverse_stamp now)
 {
-    struct passage *first = radix_find(&passages->by_dir, dir), **link = &first;
+    struct traverse_dir *first = radix_find(&table->by_dir, dir), **link = &first;
     while (*link && (*link)->user != user)
         link = &(*link)->next;
-    struct passage *old = *link;
+    struct traverse_dir *old = *link;
     if (old && bytes_equal(key_of(old), key))
         return old->stamp;
-    struct passage *passage = mem_alloc(&passages->mem, sizeof *passage + key.len);
-    if (!passage)
+    struct traverse_dir *entry = mem_alloc(&table->mem, sizeof *entry + key.len);
+    if (!entry)
         return now;
-    *passage = (struct passage){.next = old ? old->next : NULL, .user = user, .key_len = key.len};
-    passage->stamp = old ? old->stamp : passage->stamp;
-    move_on(&passage->stamp, now);
-    memcpy(passage->key, key.data, key.len);
-    *link = passage;
-    if (radix_set(&passages->by_dir, &passages->mem, dir, first) < 0) { /* only for a directory's first passage */
-        mem_free(&passages->mem, passage);
+    *entry = (struct traverse_dir){.next = old ? old->next : NULL, .user = user, .key_len = key.len};
+    entry->stamp = old ? old->stamp : entry->stamp;
+    advance_stamp(&entry->stamp, now);
+    memcpy(entry->key, key.data, key.len);
+    *link = entry;
+    if (radix_set(&table->by_dir, &table->mem, dir, first) < 0) { /* can fail only for a directory's first entry */
+        mem_free(&table->mem, entry);
         return now;
     }
-    mem_free(&passages->mem, old);
-    return passage->stamp;
+    mem_free(&table->mem, old);
+    return entry->stamp;
 }
 
-static bool shows(const struct passage *passage, struct bytes name)
+static bool is_visible(const struct traverse_dir *entry, struct bytes name)
 {
-    struct way way;
-    way_begin(&way);
-    way.len = passage->key_len;
-    memcpy(way.key, passage->key, way.len);
-    way_down(&way, name);
-    return rights_at(&passage->user->rights, way_key(&way)) != RIGHT_NONE;
+    struct key_builder path;
+    key_builder_init(&path);
+    path.len = entry->key_len;
+    memcpy(path.key, entry->key, path.len);
+    key_builder_push(&path, name);
+    return rights_at(&entry->user->rights, key_builder_key(&path)) != RIGHT_NONE;
 }
 
-/* An empty name: the directory itself has changed. */
-static void touch(struct passages *passages, uint64_t dir, struct bytes name, const struct effect *effect)
+/* An empty name means that the directory itself has changed. */
+static void touch(struct traverse_dirs *table, uint64_t dir, struct bytes name, const struct effect *effect)
 {
-    for (struct passage *passage = radix_find(&passages->by_dir, dir); passage; passage = passage->next)
-        if (name.len == 0 || shows(passage, name))
-            move_on(&passage->stamp, (struct passage_stamp){effect->time_ns, effect->version});
+    for (struct traverse_dir *entry = radix_find(&table->by_dir, dir); entry; entry = entry->next)
+        if (name.len == 0 || is_visible(entry, name))
+            advance_stamp(&entry->stamp, (struct traverse_stamp){effect->time_ns, effect->version});
 }
 
-void passages_note(struct passages *passages, const struct effect *effect)
+void traverse_dirs_apply(struct traverse_dirs *table, const struct effect *effect)
 {
     bool removes = effect->kind == EFFECT_RMDIR || effect->kind == EFFECT_DETACH ||
                    (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_EXCHANGE));
     if (removes && effect->ret_other)
-        drop_dir(passages, effect->ret_other);
+        drop_dir(table, effect->ret_other);
     if (effect->flags & (EFFECT_MIGRATING | EFFECT_QUIET))
         return;
     switch (effect->kind) {
     case EFFECT_RENAME:
-        touch(passages, effect->to_dir, effect->to_name, effect);
+        touch(table, effect->to_dir, effect->to_name, effect);
         /* fall through */
     case EFFECT_CREATE:
     case EFFECT_LINK:
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
-        if (effect->name.len) /* else it is a file without a name */
-            touch(passages, effect->dir, effect->name, effect);
+        if (effect->name.len) /* the name is empty for `tmpfile` */
+            touch(table, effect->dir, effect->name, effect);
         break;
     case EFFECT_ATTR:
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
     case EFFECT_EXPIRE:
-        touch(passages, effect->id, (struct bytes){0}, effect);
+        touch(table, effect->id, (struct bytes){0}, effect);
         break;
     default:
         break;
     }
 }
 
-void passages_use_users(struct passages *passages, const struct users *users)
+void traverse_dirs_set_users(struct traverse_dirs *table, const struct users *users)
 {
-    struct passage *first;
-    for (uint64_t dir = 0; (first = radix_next(&passages->by_dir, dir, &dir)); dir++) {
-        for (struct passage **link = &first, *passage; (passage = *link);) {
-            const struct user *user = users_find(users, bytes_of(passage->user->name));
-            if (user && rights_equal(&user->rights, &passage->user->rights)) {
-                passage->user = user;
-                link = &passage->next;
+    struct traverse_dir *first;
+    for (uint64_t dir = 0; (first = radix_next(&table->by_dir, dir, &dir)); dir++) {
+        for (struct traverse_dir **link = &first, *entry; (entry = *link);) {
+            const struct user *user = users_find(users, bytes_of(entry->user->name));
+            if (user && rights_equal(&user->rights, &entry->user->rights)) {
+                entry->user = user;
+                link = &entry->next;
             } else {
-                *link = passage->next;
-                mem_free(&passages->mem, passage);
+                *link = entry->next;
+                mem_free(&table->mem, entry);
             }
         }
         if (first)
-            (void)radix_set(&passages->by_dir, &passages->mem, dir, first); /* an existing key never fails */
+            (void)radix_set(&table->by_dir, &table->mem, dir, first); /* cannot fail for an existing key */
         else
-            radix_remove(&passages->by_dir, &passages->mem, dir);
+            radix_remove(&table->by_dir, &table->mem, dir);
     }
 }

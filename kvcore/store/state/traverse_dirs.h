@@ -1,9 +1,12 @@
-/* A passage is a directory on the way to a user's prefixes. The user sees only some of its entries, so its real times
- * and version would tell of the others. This table has a time and a version for each passage and each user who has
- * looked at it. They begin with that first look, and move when a visible entry comes or goes, or when the directory's
- * own attributes change. That is what a kernel needs to notice that its listing is out of date. Pure.
+/* Per-user times and versions for traverse-only directories. Does no I/O.
  *
- * No record describes the table. After a restart, or at another node, a passage just seems to have changed.
+ * A traverse-only directory is an ancestor of a user's permitted prefixes. The user sees only some of its entries, so
+ * its real times and version would leak activity in the hidden ones. This table instead keeps a time and a version for
+ * each such directory and each user who has accessed it. They start at the first access, and advance when a visible
+ * entry is added or removed or the directory's own attributes change. That is enough for a kernel to notice that its
+ * cached listing is stale.
+ *
+ * The table is not logged. After a restart, or on another node, the directory merely appears to have changed.
  */
 #ifndef KV_STORE_STATE_TRAVERSE_DIRS_H
 #define KV_STORE_STATE_TRAVERSE_DIRS_H
@@ -12,29 +15,29 @@
 #include "kvcore/containers/radix.h"
 #include "kvcore/tree/effect.h"
 
-/* Zeroed: empty. */
-struct passages {
+/* A zeroed table is empty. */
+struct traverse_dirs {
     struct mem mem;
-    struct radix by_dir; /* a directory's id -> the list of its passages */
+    struct radix by_dir; /* directory id -> list of struct traverse_dir, one for each user */
 };
 
-struct passage_stamp {
+struct traverse_stamp {
     int64_t time_ns;
     uint64_t version;
 };
 
 /* Empties the table. */
-void passages_close(struct passages *passages);
+void traverse_dirs_close(struct traverse_dirs *table);
 
-/* The stamp of the directory `dir`, whose key is `key`. It is `now` at the first look, if the key has changed, and if
- * there is no memory. The user is borrowed until passages_use_users. */
-struct passage_stamp passages_look(struct passages *passages, const struct user *user, uint64_t dir, struct bytes key,
-                                   struct passage_stamp now);
+/* Returns the user's stamp for the directory `dir`, whose key is `key`. The stamp is `now` on the first access, if the
+ * key has changed, or if memory runs out. Borrows `user` until traverse_dirs_set_users. */
+struct traverse_stamp traverse_dirs_get_stamp(struct traverse_dirs *table, const struct user *user, uint64_t dir,
+                                              struct bytes key, struct traverse_stamp now);
 
-/* Notes an effect that has just been applied. */
-void passages_note(struct passages *passages, const struct effect *effect);
+/* Updates the stamps for an effect that was just applied. */
+void traverse_dirs_apply(struct traverse_dirs *table, const struct effect *effect);
 
-/* Keeps the passages of the users who have the same rights in the new table. */
-void passages_use_users(struct passages *passages, const struct users *users);
+/* Switches to a new user table. Keeps only the stamps of users whose permissions are unchanged. */
+void traverse_dirs_set_users(struct traverse_dirs *table, const struct users *users);
 
 #endif

@@ -150,11 +150,11 @@ static uint32_t digest_below(const struct node *node, const char *side)
 void checks_copy(const struct primary *primary)
 {
     const struct store_state *state = &primary->store.state;
-    bool is_source = state->placement.stage == STAGE_FROZEN;
-    if (primary->is_deposed || universe.is_measuring || (!is_source && state->placement.stage != STAGE_ARRIVED))
+    bool is_source = state->ownership.stage == STAGE_FROZEN;
+    if (primary->is_deposed || universe.is_measuring || (!is_source && state->ownership.stage != STAGE_IMPORTED))
         return;
     for (unsigned i = 0; i < SIM_TOPS; i++) {
-        const struct map_migration *move = state->placement.move;
+        const struct map_migration *move = state->ownership.migration;
         if (!slot_set_has(&move->slots, key_slot(bytes_of(sim_tops[i]))) || move->number < universe.frozen[i].move)
             continue;
         uint32_t digest =
@@ -173,7 +173,7 @@ void checks_copy(const struct primary *primary)
 static bool serves(struct primary *primary, const char *top)
 {
     struct kv_reply reply;
-    if (!primary || primary->log.len || !primary->store.state.placement.map)
+    if (!primary || primary->log.len || !primary->store.state.ownership.map)
         return false;
     struct store_outcome outcome =
         primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .node = key(top)}, &reply);
@@ -225,8 +225,8 @@ void checks_replay(struct sim_shard *shard)
     sim_shard_load(shard, &replica);
     tree_verify(state->tree);
     char *live = tree_dump(state->tree), *replayed = tree_dump(replica.state.tree);
-    CHECK(placement_to_notes(&state->placement, &notes[0]) == 0);
-    CHECK(placement_to_notes(&replica.state.placement, &notes[1]) == 0);
+    CHECK(slot_ownership_save(&state->ownership, &notes[0]) == 0);
+    CHECK(slot_ownership_save(&replica.state.ownership, &notes[1]) == 0);
     if (tree_dump_compare(live, replayed) || !bytes_equal(buf_bytes(&notes[0]), buf_bytes(&notes[1])))
         universe_fail("the records of shard %u make another store than its primary has", shard->number);
     free(live);

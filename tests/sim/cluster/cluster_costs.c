@@ -71,7 +71,7 @@ static double measure_move(void)
     struct slot_set slots = {0};
     slot_set_add(&slots, slot_of(0));
     CHECK(operator_begin_move(from, to, &slots));
-    while (!slot_set_has(&universe.shards[to]->primary->store.state.placement.open, slot_of(0)) && !sim_has_failed())
+    while (!slot_set_has(&universe.shards[to]->primary->store.state.ownership.open, slot_of(0)) && !sim_has_failed())
         sim_run(1);
     return (double)(universe.result.counts.messages + 2 * carriers_consults(from, to) - before);
 }

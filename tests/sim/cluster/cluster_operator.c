@@ -210,7 +210,7 @@ static void add_shard(void)
 static bool is_settled(const struct sim_shard *shard)
 {
     const struct primary *primary = shard->primary;
-    const struct slot_map *map = primary ? primary->store.state.placement.map : NULL;
+    const struct slot_map *map = primary ? primary->store.state.ownership.map : NULL;
     return map && map->version == universe.map->version;
 }
 
@@ -219,7 +219,7 @@ static bool is_unneeded(uint32_t number)
 {
     for (uint32_t other = 1; universe.shards[other]; other++) {
         const struct primary *primary = universe.shards[other]->primary;
-        const struct placement *placement = primary ? &primary->store.state.placement : NULL;
+        const struct slot_ownership *placement = primary ? &primary->store.state.ownership : NULL;
         struct slot_set slots = {0};
         if (placement && placement->map)
             slot_map_slots_of(placement->map, number, &slots);

@@ -76,9 +76,9 @@ static void send_deferred(struct store *store)
 {
     for (struct deferred *deferred; (deferred = deferred_queue_next(&store->deferred)); deferred_free(deferred)) {
         struct kv_reply reply = {0};
-        deferred_answer(deferred, &reply);
+        deferred_build_reply(deferred, &reply);
         answer(deferred->owner, deferred->id, &reply,
-               &(struct store_outcome){.safe = store_wait_least(store, deferred->safe)});
+               &(struct store_outcome){.safe = store_wait_least(store, deferred->commit_wait)});
     }
 }
 
@@ -98,7 +98,7 @@ static void send_coherence(struct primary *primary)
     struct buf messages;
     store_part(&primary->store);
     for (struct lease_client *member; (member = coherence_next_to_tell(&primary->coherence, &messages));) {
-        struct line *line = container_of(member, struct session, member)->connection;
+        struct line *line = container_of(member, struct session, lease_client)->connection;
         if (line)
             send_each(line, buf_bytes(&messages));
         buf_close(&messages);
@@ -122,7 +122,7 @@ void primary_hang_up(struct line *line)
     line_to_client(line, (struct bytes){0});
 }
 
-static void take_session(struct line *line, struct lasting *lasting)
+static void take_session(struct line *line, struct resumable_session *lasting)
 {
     struct store *store = &line->primary->store;
     struct line *before = lasting->session.connection;
@@ -163,7 +163,7 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
     struct carry carry;
     if (request->op != KV_OP_CARRY || carry_decode(request->value, &carry) < 0 || !carry.effects.len)
         return;
-    int64_t now_ns = timeline_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    int64_t now_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
     if (now_ns - carry.timeline_ns >= CARRY_SAME_TIME_NS)
         users_prolong((now_ns - carry.timeline_ns) / 1000000);
 }
@@ -213,8 +213,8 @@ static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
 
 static void unpark(struct primary *primary)
 {
-    while (primary->placed != primary->store.state.placement.changes) {
-        primary->placed = primary->store.state.placement.changes;
+    while (primary->placed != primary->store.state.ownership.generation) {
+        primary->placed = primary->store.state.ownership.generation;
         primary->is_mover_due = true;
         checks_copy(primary);
         if (universe.flaw != CLUSTER_NEVER_UNPARKS)
@@ -240,9 +240,9 @@ void primary_receive(struct line *line, struct bytes message)
         line->session->connection = line;
         LIST_INSERT_HEAD(&primary->lines, line, of_primary);
     }
-    line->session->heard_ms = universe.now_ms;
-    if (line->session->member.joined)
-        coherence_heard(&primary->coherence, &line->session->member);
+    line->session->last_recv_ms = universe.now_ms;
+    if (line->session->lease_client.joined)
+        coherence_heard(&primary->coherence, &line->session->lease_client);
     if (message.len)
         execute(line, false, message);
     else
@@ -276,7 +276,7 @@ static void step_mover(struct primary *primary)
 void primary_settle(struct primary *primary)
 {
     if (!primary->is_dead) {
-        primary->is_mover_due |= primary->store.cluster.is_behind; /* a real node steps its mover periodically */
+        primary->is_mover_due |= primary->store.cluster.map_is_stale; /* a real node steps its mover periodically */
         for (unpark(primary); primary->is_mover_due; unpark(primary))
             step_mover(primary);
         send_deferred(&primary->store);

@@ -62,8 +62,8 @@ static void on_committed(void *subject, uint64_t index, struct bytes bytes)
     }
     if (primary->log.len) {
         commit_soon(primary);
-    } else if (primary->probed != primary->store.state.placement.changes) {
-        primary->probed = primary->store.state.placement.changes;
+    } else if (primary->probed != primary->store.state.ownership.generation) {
+        primary->probed = primary->store.state.ownership.generation;
         checks_probe(false);
     }
     primary_settle(primary);

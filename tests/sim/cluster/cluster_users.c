@@ -443,7 +443,7 @@ static bool is_any_move_known(void)
 {
     for (unsigned number = 1; universe.shards[number]; number++) {
         const struct primary *primary = universe.shards[number]->primary;
-        if (!primary || (primary->store.state.placement.map && primary->store.state.placement.map->migration_count))
+        if (!primary || (primary->store.state.ownership.map && primary->store.state.ownership.map->migration_count))
             return true;
     }
     return universe.map->migration_count;

@@ -19,9 +19,9 @@ struct engine *members_engine(struct members *members, unsigned nth) { return &m
 
 struct node_sim *members_primary(struct members *members) { return &members->nodes[members->primary]; }
 
-static const struct answered *answer_of(const struct lasting *lasting, unsigned slot)
+static const struct cached_reply *answer_of(const struct resumable_session *lasting, unsigned slot)
 {
-    const struct answered *answered = slot < lasting->slot_count ? lasting->slots[slot] : NULL;
+    const struct cached_reply *answered = slot < lasting->slot_count ? lasting->slots[slot] : NULL;
     return answered && answered->message ? answered : NULL;
 }
 
@@ -161,9 +161,9 @@ void members_hand_over(struct members *members, unsigned next)
 /* Forgets the changes of this mount that the new primary does not know. */
 static void lose(struct mount *mount, const struct sessions *sessions)
 {
-    const struct lasting *lasting = sessions_find(sessions, mount->session);
+    const struct resumable_session *lasting = sessions_find(sessions, mount->session);
     for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
-        const struct answered *answered = lasting ? answer_of(lasting, slot) : NULL;
+        const struct cached_reply *answered = lasting ? answer_of(lasting, slot) : NULL;
         if (!answered || answered->message != mount->last[slot])
             mount->last[slot] = 0;
     }
@@ -367,7 +367,7 @@ static void ask(struct members *members, struct mount *mount)
     mount->client.id = (++mount->requests << 16 | slot) - 1;
     (void)client_sim_ask(&mount->client, members_primary(members), &request);
     const struct sessions *sessions = &members_engine(members, members->primary)->store.state.sessions;
-    const struct answered *answered = answer_of(sessions_find(sessions, mount->session), slot);
+    const struct cached_reply *answered = answer_of(sessions_find(sessions, mount->session), slot);
     mount->last[slot] = answered ? answered->message : 0;
 }
 
@@ -385,20 +385,21 @@ void members_act(struct members *members)
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
 /* An answer may be kept for longer here than there: no record says that a client has had it. */
-static void compare_answers(const struct mount *mount, const struct lasting *expected, const struct lasting *found)
+static void compare_answers(const struct mount *mount, const struct resumable_session *expected,
+                            const struct resumable_session *found)
 {
     for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
-        const struct answered *a = answer_of(expected, slot), *b = answer_of(found, slot);
+        const struct cached_reply *a = answer_of(expected, slot), *b = answer_of(found, slot);
         if (mount && mount->last[slot])
             assert_true(a && b && a->message == mount->last[slot]);
         if (a && b && a->message == b->message) {
             assert_int_equal(a->index, b->index);
-            assert_true(bytes_equal(buf_bytes(&a->answer), buf_bytes(&b->answer)));
+            assert_true(bytes_equal(buf_bytes(&a->encoded), buf_bytes(&b->encoded)));
         }
     }
 }
 
-static const struct mount *mount_of(const struct members *members, const struct lasting *lasting)
+static const struct mount *mount_of(const struct members *members, const struct resumable_session *lasting)
 {
     for (unsigned i = 0; i < MOUNTS; i++)
         if (members->mounts[i].session == lasting->key)
@@ -409,14 +410,14 @@ static const struct mount *mount_of(const struct members *members, const struct 
 static void compare_sessions(const struct members *members, const struct sessions *expected,
                              const struct sessions *found)
 {
-    const struct lasting *lasting;
+    const struct resumable_session *lasting;
     uint64_t id;
     assert_int_equal(found->by_id.count, expected->by_id.count);
     for (uint64_t from = 0; (lasting = radix_next(&expected->by_id, from, &id)); from = id + 1) {
-        const struct lasting *other = sessions_by_id(found, id);
+        const struct resumable_session *other = sessions_by_id(found, id);
         assert_non_null(other);
         assert_int_equal(other->key, lasting->key);
-        assert_int_equal(other->lapsed, lasting->lapsed);
+        assert_int_equal(other->expired, lasting->expired);
         assert_int_equal(other->lease_ms, lasting->lease_ms);
         assert_string_equal(other->session.client, lasting->session.client);
         compare_answers(mount_of(members, lasting), lasting, other);
@@ -426,7 +427,7 @@ static void compare_sessions(const struct members *members, const struct session
 /* Compares the events that both still have. */
 static void compare_history(struct history *expected, struct history *found)
 {
-    struct history_place here, there;
+    struct history_cursor here, there;
     struct history_event a, b;
     uint64_t since = expected->floor > found->floor ? expected->floor : found->floor;
     assert_int_equal(found->index, expected->index);

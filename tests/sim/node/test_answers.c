@@ -192,7 +192,7 @@ static void a_step_down_closes_clients_at_once_and_answers_nothing(void **state)
     assert_int_equal(store->state.index, 3);
     server_close_clients(f.node.server);
     assert_int_equal(store->session_count, 2); /* of the member, and of the client, which is away */
-    assert_true(sessions_any_away(&store->state.sessions));
+    assert_true(sessions_any_disconnected(&store->state.sessions));
     server_hold_answers(f.node.server, false);
     assert_true(is_closed(&f.client));
     assert_int_equal(ask_member(&f.member), 0);
@@ -393,7 +393,7 @@ static void a_repeated_answer_waits_as_the_first_did(void **state)
     f.client.id = id - 1;
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
-    assert_int_equal(f.node.engine.store.state.sessions.repeated, 1);
+    assert_int_equal(f.node.engine.store.state.sessions.replayed, 1);
     commit(2, 2);
     assert_int_equal(count_answers(&f.client), 1);
     assert_int_equal(f.client.reply.uint, 2);

@@ -41,7 +41,7 @@ static struct disk *old_store(void)
 {
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
     const struct aof_end end = {0};
-    const struct timeline_anchor anchor = {.run = 1};
+    const struct expiry_checkpoint anchor = {.boot_id = 1};
     struct disk *disk = disk_sim_new(2);
     struct aof *aof;
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);

@@ -227,7 +227,7 @@ static void on_restart(uv_timer_t *timer)
     if (!f.running || f.restarts == RESTARTS)
         return;
     f.restarts++;
-    f.repeated += f.engine.store.state.sessions.repeated;
+    f.repeated += f.engine.store.state.sessions.replayed;
     if (f.restarts % 2)
         f.engine.config.snapshots.at_exit = f.engine.snapshots.policy.at_exit = true;
     server_stop();
@@ -252,7 +252,7 @@ static void run(const char *test)
         uv_timer_start(&f.restart, on_restart, RESTART_MS, RESTART_MS);
     while (f.done < CLIENTS || !f.running)
         uv_run(&f.loop, UV_RUN_ONCE);
-    f.repeated += f.engine.store.state.sessions.repeated;
+    f.repeated += f.engine.store.state.sessions.replayed;
 }
 
 static void end(void)

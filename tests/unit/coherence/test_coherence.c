@@ -43,8 +43,8 @@ static int setup(void **state)
     store_session_begin(&f.store, &f.client);
     store_session_begin(&f.store, &f.mount);
     store_session_begin(&f.store, &f.other_mount);
-    assert_int_equal(coherence_join(&f.coherence, &f.mount.member), 0);
-    assert_int_equal(coherence_join(&f.coherence, &f.other_mount.member), 0);
+    assert_int_equal(coherence_join(&f.coherence, &f.mount.lease_client), 0);
+    assert_int_equal(coherence_join(&f.coherence, &f.other_mount.lease_client), 0);
     return 0;
 }
 
@@ -121,7 +121,8 @@ static void send_recalls(void)
 static unsigned acknowledge(struct session *mount)
 {
     send_recalls();
-    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->member, mount->member.lessee.ticket - 1), 0);
+    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->lease_client, mount->lease_client.lessee.ticket - 1),
+                     0);
     return take_replies();
 }
 
@@ -209,7 +210,7 @@ TEST(the_first_write_by_another_session_waits_for_the_mount_that_renamed)
     assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .node = key("current/file")}));
     assert_true(set_waits("current/file"));
     assert_true(set_waits("current/other"));
-    assert_int_equal(f.mount.member.change_count, 1);
+    assert_int_equal(f.mount.lease_client.change_count, 1);
     assert_int_equal(acknowledge(&f.mount), 2);
     assert_false(set_waits("current/file"));
 }
@@ -234,12 +235,12 @@ TEST(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_i
     struct cover cover = COVER_NOTHING;
     assert_false(set_waits("old/file"));
     cover_add(&cover, ROOT_ID);
-    coherence_leave(&f.coherence, &f.mount.member);
-    assert_int_equal(coherence_expect(&f.coherence, &f.mount.member, &cover, TERM_MS), 0);
+    coherence_leave(&f.coherence, &f.mount.lease_client);
+    assert_int_equal(coherence_expect(&f.coherence, &f.mount.lease_client, &cover, TERM_MS), 0);
     assert_true(set_waits("new/file"));
     assert_true(set_waits("new/file"));
     assert_false(set_waits("old/file"));
-    coherence_leave(&f.coherence, &f.mount.member);
+    coherence_leave(&f.coherence, &f.mount.lease_client);
     assert_int_equal(take_replies(), 2);
     cover_close(&cover);
 }
@@ -256,7 +257,7 @@ TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_l
     assert_true(set_waits("first"));
     assert_int_equal(coherence_begin(&f.coherence, NULL), 0);
     assert_non_null(coherence_fence(&f.coherence, &FOOTPRINT_NOTHING));
-    assert_int_equal(coherence_acknowledged(&f.coherence, &f.mount.member, 1), 0);
+    assert_int_equal(coherence_acknowledged(&f.coherence, &f.mount.lease_client, 1), 0);
     assert_int_equal(take_replies(), 2);
     assert_int_equal(acknowledge(&f.mount), 2);
 }

@@ -304,7 +304,7 @@ static void covers_hold_through_a_second_failover_and_a_snapshot(void **state)
     fail_over(WHOLE);
     pass(TERM_MS / 2);
     assert_int_equal(session_encode(&saved, sessions_any(sessions)), 0);
-    sessions_forget(sessions, sessions_any(sessions));
+    sessions_remove(sessions, sessions_any(sessions));
     assert_int_equal(sessions_decode(sessions, buf_bytes(&saved)), 0);
     buf_close(&saved);
     fail_over(WHOLE);
@@ -470,19 +470,19 @@ static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks
     struct buf messages;
     (void)state;
     struct session *mount = mount_of_a();
-    const struct lasting *known = sessions_any(&f.nodes[1].store.state.sessions);
+    const struct resumable_session *known = sessions_any(&f.nodes[1].store.state.sessions);
     assert_int_equal(lock(mount, "b/sub/x"), 0);
     assert_true(set_waits(NULL, "a/x"));
     assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
     buf_close(&messages);
     f.now_ms += TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_true(cover_has(&known->cached, id_of("a/x")));
-    assert_int_equal(coherence_acknowledged(&f.primary->coherence, &mount->member, 1), 0);
+    assert_true(cover_has(&known->lease_scope, id_of("a/x")));
+    assert_int_equal(coherence_acknowledged(&f.primary->coherence, &mount->lease_client, 1), 0);
     f.now_ms += TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_false(cover_has(&known->cached, id_of("a/x")));
-    assert_true(cover_has(&known->locked, id_of("b/sub/x")));
+    assert_false(cover_has(&known->lease_scope, id_of("a/x")));
+    assert_true(cover_has(&known->lock_scope, id_of("b/sub/x")));
 }
 
 static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **state)
@@ -509,7 +509,7 @@ static void a_lock_cover_outlasts_idle_terms(void **state)
     assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
     f.now_ms += 2 * TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_true(cover_has(&mount->lasting->locked, id_of("a/x")));
+    assert_true(cover_has(&mount->resumable->lock_scope, id_of("a/x")));
 }
 
 static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked(void **state)

@@ -69,7 +69,7 @@ static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
     assert_true(has(dir) && has(file));
     assert_int_equal(report(a, NULL, 0), 0);
     assert_true(has(dir) && !has(file));
-    b->lasting->leaves = true;
+    b->resumable->is_closing = true;
     store_session_leave(&site.store, b);
     assert_false(has(dir));
     assert_int_equal(site.store.open_inodes.mem.used, 0);
@@ -136,7 +136,7 @@ static void invalid_reports_protect_nothing(void **state)
 
 static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported(void **state)
 {
-    uint64_t keys[] = {site_mount(&site, NULL, 0)->lasting->key, site_mount(&site, NULL, 0)->lasting->key};
+    uint64_t keys[] = {site_mount(&site, NULL, 0)->resumable->key, site_mount(&site, NULL, 0)->resumable->key};
     (void)state;
     store_follow(&site.store, "");
     store_lead(&site.store);
@@ -150,7 +150,7 @@ static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_rep
 
 static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void **state)
 {
-    uint64_t key = site_mount(&site, NULL, 0)->lasting->key;
+    uint64_t key = site_mount(&site, NULL, 0)->resumable->key;
     (void)state;
     store_follow(&site.store, "");
     store_lead(&site.store);

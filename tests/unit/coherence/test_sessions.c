@@ -14,7 +14,7 @@
 enum { SESSIONS = 12, MESSAGES = 8, STEPS = 20000, TERM_MS = 1000 };
 
 struct known {
-    struct lasting *lasting; /* NULL: forgotten */
+    struct resumable_session *lasting; /* NULL: forgotten */
     uint64_t key;
     bool away, lapsed;
     int64_t since_ms;
@@ -34,16 +34,16 @@ static uint32_t message_of(const struct known *known, unsigned slot) { return kn
 
 static void forget(struct fixture *f, struct known *known)
 {
-    sessions_forget(&f->sessions, known->lasting);
+    sessions_remove(&f->sessions, known->lasting);
     assert_null(sessions_find(&f->sessions, known->key));
     *known = (struct known){0};
 }
 
 static void begin(struct fixture *f, struct known *known)
 {
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     f->next_key++;
-    int rc = sessions_begin(&f->sessions, f->next_key * 0x9e3779b97f4a7c15ull, f->next_key, f->now_ms, &lasting);
+    int rc = sessions_add(&f->sessions, f->next_key * 0x9e3779b97f4a7c15ull, f->next_key, f->now_ms, &lasting);
     unsigned count = 0;
     for (struct known *at = f->known; at < f->known + SESSIONS; at++)
         count += at->lasting != NULL;
@@ -57,7 +57,7 @@ static void come_or_go(struct fixture *f, struct known *known)
     known->away = !known->away;
     known->since_ms = f->now_ms;
     known->lapsed = known->lapsed && known->away;
-    (known->away ? sessions_leave : sessions_return)(&f->sessions, known->lasting, f->now_ms);
+    (known->away ? sessions_disconnect : sessions_resume)(&f->sessions, known->lasting, f->now_ms);
 }
 
 /* A change, a change that fails, or the last one again. */
@@ -70,22 +70,22 @@ static void ask(struct fixture *f, struct known *known)
         known->answers[slot] = 0;
     }
     uint32_t message = message_of(known, slot);
-    const struct answered *answered =
-        known->generations[slot] ? lasting_repeats(&f->sessions, known->lasting, message) : NULL;
+    const struct cached_reply *answered =
+        known->generations[slot] ? session_find_reply(&f->sessions, known->lasting, message) : NULL;
     assert_int_equal(answered != NULL, known->answers[slot] != 0);
     if (answered) {
         snprintf(text, sizeof text, "%u", known->answers[slot]);
-        assert_true(bytes_equal(buf_bytes(&answered->answer), bytes_of(text)));
+        assert_true(bytes_equal(buf_bytes(&answered->encoded), bytes_of(text)));
         return;
     }
     if (!known->generations[slot] || !chance_below(&f->chance, 4))
         return;
-    assert_int_equal(lasting_prepare(&f->sessions, known->lasting, message), 0);
+    assert_int_equal(session_reserve_reply(&f->sessions, known->lasting, message), 0);
     if (!chance_below(&f->chance, 4))
         return;
-    struct answered *put = lasting_slot(known->lasting, message);
+    struct cached_reply *put = session_reply_slot(known->lasting, message);
     known->answers[slot] = 1 + (unsigned)chance_below(&f->chance, 1000000);
-    assert_int_equal(buf_printf(&put->answer, "%u", known->answers[slot]), 0);
+    assert_int_equal(buf_printf(&put->encoded, "%u", known->answers[slot]), 0);
     put->message = message;
 }
 
@@ -97,9 +97,9 @@ static bool is_over(const struct fixture *f, const struct known *known)
 
 static void let_time_pass(struct fixture *f)
 {
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     f->now_ms += (int64_t)chance_below(&f->chance, chance_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_KEPT_MS);
-    while ((lasting = sessions_next_over(&f->sessions, f->now_ms, TERM_MS))) {
+    while ((lasting = sessions_next_timed_out(&f->sessions, f->now_ms, TERM_MS))) {
         struct known *known = f->known;
         while (known->lasting != lasting)
             known++;
@@ -107,7 +107,7 @@ static void let_time_pass(struct fixture *f)
         if (known->lapsed)
             forget(f, known);
         else
-            known->lapsed = lasting->lapsed = true;
+            known->lapsed = lasting->expired = true;
     }
     for (struct known *known = f->known; known < f->known + SESSIONS; known++)
         assert_false(is_over(f, known));
@@ -138,7 +138,7 @@ static void table_does_what_a_list_does(void **state)
             forget(&f, known);
     assert_null(sessions_any(&f.sessions));
     assert_int_equal(f.sessions.mem.used, 0);
-    assert_int_equal(f.sessions.answers, 0);
+    assert_int_equal(f.sessions.reply_slots, 0);
 }
 
 static void encode_all(struct sessions *sessions, struct buf *out)
@@ -154,17 +154,17 @@ static void encode_all(struct sessions *sessions, struct buf *out)
 static void all_that_a_restart_is_to_know_comes_back(void **state)
 {
     struct sessions sessions, again;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     struct buf bytes = {0}, same = {0}, event = {0};
     struct record record = {.head = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
     (void)state;
     sessions_init(&sessions);
     sessions_init(&again);
-    assert_int_equal(sessions_begin(&sessions, 0xfedcba9876543210ull, 9, 0, &lasting), 0);
+    assert_int_equal(sessions_add(&sessions, 0xfedcba9876543210ull, 9, 0, &lasting), 0);
     snprintf(lasting->session.client, sizeof lasting->session.client, "a client");
     lasting->same_host = true;
     lasting->lease_ms = 10000;
-    assert_int_equal(session_event_encode(&event, SESSION_BEGINS, lasting), 0);
+    assert_int_equal(session_event_encode(&event, SESSION_STARTED, lasting), 0);
     assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
     encode_all(&sessions, &bytes);
 
@@ -174,14 +174,14 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     assert_int_equal(sessions_replay(&again, &record, 0, NULL), 0);
     encode_all(&again, &same);
     assert_true(bytes_equal(buf_bytes(&bytes), buf_bytes(&same)));
-    sessions_forget(&again, sessions_any(&again));
+    sessions_remove(&again, sessions_any(&again));
 
     for (size_t len = 0; len <= bytes.len; len++) { /* cut anywhere: nothing, or what there is */
         assert_int_equal(sessions_decode(&again, bytes_make(bytes.data, len)), 0);
-        struct lasting *found = sessions_find(&again, 0xfedcba9876543210ull);
+        struct resumable_session *found = sessions_find(&again, 0xfedcba9876543210ull);
         assert_true(found || len < bytes.len);
         if (found)
-            sessions_forget(&again, found);
+            sessions_remove(&again, found);
     }
     record = (struct record){.head = {.session = 9, .index = 78}, .result = bytes_of("\x03")};
     assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
@@ -191,12 +191,12 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     buf_close(&event);
 }
 
-static void answer(struct sessions *sessions, struct lasting *lasting, uint32_t message)
+static void answer(struct sessions *sessions, struct resumable_session *lasting, uint32_t message)
 {
-    assert_null(lasting_repeats(sessions, lasting, message));
-    assert_int_equal(lasting_prepare(sessions, lasting, message), 0);
-    struct answered *answered = lasting_slot(lasting, message);
-    assert_int_equal(buf_append(&answered->answer, &message, sizeof message), 0);
+    assert_null(session_find_reply(sessions, lasting, message));
+    assert_int_equal(session_reserve_reply(sessions, lasting, message), 0);
+    struct cached_reply *answered = session_reply_slot(lasting, message);
+    assert_int_equal(buf_append(&answered->encoded, &message, sizeof message), 0);
     answered->message = message;
 }
 
@@ -204,7 +204,7 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
 {
     enum { COUNT = 200, SLOT_BITS = 3 };
     struct sessions sessions, loaded;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     struct session_walk walk;
     struct buf before = {0}, after = {0};
     struct chance chance = chance_start(__func__);
@@ -213,18 +213,18 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
     sessions_init(&sessions);
     sessions_init(&loaded);
     for (uint64_t id = 1; id <= COUNT; id++) {
-        assert_int_equal(sessions_begin(&sessions, id, id, 0, &lasting), 0);
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
         answer(&sessions, lasting, generation << 16 | (uint32_t)(id & ((1 << SLOT_BITS) - 1)));
     }
     encode_all(&sessions, &before);
 
     session_walk_start(&walk, &sessions);
     for (uint64_t born = COUNT + 1; session_walk_slice(&walk, walk.out.len + 1) == 0; born++) {
-        assert_int_equal(sessions_begin(&sessions, born, born, 0, &lasting), 0);
+        assert_int_equal(sessions_add(&sessions, born, born, 0, &lasting), 0);
         answer(&sessions, lasting, 1 << 16);
         lasting = sessions_by_id(&sessions, 1 + chance_below(&chance, COUNT));
         if (lasting && chance_below(&chance, 3) == 0)
-            sessions_forget(&sessions, lasting);
+            sessions_remove(&sessions, lasting);
         else if (lasting)
             answer(&sessions, lasting, ++generation << 16 | (uint32_t)chance_below(&chance, 1 << SLOT_BITS));
     }
@@ -234,9 +234,9 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
     assert_true(bytes_equal(buf_bytes(&before), buf_bytes(&after)));
 
     while ((lasting = sessions_any(&sessions)))
-        sessions_forget(&sessions, lasting);
+        sessions_remove(&sessions, lasting);
     while ((lasting = sessions_any(&loaded)))
-        sessions_forget(&loaded, lasting);
+        sessions_remove(&loaded, lasting);
     buf_close(&before);
     buf_close(&after);
 }
@@ -245,33 +245,33 @@ static void room_for_answers_is_bounded_however_few_there_are(void **state)
 {
     enum { LAST_SLOT = 0x1ffff, TABLES = SESSION_ANSWERS_MAX / 65536 };
     struct sessions sessions;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     (void)state;
     sessions_init(&sessions);
     for (uint64_t id = 1; id <= TABLES; id++) {
-        assert_int_equal(sessions_begin(&sessions, id, id, 0, &lasting), 0);
-        assert_int_equal(lasting_prepare(&sessions, lasting, LAST_SLOT), 0);
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
+        assert_int_equal(session_reserve_reply(&sessions, lasting, LAST_SLOT), 0);
     }
-    assert_int_equal(sessions_begin(&sessions, TABLES + 1, TABLES + 1, 0, &lasting), 0);
-    assert_int_equal(lasting_prepare(&sessions, lasting, 0x10000), KV_BUSY);
-    sessions_forget(&sessions, sessions_find(&sessions, 1));
-    assert_int_equal(lasting_prepare(&sessions, lasting, 0x10000), 0);
+    assert_int_equal(sessions_add(&sessions, TABLES + 1, TABLES + 1, 0, &lasting), 0);
+    assert_int_equal(session_reserve_reply(&sessions, lasting, 0x10000), KV_BUSY);
+    sessions_remove(&sessions, sessions_find(&sessions, 1));
+    assert_int_equal(session_reserve_reply(&sessions, lasting, 0x10000), 0);
     while ((lasting = sessions_any(&sessions)))
-        sessions_forget(&sessions, lasting);
-    assert_int_equal(sessions.answers, 0);
+        sessions_remove(&sessions, lasting);
+    assert_int_equal(sessions.reply_slots, 0);
 }
 
 static void who_says_bye_is_not_found_again(void **state)
 {
     struct sessions sessions;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     (void)state;
     sessions_init(&sessions);
-    assert_int_equal(sessions_begin(&sessions, 7, 1, 0, &lasting), 0);
+    assert_int_equal(sessions_add(&sessions, 7, 1, 0, &lasting), 0);
     assert_ptr_equal(sessions_find(&sessions, 7), lasting);
-    lasting->leaves = true;
+    lasting->is_closing = true;
     assert_null(sessions_find(&sessions, 7));
-    sessions_forget(&sessions, lasting);
+    sessions_remove(&sessions, lasting);
 }
 
 int main(void)

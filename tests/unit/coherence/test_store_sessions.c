@@ -140,7 +140,7 @@ static void only_who_lasts_is_asked_what_is_open(void **state)
 static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **state)
 {
     struct fixture *f = *state;
-    struct lease_client *mount = &hello(f, 0, "elsewhere")->member;
+    struct lease_client *mount = &hello(f, 0, "elsewhere")->lease_client;
     struct buf messages;
     coherence_recall_root(&f->coherence);
     assert_null(coherence_next_to_tell(&f->coherence, &messages));
@@ -279,11 +279,11 @@ static void clients_are_told_of_page_by_page_each_once(void **state)
 static void start_anew(struct fixture *f, uint64_t key)
 {
     struct sessions sessions;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     sessions_init(&sessions);
-    assert_int_equal(sessions_begin(&sessions, key, 99, 0, &lasting), 0);
+    assert_int_equal(sessions_add(&sessions, key, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
-    sessions_leave(&sessions, lasting, 0);
+    sessions_disconnect(&sessions, lasting, 0);
     store_expect_sessions(&f->store, &sessions);
 }
 
@@ -325,11 +325,11 @@ static void after_a_restart_each_session_has_a_number_of_its_own(void **state)
 {
     struct fixture *f = *state;
     struct sessions sessions;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     sessions_init(&sessions);
     for (uint64_t id = 2; id <= 4; id++) { /* the fixture's two have 1 and 2 */
-        assert_int_equal(sessions_begin(&sessions, id, id, 0, &lasting), 0);
-        sessions_leave(&sessions, lasting, 0);
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
+        sessions_disconnect(&sessions, lasting, 0);
     }
     store_expect_sessions(&f->store, &sessions);
     assert_int_equal(count_clients_in_order(f), 5);
@@ -378,12 +378,12 @@ enum { STORED_MESSAGE = 0x10003 };
 static struct session *return_to(struct fixture *f, uint64_t id, struct bytes answer)
 {
     struct sessions sessions;
-    struct lasting *lasting;
+    struct resumable_session *lasting;
     const struct record record = {.head = {.session = 99, .message = STORED_MESSAGE}, .result = answer};
     sessions_init(&sessions);
-    assert_int_equal(sessions_begin(&sessions, 5, 99, 0, &lasting), 0);
+    assert_int_equal(sessions_add(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
-    sessions_leave(&sessions, lasting, 0);
+    sessions_disconnect(&sessions, lasting, 0);
     assert_int_equal(sessions_replay(&sessions, &record, id, NULL), 0);
     store_expect_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
@@ -406,7 +406,7 @@ static void stay_for_a_term(struct fixture *f, struct session *mount)
 {
     for (int half = 0; half < 2; half++) {
         f->now_ms += TERM_MS / 2;
-        coherence_heard(&f->coherence, &mount->member);
+        coherence_heard(&f->coherence, &mount->lease_client);
         assert_null(store_next_lost(&f->store));
     }
 }

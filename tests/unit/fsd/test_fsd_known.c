@@ -168,7 +168,7 @@ static void send_coherence(void)
     struct wait *wait;
     struct buf messages;
     while ((member = coherence_next_to_tell(&world.coherence, &messages))) {
-        if (member == &world.ours.member)
+        if (member == &world.ours.lease_client)
             send_to_us(&messages);
         buf_close(&messages);
     }
@@ -198,7 +198,7 @@ static void on_recall(const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
         known_recall(&world.known, recall->changes[i].id);
-    assert_int_equal(coherence_acknowledged(&world.coherence, &world.ours.member, recall->ticket), 0);
+    assert_int_equal(coherence_acknowledged(&world.coherence, &world.ours.lease_client, recall->ticket), 0);
     send_coherence();
 }
 
@@ -222,9 +222,9 @@ static void receive(void)
 
 static void they_acknowledge(void)
 {
-    const struct lessee *lessee = &world.theirs.member.lessee;
+    const struct lessee *lessee = &world.theirs.lease_client.lessee;
     if (lessee->ticket > 1)
-        coherence_acknowledged(&world.coherence, &world.theirs.member, lessee->ticket - 1);
+        coherence_acknowledged(&world.coherence, &world.theirs.lease_client, lessee->ticket - 1);
     send_coherence();
 }
 
@@ -349,7 +349,7 @@ static void lose_the_session(void)
 {
     struct kv_reply uncertain = {.error = KV_UNCERTAIN};
     known_trust(&world.known, false);
-    coherence_leave(&world.coherence, &world.ours.member);
+    coherence_leave(&world.coherence, &world.ours.lease_client);
     wait_disown_all(&world.our_waits);
     send_coherence();
     world.first = world.last;
@@ -359,7 +359,7 @@ static void lose_the_session(void)
             change_returned(world.asked[i].index);
             world.asked[i].open = false;
         }
-    assert_int_equal(coherence_join(&world.coherence, &world.ours.member), 0);
+    assert_int_equal(coherence_join(&world.coherence, &world.ours.lease_client), 0);
     known_trust(&world.known, true);
 }
 
@@ -387,8 +387,8 @@ static int begin(void **state)
     world.store.coherence = &world.coherence;
     store_session_begin(&world.store, &world.ours);
     store_session_begin(&world.store, &world.theirs);
-    assert_int_equal(coherence_join(&world.coherence, &world.ours.member), 0);
-    assert_int_equal(coherence_join(&world.coherence, &world.theirs.member), 0);
+    assert_int_equal(coherence_join(&world.coherence, &world.ours.lease_client), 0);
+    assert_int_equal(coherence_join(&world.coherence, &world.theirs.lease_client), 0);
     world.decoder = decoder_new();
     world.returned = calloc(STEPS + 100, sizeof *world.returned);
     world.marks = calloc(MARKS, sizeof *world.marks);

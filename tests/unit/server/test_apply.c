@@ -90,37 +90,37 @@ static void assert_same_tree(void)
 }
 
 /* The copy may keep an answer for longer: no record says that a client has had it. */
-static void assert_has_answers(const struct lasting *copy, const struct lasting *lasting)
+static void assert_has_answers(const struct resumable_session *copy, const struct resumable_session *lasting)
 {
     for (uint32_t i = 0; i < lasting->slot_count; i++) {
-        const struct answered *answered = lasting->slots[i], *copied = i < copy->slot_count ? copy->slots[i] : NULL;
+        const struct cached_reply *answered = lasting->slots[i], *copied = i < copy->slot_count ? copy->slots[i] : NULL;
         if (!answered || !answered->message)
             continue;
         assert_non_null(copied);
         assert_int_equal(copied->message, answered->message);
         assert_int_equal(copied->index, answered->index);
-        assert_true(bytes_equal(buf_bytes(&copied->answer), buf_bytes(&answered->answer)));
+        assert_true(bytes_equal(buf_bytes(&copied->encoded), buf_bytes(&answered->encoded)));
     }
 }
 
 static void assert_same_sessions(void)
 {
     const struct sessions *sessions = &f.store.state.sessions, *copies = &f.copy.sessions;
-    const struct lasting *lasting;
+    const struct resumable_session *lasting;
     uint64_t id;
     assert_int_equal(copies->by_id.count, sessions->by_id.count);
     for (uint64_t from = 0; (lasting = radix_next(&sessions->by_id, from, &id)); from = id + 1) {
-        const struct lasting *copy = sessions_by_id(copies, id);
+        const struct resumable_session *copy = sessions_by_id(copies, id);
         assert_non_null(copy);
         assert_int_equal(copy->key, lasting->key);
-        assert_int_equal(copy->lapsed, lasting->lapsed);
+        assert_int_equal(copy->expired, lasting->expired);
         assert_has_answers(copy, lasting);
     }
 }
 
 static void assert_same_history(void)
 {
-    struct history_place here, there;
+    struct history_cursor here, there;
     struct history_event expected, found;
     assert_int_equal(f.copy.history.floor, f.store.state.history.floor);
     assert_int_equal(f.copy.history.events, f.store.state.history.events);
@@ -164,9 +164,9 @@ static void ask_for_keys(struct session *session)
         request.options = KV_OPT_MODE;
         request.mode = (uint32_t)chance_below(&f.chance, 0777);
     }
-    if (request.op == KV_OP_UNLINK && session->lasting && chance_below(&f.chance, 2))
+    if (request.op == KV_OP_UNLINK && session->resumable && chance_below(&f.chance, 2))
         request.options = KV_OPT_HOLD;
-    session->message = session->lasting ? ++f.message << 16 | (uint32_t)chance_below(&f.chance, 3) : 0;
+    session->message = session->resumable ? ++f.message << 16 | (uint32_t)chance_below(&f.chance, 3) : 0;
     store_execute(&f.store, session, &request, &f.reply);
 }
 
@@ -176,7 +176,7 @@ static void change_sessions(void)
     struct session **mount = &f.mounts[chance_below(&f.chance, MOUNTS)];
     if (*mount) {
         if (chance_below(&f.chance, 2))
-            (*mount)->lasting->leaves = true;
+            (*mount)->resumable->is_closing = true;
         store_session_leave(&f.store, *mount);
         *mount = NULL;
         return;

@@ -375,7 +375,7 @@ TEST(long_replies_to_watchers_are_queued_behind_short_ones)
     for (size_t i = 0; i < 3; i++) {
         struct deferred *next = deferred_queue_next(&cache.store.deferred);
         assert_ptr_equal(next, ((struct deferred *[]){small, woken, late})[i]);
-        deferred_answer(next, &cache.reply);
+        deferred_build_reply(next, &cache.reply);
         assert_int_equal(cache.reply.count > KEYS, i > 0);
         deferred_free(next);
     }
@@ -389,7 +389,8 @@ static unsigned acknowledge(struct session *mount)
     unsigned count = 0;
     for (struct buf messages; coherence_next_to_tell(&f.coherence, &messages);)
         buf_close(&messages);
-    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->member, mount->member.lessee.ticket - 1), 0);
+    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->lease_client, mount->lease_client.lessee.ticket - 1),
+                     0);
     for (struct wait *wait; (wait = waits_next_ready(&f.coherence.waits)); count++)
         wait_free(wait);
     return count;
@@ -402,13 +403,13 @@ TEST(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait)
     uint64_t dir = cache.reply.attr.id;
     struct bytes name = bytes_of(last.name.data + strlen("dir/"));
     for (size_t i = 0; i < MOUNTS; i++) {
-        assert_int_equal(coherence_join(&f.coherence, &f.sessions[i].member), 0);
+        assert_int_equal(coherence_join(&f.coherence, &f.sessions[i].lease_client), 0);
         const struct kv_request stat = {.op = KV_OP_STAT, .node = i ? kv_ref_id(dir) : kv_ref_name(dir, name)};
         store_execute(&cache.store, &f.sessions[i], &stat, &cache.reply);
     }
     assert_non_null(mset(KEYS).recalls);
     assert_in_range(f.coherence.leases.steps, MOUNTS, 3 * REFS_MAX);
-    assert_false(leases_has_entry(&f.coherence.leases, &f.sessions[0].member.lessee, dir, name));
+    assert_false(leases_has_entry(&f.coherence.leases, &f.sessions[0].lease_client.lessee, dir, name));
     for (size_t i = 0; i < MOUNTS - 1; i++)
         assert_int_equal(acknowledge(&f.sessions[i]), 0);
     assert_non_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .node = last}).recalls);
@@ -429,7 +430,7 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
 {
     struct session *session = &f.sessions[0];
     lock_all(session);
-    assert_int_equal(coherence_join(&f.coherence, &session->member), 0);
+    assert_int_equal(coherence_join(&f.coherence, &session->lease_client), 0);
     for (size_t i = 0; i < KEYS; i++) {
         run_as(session, (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(id_of(f.refs[i]))});
         run_as(session, (struct kv_request){.op = KV_OP_TMPFILE, .node = key("dir")});
@@ -452,7 +453,7 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
 TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
-    struct lasting *lasting = run_as(&f.sessions[0], hello).session;
+    struct resumable_session *lasting = run_as(&f.sessions[0], hello).session;
     lock_all(&lasting->session);
     store_session_leave(&cache.store, &lasting->session);
     cache.now_ms += 2 * TERM_MS;

@@ -69,7 +69,7 @@ static void what_is_ready_is_answered_in_the_order_in_which_it_became_so(void **
     for (int i = 0; i < 2; i++) {
         struct deferred *deferred = deferred_queue_next(&queue);
         assert_ptr_equal(deferred, &things[order[i]].deferred);
-        deferred_answer(deferred, &reply);
+        deferred_build_reply(deferred, &reply);
         assert_int_equal(reply.uint, 7);
         deferred_free(deferred);
     }
@@ -92,10 +92,10 @@ static void a_request_taken_back_ends_with_eintr_unless_it_was_ready(void **stat
     deferred_list_cancel(&list, 1);
     deferred_list_cancel(&list, 3);
     assert_ptr_equal(deferred_queue_next(&queue), &ready.deferred);
-    deferred_answer(&ready.deferred, &reply);
+    deferred_build_reply(&ready.deferred, &reply);
     assert_int_equal(reply.error, 0);
     assert_ptr_equal(deferred_queue_next(&queue), &waits.deferred);
-    deferred_answer(&waits.deferred, &reply);
+    deferred_build_reply(&waits.deferred, &reply);
     assert_int_equal(reply.error, -EINTR);
     assert_true(waits.left == 1 && waits.answered == 0 && ready.left == 0);
 }
@@ -132,7 +132,7 @@ static void everything_ends_once_whatever_happens(void **state)
             break;
         case 1:
             while ((deferred = deferred_queue_next(&queue))) {
-                deferred_answer(deferred, &reply);
+                deferred_build_reply(deferred, &reply);
                 deferred_free(deferred);
             }
             break;

@@ -46,7 +46,7 @@ static struct fixture *fixture_of(struct store_sink *sink) { return container_of
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     (void)from;
-    history_note(&fixture_of(sink)->history, fixture_of(sink)->store.state.tree, effect);
+    history_record(&fixture_of(sink)->history, fixture_of(sink)->store.state.tree, effect);
 }
 
 static void on_end(struct store_sink *sink, uint64_t index) { history_end(&fixture_of(sink)->history, index); }
@@ -113,14 +113,14 @@ static void describe(const struct history_event *event, char *text, size_t text_
 static const char *events_after(struct fixture *fixture, uint64_t since, const char *prefix)
 {
     static char all[4096];
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event;
     size_t len = 0;
     all[0] = '\0';
     assert_int_equal(history_find(&fixture->history, since, &place), 0);
     while (history_next(&fixture->history, &place, &event) > 0) {
         char text[200];
-        if (!history_concerns(&event, bytes_of(prefix)))
+        if (!history_event_matches(&event, bytes_of(prefix)))
             continue;
         describe(&event, text, sizeof text);
         len += (size_t)snprintf(all + len, sizeof all - len, "%s%s", len ? "; " : "", text);
@@ -173,7 +173,7 @@ static void mirror_apply(struct fixture *fixture, const struct history_event *ev
     snprintf(key, sizeof key, "%.*s", (int)event->key.len, event->key.data);
     snprintf(to, sizeof to, "%.*s", (int)event->to.len, event->to.data);
     switch (event->kind) {
-    case HISTORY_MARK: /* only a cluster has these */
+    case HISTORY_MARKER: /* only a cluster has these */
         fail();
         break;
     case HISTORY_CREATE:
@@ -274,7 +274,7 @@ static void random_operation(struct fixture *fixture, struct chance *chance)
 /* What the request has told, in order: noted, and carried out on the mirror. */
 static void follow(struct fixture *fixture, uint64_t since)
 {
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event;
     assert_int_equal(history_find(&fixture->history, since, &place), 0);
     while (history_next(&fixture->history, &place, &event) > 0) {
@@ -290,7 +290,7 @@ static void follow(struct fixture *fixture, uint64_t since)
 /* From `since` to the end it reads what was told. */
 static void expect_resumes(struct fixture *fixture, uint64_t since)
 {
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event;
     size_t at = 0;
     while (at < fixture->told_count && fixture->told[at].index <= since)
@@ -310,7 +310,7 @@ static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
 {
     struct fixture *fixture = *state;
     struct chance chance = chance_start("history");
-    struct history_place place;
+    struct history_cursor place;
     for (int i = 0; i < OPERATIONS; i++) {
         uint64_t since = fixture->store.state.index;
         random_operation(fixture, &chance);
@@ -387,12 +387,12 @@ static void expiry_is_told_as_such(void **state)
 static void more_than_an_answer_can_hold_is_gone_at_once(void **state)
 {
     struct fixture *fixture = *state;
-    struct history_place place;
+    struct history_cursor place;
     struct effect effect = {.kind = EFFECT_UNLINK, .version = 1, .dir = ROOT_ID, .name = bytes_of("x")};
     history_close(&fixture->history);
     assert_int_equal(history_init(&fixture->history, 64 << 20), 0);
     for (int i = 0; i <= HISTORY_EVENTS_OF_INDEX_MAX; i++)
-        history_note(&fixture->history, fixture->store.state.tree, &effect);
+        history_record(&fixture->history, fixture->store.state.tree, &effect);
     history_end(&fixture->history, 1);
     assert_int_equal(history_find(&fixture->history, 0, &place), -ERANGE);
     assert_int_equal(history_find(&fixture->history, 1, &place), 0);

@@ -91,11 +91,12 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         for (int i = 0; i < 60; i++)
             random_change(pair, &chance);
         begin_move(pair, "m");
-        for (; from->store.state.placement.move && from->store.state.placement.stage == STAGE_NONE; pair_step(pair))
-            for (uint64_t left = chance_below(&chance, 12); left && !from->store.cluster.is_closing; left--)
+        for (; from->store.state.ownership.migration && from->store.state.ownership.stage == STAGE_NONE;
+             pair_step(pair))
+            for (uint64_t left = chance_below(&chance, 12); left && !from->store.cluster.is_freezing; left--)
                 random_change(pair, &chance);
         char *expected = describe_key(from, "m");
-        bool is_frozen = from->store.state.placement.stage == STAGE_FROZEN;
+        bool is_frozen = from->store.state.ownership.stage == STAGE_FROZEN;
         pair_settle(pair);
         char *found = describe_key(to, "m");
         if (is_frozen)
@@ -238,7 +239,7 @@ static void nobody_sees_slots_that_are_arriving(void **state)
     uint64_t id = attr_of(pair, "m").id;
     for (begin_move(pair, "m"); !tree_find(target->store.state.tree, id);)
         pair_step(pair);
-    assert_int_equal(target->store.state.placement.stage, STAGE_ARRIVING);
+    assert_int_equal(target->store.state.ownership.stage, STAGE_IMPORTING);
     assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .node = kv_ref_id(id)}), -ESTALE);
     assert_int_equal(
         run_at(target, (struct kv_request){.op = KV_OP_LS, .options = KV_OPT_MAP, .map_version = pair->map->version}),
@@ -476,21 +477,21 @@ static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
     disk_free(disk);
 }
 
-static void expect_same_after_notes(const struct placement *placement)
+static void expect_same_after_notes(const struct slot_ownership *placement)
 {
-    struct placement read = {0};
+    struct slot_ownership read = {0};
     struct buf notes = {0}, again = {0};
-    assert_int_equal(placement_to_notes(placement, &notes), 0);
+    assert_int_equal(slot_ownership_save(placement, &notes), 0);
     struct bytes rest = buf_bytes(&notes);
-    assert_int_equal(placement_from_notes(&read, &rest), 0);
+    assert_int_equal(slot_ownership_load(&read, &rest), 0);
     assert_int_equal(rest.len, 0);
-    assert_int_equal(placement_to_notes(&read, &again), 0);
-    assert_true(notes.len == again.len && read.stage == placement->stage && read.lead == placement->lead &&
-                read.since == placement->since && read.born == placement->born &&
-                read.arrivals == placement->arrivals && read.intent_count == placement->intent_count &&
-                read.receipt_count == placement->receipt_count);
+    assert_int_equal(slot_ownership_save(&read, &again), 0);
+    assert_true(notes.len == again.len && read.stage == placement->stage &&
+                read.version_offset == placement->version_offset && read.since == placement->since &&
+                read.join_version == placement->join_version && read.renames_received == placement->renames_received &&
+                read.intent_count == placement->intent_count && read.commit_count == placement->commit_count);
     assert_memory_equal(&read.open, &placement->open, sizeof read.open);
-    placement_close(&read);
+    slot_ownership_close(&read);
     buf_close(&notes);
     buf_close(&again);
 }
@@ -504,10 +505,10 @@ static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
     put(pair, "a", "x");
     run_at(pair->sides, on_keys(KV_OP_RENAME, "a", "far"));
     for (begin_move(pair, "m"); !pair_is_calm(pair); pair_step(pair)) {
-        expect_same_after_notes(&pair->sides[0].store.state.placement);
-        expect_same_after_notes(&pair->sides[1].store.state.placement);
+        expect_same_after_notes(&pair->sides[0].store.state.ownership);
+        expect_same_after_notes(&pair->sides[1].store.state.ownership);
     }
-    assert_int_equal(pair->sides[1].store.state.placement.arrivals, 2);
+    assert_int_equal(pair->sides[1].store.state.ownership.renames_received, 2);
 }
 
 /* --- damaged messages --- */
@@ -519,7 +520,8 @@ static void remove_far_instead(struct side *to, struct buf *message)
     (void)to;
     assert_int_equal(carry_decode(buf_bytes(message), &carry), 0);
     assert_int_equal(
-        parcel_put(&effects, &(struct effect){.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = bytes_of("far")}), 0);
+        inode_stream_put(&effects, &(struct effect){.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = bytes_of("far")}),
+        0);
     carry.effects = buf_bytes(&effects);
     assert_int_equal(carry_encode(&other, &carry), 0);
     buf_close(&effects);
@@ -581,10 +583,10 @@ static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **sta
         put(pair, key, "x");
     }
     begin_move(pair, "m");
-    for (int left = 1000; source->store.state.placement.move; pair_step(pair))
+    for (int left = 1000; source->store.state.ownership.migration; pair_step(pair))
         assert_true(--left);
     assert_int_equal(mover_step(source->mover, pair->now_ms), 1);
-    assert_false(source->store.cluster.is_swept);
+    assert_false(source->store.cluster.is_purged);
 }
 
 int main(void)

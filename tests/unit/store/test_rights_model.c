@@ -271,7 +271,7 @@ static void hear(struct side *side)
     store_part(&site->store);
     struct deferred *deferred = deferred_queue_next(&site->store.deferred);
     if (deferred) {
-        deferred_answer(deferred, &site->reply);
+        deferred_build_reply(deferred, &site->reply);
         describe(&side->seen, KV_OP_WATCH, &site->reply);
         deferred_free(deferred);
     }

@@ -71,7 +71,7 @@ static int late_answer(void)
 {
     struct deferred *deferred = deferred_queue_next(&site.store.deferred);
     assert_non_null(deferred);
-    deferred_answer(deferred, &site.reply);
+    deferred_build_reply(deferred, &site.reply);
     deferred_free(deferred);
     return site.reply.error;
 }
@@ -201,8 +201,8 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
 
     store_follow(&site.store, "");
     store_lead(&site.store);
-    mount = site_mount(&site, "al", ((struct lasting *)mount)->key);
-    idle = site_mount(&site, "bo", ((struct lasting *)idle)->key);
+    mount = site_mount(&site, "al", ((struct resumable_session *)mount)->key);
+    idle = site_mount(&site, "bo", ((struct resumable_session *)idle)->key);
     EXPECT(0, idle, CLAIM, .nodes = ids + 1, .node_count = 1);
     EXPECT(0, mount, CLAIM, .nodes = ids, .node_count = 2);
     EXPECT(0, mount, CLAIM);
@@ -232,9 +232,9 @@ static void another_users_session_is_not_resumed(void **state)
 {
     struct session *mount = site_mount(&site, "al", 0);
     (void)state;
-    assert_ptr_not_equal(site_mount(&site, "bo", mount->lasting->key), mount);
+    assert_ptr_not_equal(site_mount(&site, "bo", mount->resumable->key), mount);
     site_use(&site, "al read=ro");
-    assert_ptr_equal(site_mount(&site, "al", mount->lasting->key), mount);
+    assert_ptr_equal(site_mount(&site, "al", mount->resumable->key), mount);
 }
 
 static void a_mount_hears_of_visible_entries_only(void **state)
@@ -300,7 +300,7 @@ static void a_new_table_counts_at_once(void **state)
     EXPECT(0, al, WATCH, .nodes = &watched, .node_count = 1, .options = KV_OPT_SINCE, .offset = site.store.state.index);
     EXPECT(0, al, LOCK, KEY("rw/f"), .options = KV_OPT_WAIT);
     site_use(&site, "al read=rw\nbo write=rw");
-    assert_false(other->member.to_tell);
+    assert_false(other->lease_client.to_tell);
     assert_true(bytes_for(mount));
     assert_int_equal(late_answer(), -EACCES);
     assert_int_equal(late_answer(), -EACCES);
@@ -434,7 +434,7 @@ static void a_long_last_key_keeps_its_right_and_fits_the_record(void **state)
     (void)state;
     EXPECT(0, mount, UNLINK, KEY(key), .options = KV_OPT_HOLD);
     EXPECT(0, mount, WRITE, ID(file));
-    assert_true(xattrs_get(node_ext(tree_find(site.store.state.tree, file))->xattrs, bytes_of(REACH_LAST_KEY), &kept));
+    assert_true(xattrs_get(node_ext(tree_find(site.store.state.tree, file))->xattrs, bytes_of(XATTR_LAST_KEY), &kept));
     assert_true(kept.len * REFS_MAX < RECORD_BYTES_MAX / 4); /* one `del` may remove so many */
 }
 

@@ -38,7 +38,7 @@ static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **
     side_open(second, pair, 11, 0);
     pair_tell_map(pair);
     move_key(pair, "far");
-    second->store.state.placement.lead = 0; /* as if a third shard with few changes had given the slot */
+    second->store.state.ownership.version_offset = 0; /* as if a third shard with few changes had given the slot */
     put(pair, "far", "second");
     uint64_t before = second->store.state.index;
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
@@ -117,8 +117,8 @@ static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(
     put(pair, "m", "x");
     assert_int_equal(run_as(pair->sides, lasting_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
     move_key(pair, "m");
-    assert_null(sessions_next_over(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_TERM_MS_MIN));
-    assert_non_null(sessions_next_over(sessions, pair->now_ms + SESSION_ALONG_MS, LEASE_TERM_MS_MIN));
+    assert_null(sessions_next_timed_out(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_TERM_MS_MIN));
+    assert_non_null(sessions_next_timed_out(sessions, pair->now_ms + SESSION_ALONG_MS, LEASE_TERM_MS_MIN));
 }
 
 /* --- a target that is away --- */
@@ -208,13 +208,13 @@ static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void
     expect_contents(pair, "far", "old");
     store_release_orphans(&target->store, SIZE_MAX, &released);
     assert_int_equal(released, 0);
-    cluster_lead(&target->store.cluster);
+    shard_runtime_reset(&target->store.cluster);
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), 0);
     assert_int_equal(pair->reply.bytes, LONG_BYTES);
     for (size_t i = 0; i < pair->reply.count; at += pair->reply.pieces[i++].len)
         assert_memory_equal(pair->reply.pieces[i].data, long_value + at, pair->reply.pieces[i].len);
-    assert_int_equal(target->store.state.placement.incoming_count, 0);
+    assert_int_equal(target->store.state.ownership.incoming_count, 0);
 }
 
 static void a_target_that_fills_up_keeps_no_piece(void **state)
@@ -237,7 +237,7 @@ static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void
     for (int seconds = 0; seconds < 40; seconds++, pair->now_ms += 1000) /* the source stands still */
         side_step(target, pair->sides);
     assert_null(tree_find(target->store.state.tree, id));
-    assert_int_equal(target->store.state.placement.incoming_count, 0);
+    assert_int_equal(target->store.state.ownership.incoming_count, 0);
     expect_contents(pair, "far", "old");
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
     assert_int_equal(attr_of(pair, "far").size, LONG_BYTES);
@@ -276,7 +276,7 @@ static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **stat
 {
     struct pair *pair = *state;
     struct side *source = pair->sides;
-    struct lease_client *mount = &source->peer.member;
+    struct lease_client *mount = &source->peer.lease_client;
     struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
     struct coherence coherence;
     assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
@@ -299,7 +299,7 @@ static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
 {
     struct pair *pair = *state;
     begin_long_rename(pair);
-    cluster_lead(&pair->sides->store.cluster);
+    shard_runtime_reset(&pair->sides->store.cluster);
     assert_true(waits(pair, on_key(KV_OP_LS, "")));
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
@@ -420,7 +420,7 @@ static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void *
         pair_step(pair);
     run_at(side, rename);
     assert_true(pair->outcome.parks);
-    assert_int_equal(side->store.state.placement.intents[0].to, 3);
+    assert_int_equal(side->store.state.ownership.intents[0].to, 3);
 }
 
 int main(void)

@@ -73,7 +73,7 @@ static bool ask(struct fixture *fixture, uint32_t number, uint64_t options)
     struct deferred *deferred = store_execute(&fixture->store, &fixture->session, &request, &fixture->reply).deferred;
     assert_int_equal(fixture->reply.error, 0);
     if (deferred) {
-        deferred->on_answer = on_answer;
+        deferred->on_reply = on_answer;
         deferred->id = number;
     }
     fixture->waiting[number] = deferred;
@@ -105,11 +105,11 @@ static void random_operation(struct fixture *fixture, struct chance *chance)
 /* Is anything that followed the index news for this watcher? */
 static bool has_news(struct fixture *fixture, uint32_t number, uint64_t since)
 {
-    struct history_place place;
+    struct history_cursor place;
     struct history_event event;
     assert_int_equal(history_find(&fixture->store.state.history, since, &place), 0);
     while (history_next(&fixture->store.state.history, &place, &event) > 0)
-        if (history_concerns(&event, bytes_of(fixture->prefixes[number])))
+        if (history_event_matches(&event, bytes_of(fixture->prefixes[number])))
             return true;
     return false;
 }
@@ -120,7 +120,7 @@ static uint64_t answer_ready(struct fixture *fixture)
     struct deferred *deferred;
     uint64_t answered = 0;
     while ((deferred = deferred_queue_next(&fixture->store.deferred))) {
-        deferred_answer(deferred, &fixture->reply);
+        deferred_build_reply(deferred, &fixture->reply);
         assert_int_equal(fixture->reply.error, 0);
         assert_true(fixture->reply.count > 2);
         answered |= 1ull << deferred->id;
@@ -162,7 +162,7 @@ static void who_waits_in_vain_learns_how_far_the_store_is(void **state)
     store_execute(&fixture->store, &fixture->session, &set, &fixture->reply);
     struct deferred *deferred = deferred_queue_next(&fixture->store.deferred);
     assert_non_null(deferred);
-    deferred_answer(deferred, &fixture->reply);
+    deferred_build_reply(deferred, &fixture->reply);
     assert_int_equal(fixture->reply.count, 2); /* index, history */
     assert_int_equal(fixture->reply.fields[0].number, 2);
     deferred_free(deferred);
@@ -237,7 +237,7 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
     assert_int_equal(coherence_init(&coherence, 10000, 3, &fixture->clock), 0);
     store->coherence = &coherence;
     store_session_begin(store, &mount);
-    assert_int_equal(coherence_join(&coherence, &mount.member), 0);
+    assert_int_equal(coherence_join(&coherence, &mount.lease_client), 0);
     store_execute(store, &fixture->session, &set, &fixture->reply);
     store_execute(store, &mount, &look, &fixture->reply);
     assert_true(fixture->reply.attr.leased);
@@ -247,10 +247,10 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
     struct wait *watcher = coherence_outstanding(&coherence);
     assert_non_null(writer);
     assert_non_null(watcher);
-    assert_ptr_equal(coherence_next_to_tell(&coherence, &messages), &mount.member);
+    assert_ptr_equal(coherence_next_to_tell(&coherence, &messages), &mount.lease_client);
     buf_close(&messages);
     assert_null(waits_next_ready(&coherence.waits));
-    assert_int_equal(coherence_acknowledged(&coherence, &mount.member, 1), 0);
+    assert_int_equal(coherence_acknowledged(&coherence, &mount.lease_client, 1), 0);
     assert_ptr_equal(waits_next_ready(&coherence.waits), writer);
     assert_ptr_equal(waits_next_ready(&coherence.waits), watcher);
     wait_free(writer);
