@@ -1,8 +1,8 @@
 /* Mounting a part of a server's store: kv://HOST/DIRECTORY.
  *
- * The client takes the directory for the root (kvcore/client/route/root.h), by its id: so the directory stays mounted when it
- * is renamed. Only .kvfs/watch gets whole keys from the store; this module cuts them down to the part below the
- * directory.
+ * The client takes the directory for the root (kvcore/client/route/subtree_root.h), by its id: so the directory stays
+ * mounted when it is renamed. Only .kvfs/watch gets whole keys from the store; this module cuts them down to the part
+ * below the directory.
  */
 #ifndef KV_FSD_REQUEST_PART_H
 #define KV_FSD_REQUEST_PART_H

@@ -22,7 +22,7 @@ struct channel {
     void (*on_stamp)(void *user);
     void (*on_down)(void *user);
     char *text;    /* the address, for messages */
-    uint64_t root; /* see root.h; 0: the store's */
+    uint64_t root; /* see subtree_root.h; 0: the store's */
     struct primary_conn uplink;
     struct pending_table table;
     uv_timer_t deadline; /* set while any request has a deadline; may fire too early, never too late */

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
 #include "kvcore/client/route/ring.h"
-#include "kvcore/client/route/root.h"
+#include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/clock.h"
 
 #include <stdlib.h>

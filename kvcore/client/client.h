@@ -176,8 +176,8 @@ const struct primary_conn *client_uplink(const struct client *client, uint32_t s
 /* Returns whether a large message is moving on one of the client's connections. */
 bool client_is_transferring(const struct client *client);
 
-/* Makes this directory the client's root: from now on the client sees only what is below it (root.h). Call it before
- * any other request that names a node by id. */
+/* Makes this directory the client's root: from now on the client sees only what is below it (subtree_root.h). Call it
+ * before any other request that names a node by id. */
 void client_set_root(struct client *client, uint64_t id);
 
 /* Runs the loop until the first attempt to connect has succeeded or failed, for at most timeout_ms. 0: connected.

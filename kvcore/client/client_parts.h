@@ -47,7 +47,7 @@ struct client {
     struct router *router;     /* NULL: the client is direct */
     struct watchers *watchers; /* the router's; NULL: there is none, or they are closed */
     uv_timer_t timer;          /* the router's */
-    uint64_t root;             /* see root.h; 0: the store's */
+    uint64_t root;             /* see subtree_root.h; 0: the store's */
     uint64_t session;          /* the key of its sessions in a cluster; 0: none yet */
     bool in_cluster;           /* see client_in_cluster */
     bool by_proxy;             /* the channels are tunnels */

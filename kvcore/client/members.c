@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_parts.h"
 #include "kvcore/client/link/primary_conn.h"
-#include "kvcore/client/route/root.h"
+#include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/random.h"
 
 #include <stdio.h>

@@ -1,6 +1,6 @@
 #include "kvcore/base/check.h"
-#include "kvcore/client/route/root.h"
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/subtree_root.h"
 
 #include <stdarg.h>
 #include <stdio.h>

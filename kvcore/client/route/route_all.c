@@ -1,6 +1,6 @@
 /* Requests about the store as a whole, which every shard answers for itself. */
 #include "kvcore/client/route/merge.h"
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
 

@@ -1,6 +1,6 @@
 /* Requests with several keys: one part for each shard, with that shard's keys in their order. A part that meets another
  * map is split again. */
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
 

@@ -14,7 +14,7 @@
  * script that asks once for a small directory expects all of it.
  */
 #include "kvcore/client/route/merge.h"
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 enum {
     ROOT_PATIENCE_MS = 300, /* for a shard's part of the root's attributes */

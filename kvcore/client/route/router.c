@@ -1,4 +1,4 @@
-/* The router's shards and its map. router_parts.h has the whole picture.
+/* The router's shards and its map. router_internal.h has the whole picture.
  *
  * READING THE MAP. The router reads it when a shard has a newer one, and each FETCH_DOWN_MS while a shard that is
  * needed is down: that shard may have other addresses by now, or be gone. It asks one shard at a time, and the next one
@@ -8,8 +8,8 @@
  * it knows what has become of a change that it was sent, so such a change waits CLIENT_REMOVED_MS for its return.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/client/route/root.h"
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
+#include "kvcore/client/route/subtree_root.h"
 
 #include <stdlib.h>
 

@@ -76,7 +76,7 @@ const struct kv_reply *router_submit_to(struct router *router, uint32_t shard, c
 /* KV_OP_WATCH goes to this backend from now on, if the map is a cluster's or has several nodes. Borrows. */
 void router_set_watcher(struct router *router, struct backend *watcher);
 
-/* Callers see this directory as the root (root.h). */
+/* Callers see this directory as the root (subtree_root.h). */
 void router_set_root(struct router *router, uint64_t id);
 
 /* --- the map --- */

@@ -1,6 +1,6 @@
 /* Tests the consistent hash of kv+hash://, and the table of ids that the router keeps. */
 #include "kvcore/base/id.h"
-#include "kvcore/client/route/places.h"
+#include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/client/route/ring.h"
 #include "tests/support/seed.h"
 

@@ -1,6 +1,6 @@
 /* A directory of a store that is mounted as if it were the whole store: its ids, and the events that a watcher gets. */
 #include "fsd/request/part.h"
-#include "kvcore/client/route/root.h"
+#include "kvcore/client/route/subtree_root.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

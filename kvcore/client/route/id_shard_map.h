@@ -1,6 +1,6 @@
 /* A table from the ids of nodes to the shards at which they are. Open addressing; pure. */
-#ifndef KV_CLIENT_ROUTE_PLACES_H
-#define KV_CLIENT_ROUTE_PLACES_H
+#ifndef KV_CLIENT_ROUTE_ID_SHARD_MAP_H
+#define KV_CLIENT_ROUTE_ID_SHARD_MAP_H
 
 #include <stddef.h>
 #include <stdint.h>
@@ -8,7 +8,7 @@
 struct place {
     uint64_t id; /* 0: the entry is free */
     uint32_t shard;
-    uint16_t count, released; /* for the tables of relay.c */
+    uint16_t count, released; /* for the tables of session_mux.c */
 };
 
 /* Zeroed: empty, and without a bound. */

@@ -3,8 +3,8 @@
  * A lane counts the routes for one slot, or for the ids of one hash. A route is sent only if no earlier one of its
  * lanes is held, and those in flight are at the shard that it goes to. `table` is an array of LANES lanes.
  */
-#ifndef KV_CLIENT_ROUTE_LANES_H
-#define KV_CLIENT_ROUTE_LANES_H
+#ifndef KV_CLIENT_ROUTE_ORDER_QUEUE_H
+#define KV_CLIENT_ROUTE_ORDER_QUEUE_H
 
 #include "kvcore/base/slot.h"
 #include "kvcore/rpc/request.h"

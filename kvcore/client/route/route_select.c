@@ -1,5 +1,5 @@
 /* Where a route goes. */
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref)
 {

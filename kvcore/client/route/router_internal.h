@@ -2,9 +2,9 @@
  *
  *   router.c       life, the shards, the map
  *   route.c        one request from submit to reply, and what follows from a shard's answer
- *   route_way.c    where it goes
+ *   route_select.c    where it goes
  *   route_keys.c   requests with several keys
- *   route_seek.c   ids that are not where they were expected
+ *   route_locate.c   ids that are not where they were expected
  *   route_root.c   the root's attributes and its listing
  *   route_all.c    other requests for all shards
  *
@@ -19,16 +19,16 @@
  * route_admit calls no callback and ends no route, so it may run inside submit. What is known there already waits as
  * READY for the next tick.
  */
-#ifndef KV_CLIENT_ROUTE_ROUTER_PARTS_H
-#define KV_CLIENT_ROUTE_ROUTER_PARTS_H
+#ifndef KV_CLIENT_ROUTE_ROUTER_INTERNAL_H
+#define KV_CLIENT_ROUTE_ROUTER_INTERNAL_H
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
-#include "kvcore/client/route/lanes.h"
-#include "kvcore/client/route/places.h"
-#include "kvcore/client/route/relay.h"
+#include "kvcore/client/route/id_shard_map.h"
+#include "kvcore/client/route/order_queue.h"
 #include "kvcore/client/route/route_request.h"
 #include "kvcore/client/route/router.h"
+#include "kvcore/client/route/session_mux.h"
 #include "kvcore/rpc/reply_copy.h"
 
 #include <sys/queue.h>
@@ -113,7 +113,7 @@ struct router_shard {
     struct kv_attr root;       /* its part of the root, as last told; id 0: none. `leased`: still true */
     uint64_t root_broken_at;   /* router->breaks when the lease on that part last ended */
     struct reply_copy figures; /* its last answer to statfs */
-    uint64_t answered;         /* inside relay.c: the number that the shard is about to be answered */
+    uint64_t answered;         /* inside session_mux.c: the number that the shard is about to be answered */
     TAILQ_ENTRY(router_shard) list;
 };
 
@@ -122,7 +122,7 @@ struct router {
     const struct router_ops *ops;
     void *user;
     struct router_options options;
-    uint64_t root; /* see root.h */
+    uint64_t root; /* see subtree_root.h */
     struct slot_map *map;
     TAILQ_HEAD(, router_shard) shards; /* all that there have been */
     struct router_shard **by_number;
@@ -229,7 +229,7 @@ void route_await_parts(struct route *parent, route_on_part *on_part, int64_t due
 /* The error of the first part that has one. NULL: none has. */
 const struct kv_reply *route_parts_error(const struct route *parent);
 
-/* --- route_way.c --- */
+/* --- route_select.c --- */
 
 /* Where a route that is not spread over shards goes now. Needs a map. */
 struct router_shard *route_destination(const struct route *route);
@@ -248,7 +248,7 @@ bool keys_are_spread(const struct route *route);
 /* Fails an mset across shards. */
 void keys_refuse(struct route *route);
 
-/* --- route_seek.c --- */
+/* --- route_locate.c --- */
 
 /* The last attempt was answered with -ESTALE. Not inside route_admit. */
 void seek_start(struct route *route);

@@ -4,8 +4,8 @@
  * user and the server. To the user that looks like a whole store: 1 is the directory, and no answer about it leads out.
  * Whole keys (KV_REF_KEY) stay as they are: they begin at the store's own root.
  */
-#ifndef KV_CLIENT_ROUTE_ROOT_H
-#define KV_CLIENT_ROUTE_ROOT_H
+#ifndef KV_CLIENT_ROUTE_SUBTREE_ROOT_H
+#define KV_CLIENT_ROUTE_SUBTREE_ROOT_H
 
 #include "kvcore/base/id.h"
 #include "kvcore/rpc/recall.h"

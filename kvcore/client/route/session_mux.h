@@ -1,9 +1,9 @@
-/* Merges the sessions at all shards into one. Internal to the router; only relay.c uses the fields. */
-#ifndef KV_CLIENT_ROUTE_RELAY_H
-#define KV_CLIENT_ROUTE_RELAY_H
+/* Merges the sessions at all shards into one. Internal to the router; only session_mux.c uses the fields. */
+#ifndef KV_CLIENT_ROUTE_SESSION_MUX_H
+#define KV_CLIENT_ROUTE_SESSION_MUX_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/client/route/places.h"
+#include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/rpc/request.h"
 
 struct route;
@@ -11,7 +11,7 @@ struct router_shard;
 
 /* Numbered messages of the shards that await an answer, under numbers of the router's. */
 struct relayed {
-    struct buf items; /* struct relayed_item, in relay.c; oldest first */
+    struct buf items; /* struct relayed_item, in session_mux.c; oldest first */
     uint64_t last;
 };
 

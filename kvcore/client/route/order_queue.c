@@ -1,4 +1,4 @@
-#include "kvcore/client/route/lanes.h"
+#include "kvcore/client/route/order_queue.h"
 
 #include "kvcore/client/route/route_request.h"
 

@@ -9,9 +9,9 @@
  * `keep` and `release` are answered at once, and the router sees to it that they arrive. Otherwise a shard that is down
  * would keep the caller from releasing what others hold.
  */
-#include "kvcore/client/route/relay.h"
+#include "kvcore/client/route/session_mux.h"
 
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
 

@@ -1,11 +1,11 @@
-/* Seeks a node that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards are asked at
- * once, and the first that has the node ends the search. So a shard that is down holds up only the search for a node
- * that no other has.
+/* Seeks a node that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards are
+ * asked at once, and the first that has the node ends the search. So a shard that is down holds up only the search for
+ * a node that no other has.
  *
  * A node may pass from a shard that has not been asked yet to one that has. So it is gone only after two rounds between
  * which nothing has arrived anywhere. Between independent nodes nothing moves, and one round is enough.
  */
-#include "kvcore/client/route/router_parts.h"
+#include "kvcore/client/route/router_internal.h"
 
 enum { VAIN_MAX = 4 }; /* so often a shard may deny a node that it has when it is asked again */
 

@@ -1,4 +1,4 @@
-#include "kvcore/client/route/root.h"
+#include "kvcore/client/route/subtree_root.h"
 
 static void swap_ref(uint64_t root, struct kv_ref *ref)
 {

@@ -1,4 +1,4 @@
-#include "kvcore/client/route/places.h"
+#include "kvcore/client/route/id_shard_map.h"
 
 #include "kvcore/base/hash_table.h"
 
