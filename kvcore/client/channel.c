@@ -191,7 +191,7 @@ void channel_tell(struct channel *channel, const struct kv_request *request)
     if (!primary_conn_is_up(&channel->uplink) || (request->options & KV_OPT_RECLAIM && channel->was_forgotten))
         return;
     struct conn *conn = primary_conn_socket(&channel->uplink);
-    struct kv_request rooted = root_request(channel->root, request);
+    struct kv_request rooted = subtree_root_request(channel->root, request);
     rooted.options &= ~unsupported_options(channel);
     if (encode_notification(&conn->out, &rooted) < 0)
         primary_conn_break(&channel->uplink, -ENOMEM, "no memory for what the server has to know");
@@ -364,7 +364,7 @@ static void answer_deliver(struct channel *channel, struct pending *pending)
         channel->on_stamp(channel->options.user);
     if (channel->is_routed && channel->lease.term_ms && !channel->lease.held)
         strip_leases(&reply);
-    root_reply(channel->root, &reply);
+    subtree_root_reply(channel->root, &reply);
     struct kv_call *call = pending_take_answered(&channel->table, pending);
     if (call)
         call->on_reply(call, &reply);
@@ -379,7 +379,7 @@ static void on_message(struct primary_conn *uplink, const struct message *messag
     struct channel *channel = uplink->owner;
     primary_conn_refresh(uplink);
     if (message->type == MESSAGE_NOTIFICATION && message->is_recall && channel->lease.term_ms) {
-        root_recall(channel->root, &message->recall);
+        subtree_root_recall(channel->root, &message->recall);
         channel->options.on_recall(channel->options.user, &message->recall);
         return;
     }
@@ -448,7 +448,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         return refuse(channel, KV_READONLY, "it is only read here, from a replica");
     struct kv_request rooted;
     if (channel->root) {
-        rooted = root_request(channel->root, request);
+        rooted = subtree_root_request(channel->root, request);
         request = &rooted;
     }
     int rc = pending_add(&channel->table, request, call, call->patient ? 0 : deadline_from_now(channel), &pending);
@@ -546,8 +546,8 @@ static void hand_over(struct channel *channel, struct pending *pending, struct d
     struct kv_request request = {0};
     struct kv_call *leg = NULL;
     const struct router_adoption adoption = {
-        .stays = pending->place == PENDING_SENT || pending->was_tried || pending->op == KV_OP_KEEP ||
-                 pending->op == KV_OP_RELEASE,
+        .is_sent = pending->place == PENDING_SENT || pending->was_tried || pending->op == KV_OP_KEEP ||
+                   pending->op == KV_OP_RELEASE,
         .withdrawn = pending->withdrawn,
         .deadline_ms = pending->deadline_ms,
     };

@@ -98,7 +98,7 @@ static void claim_at(const struct member *member, struct kv_request claim)
     struct buf copy = {0};
     if (member->shard && buf_append(&copy, claim.nodes, claim.node_count * sizeof *claim.nodes) == 0) {
         struct kv_ref *nodes = (struct kv_ref *)(void *)copy.data;
-        claim.node_count = router_filter_claim(member->shard, nodes, claim.node_count);
+        claim.node_count = router_filter_reclaim(member->shard, nodes, claim.node_count);
         claim.nodes = nodes;
     }
     if (claim.node_count) /* an empty claim would end the list */
@@ -114,13 +114,13 @@ void client_tell(struct client *client, const struct kv_request *request)
         channel_tell(client->seed->channel, request);
         return;
     }
-    struct kv_request rooted = root_request(client->root, request);
+    struct kv_request rooted = subtree_root_request(client->root, request);
     if (client->restarted && rooted.op == KV_OP_CLAIM && rooted.node_count)
         claim_at(client->restarted, rooted);
     else if (client->restarted)
         channel_tell(client->restarted->channel, &rooted);
     else
-        router_tell(client->router, &rooted);
+        router_notify(client->router, &rooted);
 }
 
 int client_report_inuse(struct client *client, const struct kv_request *report)
@@ -131,7 +131,7 @@ int client_report_inuse(struct client *client, const struct kv_request *report)
     client->reports_inuse = rc == 0;
     for (size_t i = 0; rc == 0 && i < report->node_count; i++) {
         struct kv_ref ref = report->nodes[i];
-        ref.id = root_swap(client->root, ref.id);
+        ref.id = subtree_root_swap(client->root, ref.id);
         rc = buf_append(&client->inuse, &ref, sizeof ref);
     }
     TAILQ_FOREACH(member, &client->members, list)
@@ -238,7 +238,7 @@ int client_route(struct client *client)
         client->router = NULL;
         return -ENOMEM;
     }
-    router_set_watcher(client->router, watchers_backend(client->watchers));
+    router_set_watch_backend(client->router, watchers_backend(client->watchers));
     router_set_root(client->router, client->root);
     return 0;
 }

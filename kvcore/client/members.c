@@ -44,20 +44,20 @@ static void begin_routing(struct client *client, uint32_t number)
     if (client->open_ticket)
         router_recall(client->router, seed->shard, &(struct kv_recall){.ticket = client->open_ticket});
     if (client->open_question)
-        router_gone(seed->shard, &(struct kv_gone){.number = client->open_question});
+        router_inuse_query(seed->shard, &(struct kv_gone){.number = client->open_question});
     channel_hand_over(seed->channel, client->router);
 }
 
-static struct router_claim claim_of(const struct identity *identity)
+static struct router_identity claim_of(const struct identity *identity)
 {
-    return (struct router_claim){identity->cluster, identity->map_version, identity->number};
+    return (struct router_identity){identity->cluster, identity->map_version, identity->number};
 }
 
 static void on_identity(void *user, const struct identity *identity, bool is_new)
 {
     struct member *member = user;
     struct client *client = member->client;
-    const struct router_claim claim = claim_of(identity);
+    const struct router_identity claim = claim_of(identity);
     client->in_cluster = identity->cluster && !identity->is_proxy;
     if (is_new) /* the node may have restarted, or taken over from another */
         member_report_inuse(member);
@@ -70,7 +70,7 @@ static void on_identity(void *user, const struct identity *identity, bool is_new
     if (is_new)
         router_shard_up(member->shard);
     if (!identity->is_proxy && !client->address.by_hash)
-        router_shard_is(member->shard, &claim);
+        router_shard_identify(member->shard, &claim);
 }
 
 static void on_stamp(void *user)
@@ -86,7 +86,7 @@ static void on_stamp(void *user)
 static const char *refusal(void *user, const struct identity *willing, bool is_same_node)
 {
     const struct member *member = user;
-    const struct router_claim claim = claim_of(willing);
+    const struct router_identity claim = claim_of(willing);
     if (!member->shard || router_shard_number(member->shard) == ROUTER_NO_SHARD)
         return NULL;
     if (member->client->address.by_hash)
@@ -140,7 +140,7 @@ static void on_lease(void *user, bool held)
     const struct client *client = member->client;
     member->held = held;
     if (!held && member->shard)
-        router_shard_lapsed(member->shard);
+        router_shard_expired(member->shard);
     client->options.on_lease(client->options.user, held);
     if (!held && trusted_until_ms(client))
         client->options.on_lease(client->options.user, true);
@@ -159,7 +159,8 @@ static void on_trust(void *user, int64_t until_ms)
 static bool recalls_whole_root(const struct client *client, const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
-        if (recall->changes[i].kind == KV_CHANGE_ALL && root_swap(client->root, recall->changes[i].id) == ROOT_ID)
+        if (recall->changes[i].kind == KV_CHANGE_ALL &&
+            subtree_root_swap(client->root, recall->changes[i].id) == ROOT_ID)
             return true;
     return false;
 }
@@ -171,7 +172,7 @@ static void on_recall(void *user, const struct kv_recall *recall)
     struct kv_recall shown = *recall;
     if (member->shard) {
         shown.ticket = router_recall(client->router, member->shard, recall);
-        root_recall(client->root, &shown);
+        subtree_root_recall(client->root, &shown);
     } else {
         client->open_ticket = recall->ticket;
     }
@@ -186,7 +187,7 @@ static void on_gone(void *user, const struct kv_gone *gone)
     struct client *client = member->client;
     struct kv_gone shown = *gone;
     if (member->shard)
-        shown.number = router_gone(member->shard, gone);
+        shown.number = router_inuse_query(member->shard, gone);
     else
         client->open_question = gone->number;
     client->options.on_gone(client->options.user, &shown);
@@ -199,7 +200,7 @@ static void on_inuse_query(void *user)
         options->on_inuse_query(options->user);
 }
 
-/* What the user claims goes to this node, which passes over what it does not have; see also router_filter_claim. */
+/* What the user claims goes to this node, which passes over what it does not have; see also router_filter_reclaim. */
 static void on_restart(void *user)
 {
     struct member *member = user;
@@ -223,8 +224,8 @@ static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
     const struct client *client = member->client;
     struct kv_reply shown = *reply;
     if (member->shard) {
-        router_late(member->shard, op, reply);
-        root_reply(client->root, &shown);
+        router_late_reply(member->shard, op, reply);
+        subtree_root_reply(client->root, &shown);
     }
     if (client->options.on_late)
         client->options.on_late(client->options.user, op, &shown);
@@ -404,7 +405,7 @@ static void recall_root(struct client *client)
     struct kv_change change = {.id = ROOT_ID, .kind = KV_CHANGE_ALL};
     struct kv_recall recall = {.changes = &change, .count = 1};
     recall.ticket = router_recall(client->router, NULL, &recall);
-    root_recall(client->root, &recall);
+    subtree_root_recall(client->root, &recall);
     client->options.on_recall(client->options.user, &recall);
 }
 
@@ -428,4 +429,4 @@ static void on_map(void *user, bool moved)
 }
 
 const struct router_ops members_router_ops = {
-    .open = open_shard, .close = close_shard, .now_ms = now_ms, .wake = wake, .on_map = on_map, .tell = tell};
+    .open = open_shard, .close = close_shard, .now_ms = now_ms, .wake = wake, .on_map = on_map, .notify = tell};

@@ -55,7 +55,7 @@ answers() {
 
 @test "a wrong address is explained" {
     start_watched
-    answers 4 "no shard is watched under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
+    answers 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
     answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
     answers 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
     answers 2 "name the node that is meant" -s "$WATCHED" promote

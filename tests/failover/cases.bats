@@ -90,7 +90,7 @@ add chain inet faults input { type filter hook input priority 0; }
 add rule inet faults input ip saddr 10.77.0.100 drop
 END
     wait_until grep -q lost "$T/watch.log"
-    grep -q 'its machine does not answer' "$T/watch.log"
+    grep -q 'its host is unreachable' "$T/watch.log"
     heal a
     store set key v
     wait "$WATCHER"

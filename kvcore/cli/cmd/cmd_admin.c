@@ -113,7 +113,7 @@ static int sum_shards(struct tool *tool, struct reply_copy *totals, json_t *line
             int exit_code = tool_check(tool, NULL, info);
             worst = exit_code > worst ? exit_code : worst;
         } else if (totals->reply.count) {
-            merge_figures(totals->items, totals->reply.count, info);
+            merge_metrics(totals->items, totals->reply.count, info);
         } else {
             CHECK(reply_copy_set(totals, info) == 0);
         }

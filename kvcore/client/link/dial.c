@@ -226,7 +226,7 @@ void dial_time_out(struct primary_conn *link, struct client_node *node)
 {
     static const char *const waited_for[] = {"no reply to the connection request", "connected, but no reply to hello",
                                              "connected, but no reply in the TLS handshake"};
-    const char *stage = "no answer from the name service";
+    const char *stage = "no reply from the name service";
     char reason[128];
     const struct node_socket *sock;
     if (is_serving(link, node)) { /* only the lookup timed out, so keep the connection */

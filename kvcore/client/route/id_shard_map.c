@@ -7,60 +7,60 @@
 
 enum { CAPACITY_FIRST = 64 };
 
-static struct hash_table table_of(const struct places *places) { return HASH_TABLE(places->entries, places->capacity); }
+static struct hash_table table_of(const struct id_shard_map *map) { return HASH_TABLE(map->entries, map->capacity); }
 
-void places_clear(struct places *places)
+void id_shard_map_clear(struct id_shard_map *map)
 {
-    free(places->entries);
-    *places = (struct places){.count_max = places->count_max};
+    free(map->entries);
+    *map = (struct id_shard_map){.count_max = map->count_max};
 }
 
-struct place *places_find(const struct places *places, uint64_t id)
+struct id_shard_entry *id_shard_map_find(const struct id_shard_map *map, uint64_t id)
 {
-    return places->count ? hash_table_find(table_of(places), id) : NULL;
+    return map->count ? hash_table_find(table_of(map), id) : NULL;
 }
 
-static bool grow(struct places *places)
+static bool grow(struct id_shard_map *map)
 {
-    struct places grown = *places;
-    grown.capacity = places->capacity ? places->capacity * 2 : CAPACITY_FIRST;
+    struct id_shard_map grown = *map;
+    grown.capacity = map->capacity ? map->capacity * 2 : CAPACITY_FIRST;
     grown.entries = calloc(grown.capacity, sizeof *grown.entries);
     if (!grown.entries)
         return false;
-    hash_table_rehash(table_of(&grown), table_of(places));
-    free(places->entries);
-    *places = grown;
+    hash_table_rehash(table_of(&grown), table_of(map));
+    free(map->entries);
+    *map = grown;
     return true;
 }
 
-/* The victim is the newcomer's neighbour, so that the table stays evenly filled. */
-static void evict_near(struct places *places, uint64_t id)
+/* Evicts the entry nearest to the new id's bucket, so that the table stays evenly filled. */
+static void evict_near(struct id_shard_map *map, uint64_t id)
 {
-    size_t at = hash_table_bucket(table_of(places), id);
-    while (!places->entries[at].id)
-        at = (at + 1) & (places->capacity - 1);
-    places_remove(places, &places->entries[at]);
+    size_t at = hash_table_bucket(table_of(map), id);
+    while (!map->entries[at].id)
+        at = (at + 1) & (map->capacity - 1);
+    id_shard_map_remove(map, &map->entries[at]);
 }
 
-struct place *places_add(struct places *places, uint64_t id)
+struct id_shard_entry *id_shard_map_add(struct id_shard_map *map, uint64_t id)
 {
-    struct place *place = places_find(places, id);
-    if (place || !id)
-        return place;
-    if (places->count_max && places->count == places->count_max)
-        evict_near(places, id);
-    if (places->count * 2 >= places->capacity && !grow(places))
+    struct id_shard_entry *entry = id_shard_map_find(map, id);
+    if (entry || !id)
+        return entry;
+    if (map->count_max && map->count == map->count_max)
+        evict_near(map, id);
+    if (map->count * 2 >= map->capacity && !grow(map))
         return NULL;
-    place = hash_table_probe(table_of(places), id);
-    *place = (struct place){.id = id};
-    places->count++;
-    return place;
+    entry = hash_table_probe(table_of(map), id);
+    *entry = (struct id_shard_entry){.id = id};
+    map->count++;
+    return entry;
 }
 
-void places_remove(struct places *places, struct place *place)
+void id_shard_map_remove(struct id_shard_map *map, struct id_shard_entry *entry)
 {
-    if (!place)
+    if (!entry)
         return;
-    hash_table_remove(table_of(places), place);
-    places->count--;
+    hash_table_remove(table_of(map), entry);
+    map->count--;
 }

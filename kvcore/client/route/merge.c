@@ -49,7 +49,7 @@ size_t merged_page_finish(struct merged_page *page, size_t limit)
 
 static int64_t later(int64_t a, int64_t b) { return a > b ? a : b; }
 
-/* The version is a sum, so that it rises with each change at any shard. */
+/* The version is a sum, so that it increases with every write at any shard. */
 void merge_root(struct kv_attr *whole, const struct kv_attr *part)
 {
     whole->version += part->version;
@@ -62,16 +62,16 @@ void merge_root(struct kv_attr *whole, const struct kv_attr *part)
 
 static bool is_summed(const char *name)
 {
-    static const char *const beginnings[] = {"bytes_",    "nodes_", "memory.used_bytes", "memory.max_bytes",
-                                             "keyspace.", "stats.", "sessions.",         "locks.",
-                                             "clients.",  "net.",   "leases.count",      "cluster.slots"};
-    for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
-        if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
+    static const char *const prefixes[] = {"bytes_",    "nodes_", "memory.used_bytes", "memory.max_bytes",
+                                           "keyspace.", "stats.", "sessions.",         "locks.",
+                                           "clients.",  "net.",   "leases.count",      "cluster.slots"};
+    for (size_t i = 0; i < sizeof prefixes / sizeof *prefixes; i++)
+        if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0)
             return true;
     return false;
 }
 
-void merge_figures(struct kv_field *whole, size_t count, const struct kv_reply *part)
+void merge_metrics(struct kv_field *whole, size_t count, const struct kv_reply *part)
 {
     for (size_t i = 0; i < count; i++)
         for (size_t k = 0; k < part->count && is_summed(whole[i].name); k++)

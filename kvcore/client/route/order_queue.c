@@ -2,61 +2,62 @@
 
 #include "kvcore/client/route/route_request.h"
 
-uint16_t lane_of(const struct kv_ref *ref)
+uint16_t order_queue_index(const struct kv_ref *ref)
 {
-    if (ref_goes_by_id(ref))
+    if (ref_routes_by_id(ref))
         return (uint16_t)(SLOTS + (ref->id * 0x9e3779b97f4a7c15ull >> 40) % SLOTS);
     return ref->kind == KV_REF_ID ? 0 : (uint16_t)key_slot(ref->name);
 }
 
-/* A request that may wait for long is in no lane, since it would hold up the others. Nor is one for the root, which is
- * on every shard. */
-void lanes_find(struct lane_set *set, const struct kv_request *request)
+/* A request that may block joins no queue, because it would delay the others. Neither does a request for the root,
+ * which is on every shard. */
+void order_queue_assign(struct order_queue_set *set, const struct kv_request *request)
 {
-    const struct kv_ref *node = route_node(request), *target = route_target(request);
+    const struct kv_ref *inode = route_inode(request), *target = route_target(request);
     set->count = 0;
-    if (!node || route_takes_long(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
+    if (!inode || route_may_block(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
         return;
     for (size_t i = 0; i < request->node_count; i++)
-        set->indexes[set->count++] = lane_of(&request->nodes[i]);
-    if (request->node_count || ref_is_root(node))
+        set->indexes[set->count++] = order_queue_index(&request->nodes[i]);
+    if (request->node_count || ref_is_root(inode))
         return;
-    set->indexes[set->count++] = lane_of(node);
+    set->indexes[set->count++] = order_queue_index(inode);
     if (target)
-        set->indexes[set->count++] = lane_of(target);
+        set->indexes[set->count++] = order_queue_index(target);
 }
 
-void lanes_use(struct lane *table, struct lane_set *set, enum lane_use use, uint32_t shard)
+void order_queue_set_state(struct order_queue *table, struct order_queue_set *set, enum order_state state,
+                           uint32_t shard)
 {
     for (uint32_t i = 0; i < set->count; i++) {
-        struct lane *lane = &table[set->indexes[i]];
-        lane->held += (use == LANE_HELD) - (set->use == LANE_HELD);
-        lane->flying += (use == LANE_FLYING) - (set->use == LANE_FLYING);
-        if (use == LANE_FLYING)
-            lane->shard = (uint16_t)shard;
+        struct order_queue *queue = &table[set->indexes[i]];
+        queue->blocked += (state == ORDER_BLOCKED) - (set->state == ORDER_BLOCKED);
+        queue->in_flight += (state == ORDER_IN_FLIGHT) - (set->state == ORDER_IN_FLIGHT);
+        if (state == ORDER_IN_FLIGHT)
+            queue->shard = (uint16_t)shard;
     }
-    set->use = use;
+    set->state = state;
 }
 
-bool lanes_have_held(const struct lane *table, const struct lane_set *set)
+bool order_queue_has_blocked(const struct order_queue *table, const struct order_queue_set *set)
 {
     for (uint32_t i = 0; i < set->count; i++)
-        if (table[set->indexes[i]].held)
+        if (table[set->indexes[i]].blocked)
             return true;
     return false;
 }
 
-void lanes_set_careful(struct lane *table, const struct lane_set *set, bool careful)
+void order_queue_serialize(struct order_queue *table, const struct order_queue_set *set, bool serialized)
 {
     for (uint32_t i = 0; i < set->count; i++)
-        table[set->indexes[i]].careful = careful;
+        table[set->indexes[i]].serialized = serialized;
 }
 
-bool lanes_are_free(const struct lane *table, const struct lane_set *set, uint32_t shard)
+bool order_queue_allows(const struct order_queue *table, const struct order_queue_set *set, uint32_t shard)
 {
     for (uint32_t i = 0; i < set->count; i++) {
-        const struct lane *lane = &table[set->indexes[i]];
-        if (lane->held || (lane->flying && (lane->careful || lane->shard != (uint16_t)shard)))
+        const struct order_queue *queue = &table[set->indexes[i]];
+        if (queue->blocked || (queue->in_flight && (queue->serialized || queue->shard != (uint16_t)shard)))
             return false;
     }
     return true;

@@ -1,7 +1,8 @@
 /* Keeps requests for the same data in order across redirects. Pure.
  *
- * A lane counts the routes for one slot, or for the ids of one hash. A route is sent only if no earlier one of its
- * lanes is held, and those in flight are at the shard that it goes to. `table` is an array of LANES lanes.
+ * An ordering queue counts the routed requests (routes) for one slot, or for the ids of one hash bucket. A route is
+ * sent only if no earlier route in its queues is blocked, and all those in flight are at its own destination. In all
+ * functions, `table` is an array of ORDER_QUEUES queues.
  */
 #ifndef KV_CLIENT_ROUTE_ORDER_QUEUE_H
 #define KV_CLIENT_ROUTE_ORDER_QUEUE_H
@@ -9,37 +10,38 @@
 #include "kvcore/base/slot.h"
 #include "kvcore/rpc/request.h"
 
-enum { LANES = 2 * SLOTS };
+enum { ORDER_QUEUES = 2 * SLOTS };
 
-struct lane {
-    uint32_t held, flying;
-    uint16_t shard; /* of those in flight */
-    /* One route at a time, until a shard has served one. Otherwise a new owner that does not have the new map yet could
-     * reject the first of two writes and accept the second. */
-    bool careful;
+struct order_queue {
+    uint32_t blocked, in_flight;
+    uint16_t shard; /* destination of the routes in flight */
+    /* Send one route at a time until a shard has executed one. Otherwise a new owner that does not have the new map yet
+     * could reject the first of two writes and accept the second. */
+    bool serialized;
 };
 
-/* How a route counts in its lanes. */
-enum lane_use { LANE_NONE, LANE_HELD, LANE_FLYING };
+/* How a route is counted in its ordering queues. */
+enum order_state { ORDER_NONE, ORDER_BLOCKED, ORDER_IN_FLIGHT };
 
-/* The lanes of one route. */
-struct lane_set {
-    enum lane_use use;
+/* The ordering queues of one route. */
+struct order_queue_set {
+    enum order_state state;
     uint32_t count;
-    uint16_t *indexes; /* room for the request's node_count + 2; borrowed */
+    uint16_t *indexes; /* borrowed, with room for the request's node_count + 2 entries */
 };
 
-/* The slot of a ref, or an index from SLOTS on if the ref is routed by its id. */
-uint16_t lane_of(const struct kv_ref *ref);
+/* Returns the reference's slot, or an index of at least SLOTS if the reference is routed by id. */
+uint16_t order_queue_index(const struct kv_ref *ref);
 
-/* Fills in the lanes of a request. The set must not count in any. */
-void lanes_find(struct lane_set *set, const struct kv_request *request);
-/* `shard` is used only with LANE_FLYING. */
-void lanes_use(struct lane *table, struct lane_set *set, enum lane_use use, uint32_t shard);
-/* Is a route held in one of these lanes? */
-bool lanes_have_held(const struct lane *table, const struct lane_set *set);
-void lanes_set_careful(struct lane *table, const struct lane_set *set, bool careful);
-/* May a route with these lanes be sent to this shard now? */
-bool lanes_are_free(const struct lane *table, const struct lane_set *set, uint32_t shard);
+/* Computes the queues of a request. The set must be in the state ORDER_NONE. */
+void order_queue_assign(struct order_queue_set *set, const struct kv_request *request);
+/* Changes the set's state, and updates the counters of its queues. `shard` is used only with ORDER_IN_FLIGHT. */
+void order_queue_set_state(struct order_queue *table, struct order_queue_set *set, enum order_state state,
+                           uint32_t shard);
+/* Returns whether a route is blocked in one of these queues. */
+bool order_queue_has_blocked(const struct order_queue *table, const struct order_queue_set *set);
+void order_queue_serialize(struct order_queue *table, const struct order_queue_set *set, bool serialized);
+/* Returns whether a route with these queues may be sent to this shard now. */
+bool order_queue_allows(const struct order_queue *table, const struct order_queue_set *set, uint32_t shard);
 
 #endif

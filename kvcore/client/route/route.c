@@ -6,11 +6,15 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { REDIRECT_WAIT_LAST_MS = 64 }; /* the wait after a redirect that leads nowhere else doubles from 1 ms to this */
+/*
+ * Takes one routed request from submit to reply: sends it to a shard, follows redirects, and enforces its deadline.
+ * router_internal.h has the state diagram.
+ */
+enum { REDIRECT_WAIT_MAX_MS = 64 }; /* the delay after an unhelpful redirect doubles from 1 ms up to this */
 
-static void on_leg(struct kv_call *leg, const struct kv_reply *reply);
+static void on_shard_reply(struct kv_call *call, const struct kv_reply *reply);
 
-/* --- life ------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 static void copy_bytes(char **at, struct bytes *bytes)
 {
@@ -31,62 +35,62 @@ static size_t request_bytes(const struct kv_request *request)
     return bytes;
 }
 
-/* One allocation: the route, then its nodes, values, positions and lanes, then all bytes. */
+/* A single allocation holds the route, then its refs, values, positions and queue indexes, then all byte strings. */
 struct route *route_new(struct router *router, struct route *parent, const struct kv_request *request)
 {
     size_t count = request->node_count;
     size_t arrays = count * (sizeof(struct kv_ref) + sizeof(struct bytes) + sizeof(uint32_t));
-    size_t lanes = (count + 2) * sizeof(uint16_t), bytes = arrays + lanes + request_bytes(request);
+    size_t queues = (count + 2) * sizeof(uint16_t), bytes = arrays + queues + request_bytes(request);
     struct route *route = malloc(sizeof *route + bytes);
     if (!route)
         return NULL;
-    struct kv_ref *nodes = (struct kv_ref *)(route + 1);
-    struct bytes *values = (struct bytes *)(nodes + count);
+    struct kv_ref *refs = (struct kv_ref *)(route + 1);
+    struct bytes *values = (struct bytes *)(refs + count);
     uint32_t *positions = (uint32_t *)(values + count);
-    *route = (struct route){.leg = {.on_reply = on_leg, .patient = parent && parent->leg.patient},
+    *route = (struct route){.shard_call = {.on_reply = on_shard_reply, .patient = parent && parent->shard_call.patient},
                             .router = router,
                             .request = *request,
                             .sequence = parent ? parent->sequence : ++router->sequence,
                             .parent = parent,
-                            .lanes.indexes = (uint16_t *)(positions + count),
+                            .queues.indexes = (uint16_t *)(positions + count),
                             .positions = positions,
                             .bytes = parent ? 0 : bytes};
     struct kv_request *copy = &route->request;
     struct bytes *fields[] = {&copy->node.name, &copy->target.name, &copy->value, &copy->name,
                               &copy->after,     &copy->groups,      &copy->host,  &copy->durability};
-    char *at = (char *)route->lanes.indexes + lanes;
+    char *at = (char *)route->queues.indexes + queues;
     for (size_t i = 0; i < sizeof fields / sizeof *fields; i++)
         copy_bytes(&at, fields[i]);
     for (size_t i = 0; i < count; i++) {
-        nodes[i] = request->nodes[i];
+        refs[i] = request->nodes[i];
         values[i] = request->values ? request->values[i] : (struct bytes){0};
-        copy_bytes(&at, &nodes[i].name);
+        copy_bytes(&at, &refs[i].name);
         copy_bytes(&at, &values[i]);
     }
-    copy->nodes = count ? nodes : NULL;
+    copy->nodes = count ? refs : NULL;
     copy->values = count && request->values ? values : NULL;
-    lanes_find(&route->lanes, &route->request);
-    TAILQ_INIT(&route->parts);
-    TAILQ_INSERT_TAIL(parent ? &parent->parts : &router->routes, route, sibling);
+    order_queue_assign(&route->queues, &route->request);
+    TAILQ_INIT(&route->subrequests);
+    TAILQ_INSERT_TAIL(parent ? &parent->subrequests : &router->routes, route, sibling);
     if (parent)
-        parent->open++;
-    router->held_bytes += route->bytes;
+        parent->outstanding++;
+    router->request_bytes += route->bytes;
     return route;
 }
 
 static void pin(struct route *route, struct router_shard *shard)
 {
     route->pinned = shard;
-    route->lanes.count = 0;
+    route->queues.count = 0;
 }
 
-struct route *route_errand(struct router_shard *shard, const struct kv_request *request,
-                           void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms)
+struct route *route_send_internal(struct router_shard *shard, const struct kv_request *request,
+                                  void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms)
 {
     struct route *route = shard->router->stopped ? NULL : route_new(shard->router, NULL, request);
     if (!route)
         return NULL;
-    route->leg.patient = true;
+    route->shard_call.patient = true;
     route->on_done = on_done;
     route->due_ms = due_ms;
     pin(route, shard);
@@ -94,20 +98,20 @@ struct route *route_errand(struct router_shard *shard, const struct kv_request *
     return route;
 }
 
-/* Takes the route out of the queue that it is in. */
+/* Removes the route from the list that belongs to its state. */
 static void dequeue(struct route *route)
 {
     struct router *router = route->router;
-    if (route->state == ROUTE_HELD) {
-        TAILQ_REMOVE(&router->held, route, queue);
+    if (route->state == ROUTE_BLOCKED) {
+        TAILQ_REMOVE(&router->blocked, route, by_state);
     } else if (route->state == ROUTE_READY) {
-        TAILQ_REMOVE(&router->ready, route, queue);
+        TAILQ_REMOVE(&router->ready, route, by_state);
     } else if (route->state == ROUTE_PARENT && route->due_ms) {
-        TAILQ_REMOVE(&router->timed, route, queue);
+        TAILQ_REMOVE(&router->timed, route, by_state);
         route->due_ms = 0;
-    } else if (route->state == ROUTE_SENT && route->at) {
-        TAILQ_REMOVE(&route->at->legs, route, queue);
-        if (--route->at->leg_count == 0 && !route->at->in_map)
+    } else if (route->state == ROUTE_SENT && route->shard) {
+        TAILQ_REMOVE(&route->shard->in_flight, route, by_state);
+        if (--route->shard->in_flight_count == 0 && !route->shard->in_map)
             router_wake_soon(router);
     }
     route->state = ROUTE_NEW;
@@ -130,67 +134,67 @@ static void deadline_stop(struct route *route)
     route->deadline_ms = 0;
 }
 
-/* The route is in no list. */
+/* The route must not be in any list. */
 static void route_free(struct route *route)
 {
-    route_drop_parts(route);
-    route->router->held_bytes -= route->bytes;
-    if (route->answer.items || route->answer.bytes.data)
-        reply_copy_close(&route->answer);
-    buf_close(&route->changed);
+    route_drop_subrequests(route);
+    route->router->request_bytes -= route->bytes;
+    if (route->result.items || route->result.bytes.data)
+        reply_copy_close(&route->result);
+    buf_close(&route->rewritten);
     free(route);
 }
 
-/* The route leaves its lanes permanently, which may free routes that are held. */
-static void leave_lanes(struct route *route)
+/* Removes the route from its ordering queues, which may unblock other routes. */
+static void leave_queues(struct route *route)
 {
     struct router *router = route->router;
-    if (route->lanes.use != LANE_NONE && lanes_have_held(router->lanes, &route->lanes))
+    if (route->queues.state != ORDER_NONE && order_queue_has_blocked(router->queues, &route->queues))
         router_wake_soon(router);
-    lanes_use(router->lanes, &route->lanes, LANE_NONE, 0);
+    order_queue_set_state(router->queues, &route->queues, ORDER_NONE, 0);
 }
 
-/* A part that a backend has lives on until that has let go of it. */
-void route_drop_parts(struct route *parent)
+/* A subrequest that is in flight lives on until its backend has completed it. */
+void route_drop_subrequests(struct route *parent)
 {
-    struct route *part;
-    while ((part = TAILQ_FIRST(&parent->parts))) {
-        TAILQ_REMOVE(&parent->parts, part, sibling);
-        part->parent = NULL;
-        if (part->state == ROUTE_SENT) {
-            TAILQ_INSERT_TAIL(&parent->router->routes, part, sibling);
-            route_end(part, -EINTR);
+    struct route *sub;
+    while ((sub = TAILQ_FIRST(&parent->subrequests))) {
+        TAILQ_REMOVE(&parent->subrequests, sub, sibling);
+        sub->parent = NULL;
+        if (sub->state == ROUTE_SENT) {
+            TAILQ_INSERT_TAIL(&parent->router->routes, sub, sibling);
+            route_cancel(sub, -EINTR);
             continue;
         }
-        dequeue(part);
-        leave_lanes(part);
-        route_free(part);
+        dequeue(sub);
+        leave_queues(sub);
+        route_free(sub);
     }
-    parent->open = 0;
+    parent->outstanding = 0;
 }
 
-static void part_finish(struct route *part, const struct kv_reply *reply)
+static void finish_subrequest(struct route *sub, const struct kv_reply *reply)
 {
-    struct route *parent = part->parent;
-    if (reply != &part->answer.reply)
-        reply_copy_set(&part->answer, reply);
-    part->answer.reply.primary = (struct bytes){0};
-    route_drop_parts(part);
-    part->state = ROUTE_DONE;
-    parent->open--;
-    if (parent->ending && part->answer.reply.error == parent->ending)
-        route_finish(parent, &part->answer.reply); /* its text names the shard */
+    struct route *parent = sub->parent;
+    if (reply != &sub->result.reply)
+        reply_copy_set(&sub->result, reply);
+    sub->result.reply.primary = (struct bytes){0};
+    route_drop_subrequests(sub);
+    sub->state = ROUTE_DONE;
+    parent->outstanding--;
+    if (parent->cancel_code && sub->result.reply.error == parent->cancel_code)
+        route_finish(parent, &sub->result.reply); /* its message identifies the shard */
     else
-        parent->on_part(parent, part);
+        parent->on_subrequest(parent, sub);
 }
 
 void route_finish(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
     dequeue(route);
-    leave_lanes(route);
+    leave_queues(route);
     if (route->parent) {
-        part_finish(route, reply);
+        finish_subrequest(route, reply);
         return;
     }
     deadline_stop(route);
@@ -198,7 +202,7 @@ void route_finish(struct route *route, const struct kv_reply *reply)
     router->call_count -= route->call != NULL;
     if (route->call && router->root) {
         struct kv_reply shown = *reply;
-        root_reply(router->root, &shown);
+        subtree_root_reply(router->root, &shown);
         route->call->on_reply(route->call, &shown);
     } else if (route->call) {
         route->call->on_reply(route->call, reply);
@@ -211,20 +215,20 @@ void route_finish(struct route *route, const struct kv_reply *reply)
 static void make_ready(struct route *route, const struct kv_reply *reply)
 {
     dequeue(route);
-    reply_copy_set(&route->answer, reply);
-    route->answer.reply.primary = (struct bytes){0};
-    if (reply->error && buf_append(&route->answer.bytes, reply->primary.data, reply->primary.len) == 0)
-        route->answer.reply.primary = buf_bytes(&route->answer.bytes);
+    reply_copy_set(&route->result, reply);
+    route->result.reply.primary = (struct bytes){0};
+    if (reply->error && buf_append(&route->result.bytes, reply->primary.data, reply->primary.len) == 0)
+        route->result.reply.primary = buf_bytes(&route->result.bytes);
     route->state = ROUTE_READY;
-    TAILQ_INSERT_TAIL(&route->router->ready, route, queue);
+    TAILQ_INSERT_TAIL(&route->router->ready, route, by_state);
     router_wake_soon(route->router);
 }
 
 void route_finish_soon(struct route *route, const struct kv_reply *reply)
 {
     make_ready(route, reply);
-    route_drop_parts(route);
-    route->at = NULL;
+    route_drop_subrequests(route);
+    route->shard = NULL;
     route->is_final = true;
 }
 
@@ -238,65 +242,65 @@ void route_fail(struct route *route, int code, const char *format, ...)
     route_finish_soon(route, &reply);
 }
 
-/* --- parts ------------------------------------------------------------------------------------------------------ */
+/* --- subrequests --- */
 
-bool route_add_part(struct route *parent, const struct kv_request *request, struct router_shard *shard)
+bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard)
 {
-    struct route *part = route_new(parent->router, parent, request);
-    if (part)
-        pin(part, shard);
+    struct route *sub = route_new(parent->router, parent, request);
+    if (sub)
+        pin(sub, shard);
     else
-        route_fail(parent, -ENOMEM, "no memory for the request");
-    return part;
+        route_fail(parent, -ENOMEM, "out of memory for the request");
+    return sub;
 }
 
-static void fail_as_ended(struct route *route);
+static void fail_as_cancelled(struct route *route);
 
-void route_await_parts(struct route *parent, route_on_part *on_part, int64_t due_ms)
+void route_await_subrequests(struct route *parent, route_on_subrequest *on_subrequest, int64_t due_ms)
 {
     struct router *router = parent->router;
-    struct route *part;
-    if (parent->ending) {
-        fail_as_ended(parent);
+    struct route *sub;
+    if (parent->cancel_code) {
+        fail_as_cancelled(parent);
         return;
     }
     dequeue(parent);
     parent->state = ROUTE_PARENT;
-    parent->on_part = on_part;
-    parent->breaks = router->breaks;
+    parent->on_subrequest = on_subrequest;
+    parent->invalidations = router->invalidations;
     parent->due_ms = due_ms;
     if (due_ms) {
-        TAILQ_INSERT_TAIL(&router->timed, parent, queue);
+        TAILQ_INSERT_TAIL(&router->timed, parent, by_state);
         router_wake_by(router, due_ms);
     }
-    TAILQ_FOREACH(part, &parent->parts, sibling)
-        if (part->state == ROUTE_NEW)
-            route_admit(part);
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (sub->state == ROUTE_NEW)
+            route_admit(sub);
 }
 
-const struct kv_reply *route_parts_error(const struct route *parent)
+const struct kv_reply *route_subrequest_error(const struct route *parent)
 {
-    const struct route *part;
-    TAILQ_FOREACH(part, &parent->parts, sibling)
-        if (part->state == ROUTE_DONE && part->answer.reply.error)
-            return &part->answer.reply;
+    const struct route *sub;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling)
+        if (sub->state == ROUTE_DONE && sub->result.reply.error)
+            return &sub->result.reply;
     return NULL;
 }
 
 /* --- sending ---------------------------------------------------------------------------------------------------- */
 
-static void hold(struct route *route)
+static void block(struct route *route)
 {
     struct router *router = route->router;
-    struct route *before = TAILQ_LAST(&router->held, route_list);
+    struct route *before = TAILQ_LAST(&router->blocked, route_list);
     while (before && before->sequence > route->sequence)
-        before = TAILQ_PREV(before, route_list, queue);
+        before = TAILQ_PREV(before, route_list, by_state);
     if (before)
-        TAILQ_INSERT_AFTER(&router->held, before, route, queue);
+        TAILQ_INSERT_AFTER(&router->blocked, before, route, by_state);
     else
-        TAILQ_INSERT_HEAD(&router->held, route, queue);
-    route->state = ROUTE_HELD;
-    lanes_use(route->router->lanes, &route->lanes, LANE_HELD, 0);
+        TAILQ_INSERT_HEAD(&router->blocked, route, by_state);
+    route->state = ROUTE_BLOCKED;
+    order_queue_set_state(route->router->queues, &route->queues, ORDER_BLOCKED, 0);
     if (route->due_ms)
         router_wake_by(router, route->due_ms);
 }
@@ -304,27 +308,27 @@ static void hold(struct route *route)
 static void mark_sent(struct route *route, struct router_shard *shard)
 {
     route->state = ROUTE_SENT;
-    route->at = shard;
-    route->breaks = route->router->breaks;
-    route->taken_back = false;
+    route->shard = shard;
+    route->invalidations = route->router->invalidations;
+    route->is_rerouting = false;
     if (!shard)
         return;
-    route->ups = backend_connected(shard->backend) ? UINT32_MAX : shard->ups;
-    TAILQ_INSERT_TAIL(&shard->legs, route, queue);
-    shard->leg_count++;
-    lanes_use(route->router->lanes, &route->lanes, LANE_FLYING, route->at->number);
+    route->connects = backend_connected(shard->backend) ? UINT32_MAX : shard->connects;
+    TAILQ_INSERT_TAIL(&shard->in_flight, route, by_state);
+    shard->in_flight_count++;
+    order_queue_set_state(route->router->queues, &route->queues, ORDER_IN_FLIGHT, route->shard->number);
 }
 
 static void submit(struct route *route, struct router_shard *shard, const struct kv_request *request)
 {
     mark_sent(route, shard);
     const struct kv_reply *reply =
-        backend_submit(shard ? shard->backend : route->router->watcher, request, &route->leg);
+        backend_submit(shard ? shard->backend : route->router->watch_backend, request, &route->shard_call);
     if (reply)
         make_ready(route, reply);
 }
 
-/* For a pinned route. The stamp makes whoever pinned it look at the map again. */
+/* Fails a pinned route. The routing version in the error makes the submitter check the map again. */
 static void fail_as_removed(struct route *route)
 {
     struct kv_reply reply = {0};
@@ -335,16 +339,16 @@ static void fail_as_removed(struct route *route)
 
 static void fail_as_overdue(struct route *route)
 {
-    const struct map_shard *entry = slot_map_shard(route->router->map, route->waited_for);
-    route_fail(route, -ETIMEDOUT, "shard %u (%s) has not answered for %g s", route->waited_for,
+    const struct map_shard *entry = slot_map_shard(route->router->map, route->overdue_shard);
+    route_fail(route, -ETIMEDOUT, "shard %u (%s) has not replied for %g s", route->overdue_shard,
                entry ? entry->addresses : "removed", route->router->options.root_wait_ms / 1000.0);
 }
 
 static void send_to(struct route *route, struct router_shard *shard)
 {
     struct router *router = route->router;
-    route->waited_for = root_overdue_shard(route, shard);
-    if (route->waited_for) {
+    route->overdue_shard = root_overdue_shard(route, shard);
+    if (route->overdue_shard) {
         fail_as_overdue(route);
         return;
     }
@@ -358,7 +362,7 @@ static void send_to(struct route *route, struct router_shard *shard)
         return;
     }
     if (shard->down && route->call)
-        router_wake_by(router, router->fetch.due_ms); /* the map may know a better way */
+        router_wake_by(router, router->fetch.due_ms); /* a newer map may have another route */
     const struct kv_ref *target = route->pinned ? NULL : route_target(&route->request);
     if (!target && !(route->request.options & KV_OPT_SPLIT)) {
         submit(route, shard, &route->request);
@@ -366,270 +370,275 @@ static void send_to(struct route *route, struct router_shard *shard)
     }
     struct kv_request request = route->request;
     request.options &= ~(KV_OPT_SPLIT | KV_OPT_SHARD);
-    route->target_at = request.shard = target ? route_shard_of(router, target)->number : shard->number;
+    route->target_shard = request.shard = target ? route_shard_of(router, target)->number : shard->number;
     if (request.shard != shard->number && !router_in_cluster(router)) {
-        route_fail(route, -EXDEV, "%s: the two keys lie on different nodes; a {tag} in both names keeps them together",
+        route_fail(route, -EXDEV, "%s: the two keys are on different nodes; a {tag} in both names keeps them together",
                    kv_op_info(request.op)->name);
         return;
     }
-    if (request.shard != shard->number && ref_goes_by_id(target))
+    if (request.shard != shard->number && ref_routes_by_id(target))
         request.options |= kv_op_info(request.op)->options & KV_OPT_SHARD;
     submit(route, shard, &request);
 }
 
-static void fail_as_ended(struct route *route)
+static void fail_as_cancelled(struct route *route)
 {
-    const char *last = route->answer.reply.text;
-    if (route->ending != -ETIMEDOUT)
-        route_fail(route, route->ending, "%s", "");
+    const char *last = route->result.reply.text;
+    if (route->cancel_code != -ETIMEDOUT)
+        route_fail(route, route->cancel_code, "%s", "");
     else if (!route->router->map)
-        route_fail(route, -ETIMEDOUT, "no answer in time: the slot map could not be read");
+        route_fail(route, -ETIMEDOUT, "timed out: the slot map could not be read");
     else if (last[0])
-        route_fail(route, -ETIMEDOUT, "no shard has taken the request in time; last: %s", last);
+        route_fail(route, -ETIMEDOUT, "timed out: no shard accepted the request; last error: %s", last);
     else
-        route_fail(route, -ETIMEDOUT, "no answer in time: earlier requests for the same key are still without one");
+        route_fail(route, -ETIMEDOUT, "timed out: earlier requests for the same key are still outstanding");
 }
 
 void route_admit(struct route *route)
 {
     struct router *router = route->router;
-    CHECK(route->state == ROUTE_NEW && route->lanes.use == LANE_NONE);
+    CHECK(route->state == ROUTE_NEW && route->queues.state == ORDER_NONE);
     if (route->due_ms && route->due_ms <= router_now_ms(router))
         route->due_ms = 0;
-    if (route->ending) {
-        fail_as_ended(route);
+    if (route->cancel_code) {
+        fail_as_cancelled(route);
     } else if (route->due_ms || (!router->map && !(route->pinned && route->pinned->backend))) {
-        hold(route);
+        block(route);
     } else if (route->pinned) {
         send_to(route, route->pinned);
-    } else if (route->request.op == KV_OP_WATCH && router->watcher &&
+    } else if (route->request.op == KV_OP_WATCH && router->watch_backend &&
                (router->map->cluster || router->map->shard_count > 1)) {
         submit(route, NULL, &route->request);
-    } else if (route->lanes.count ? !keys_begin(route)
-                                  : !root_begin(route) && !all_begin(route) && !relay_begin(route)) {
+    } else if (route->queues.count ? !keys_begin(route)
+                                   : !root_begin(route) && !all_begin(route) && !session_mux_begin(route)) {
         struct router_shard *shard = route_destination(route);
-        if (lanes_are_free(route->router->lanes, &route->lanes, shard->number))
+        if (order_queue_allows(route->router->queues, &route->queues, shard->number))
             send_to(route, shard);
         else
-            hold(route);
+            block(route);
     }
 }
 
-/* Earlier routes may be held, too. So only a tick, which takes all of them in order, admits the route again. */
-static void hold_until(struct route *route, int64_t due_ms)
+/* Earlier routes may be blocked too, so the route is readmitted only by a tick, which processes them all in order. */
+static void block_until(struct route *route, int64_t due_ms)
 {
     dequeue(route);
-    route_drop_parts(route);
+    route_drop_subrequests(route);
     route->due_ms = due_ms;
-    if (route->withdrawn && !route->ending)
-        route->ending = -EINTR;
+    if (route->withdrawn && !route->cancel_code)
+        route->cancel_code = -EINTR;
     deadline_start(route, 0);
-    hold(route);
+    block(route);
     router_wake_soon(route->router);
 }
 
-void route_again(struct route *route) { hold_until(route, 0); }
+void route_retry(struct route *route) { block_until(route, 0); }
 
 static int64_t redirect_wait_ms(struct route *route)
 {
-    int64_t wait_ms = route->redirects < 16 ? 1 << route->redirects++ : REDIRECT_WAIT_LAST_MS;
-    return wait_ms < REDIRECT_WAIT_LAST_MS ? wait_ms : REDIRECT_WAIT_LAST_MS;
+    int64_t wait_ms = route->redirects < 16 ? 1 << route->redirects++ : REDIRECT_WAIT_MAX_MS;
+    return wait_ms < REDIRECT_WAIT_MAX_MS ? wait_ms : REDIRECT_WAIT_MAX_MS;
 }
 
-void route_again_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply)
+void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply)
 {
-    if (reply != &route->answer.reply)
-        memcpy(route->answer.reply.text, reply->text, sizeof reply->text);
+    if (reply != &route->result.reply)
+        memcpy(route->result.reply.text, reply->text, sizeof reply->text);
     if (shard && reply->stamp && reply->error != -ESTALE)
-        router_heard_of(shard, reply->stamp);
-    hold_until(route, router_now_ms(route->router) + redirect_wait_ms(route));
+        router_hint_map(shard, reply->stamp);
+    block_until(route, router_now_ms(route->router) + redirect_wait_ms(route));
 }
 
-/* --- answers ---------------------------------------------------------------------------------------------------- */
+/* --- replies --- */
 
-/* Has the backend had no connection since it got the route? */
-static bool is_unsent(const struct route *route) { return route->at && route->ups == route->at->ups; }
+/* Returns whether the backend has had no connection since the route was submitted to it. */
+static bool is_unsent(const struct route *route) { return route->shard && route->connects == route->shard->connects; }
 
-bool route_may_go_elsewhere(const struct route *route)
+bool route_can_reroute(const struct route *route)
 {
     return is_unsent(route) || !(kv_op_info(route->request.op)->flags & KV_OP_W);
 }
 
-static void learn(struct route *route, const struct kv_reply *reply)
+static void record_reply(struct route *route, const struct kv_reply *reply)
 {
-    struct router_shard *shard = route->at;
-    root_learn(shard, route, reply);
+    struct router_shard *shard = route->shard;
+    root_update(shard, route, reply);
     if (reply->error)
         return;
-    relay_learn(shard, route->request.op, reply);
+    session_mux_record_hold(shard, route->request.op, reply);
     const struct router_shard *linked =
-        route->request.op == KV_OP_LINK ? router_shard(route->router, route->target_at) : NULL;
+        route->request.op == KV_OP_LINK ? router_shard(route->router, route->target_shard) : NULL;
     if (reply->kind == KV_REPLY_ATTR)
-        route_learn(linked ? linked : shard, reply->attr.id);
+        route_record_location(linked ? linked : shard, reply->attr.id);
     for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && i < reply->count; i++)
-        route_learn(shard, reply->entries[i].attr.id);
+        route_record_location(shard, reply->entries[i].attr.id);
     for (size_t i = 0; reply->touched && i < reply->touched_count; i++)
         if (reply->touched[i].mode)
-            route_learn(shard, reply->touched[i].id);
+            route_record_location(shard, reply->touched[i].id);
 }
 
-static void detour(struct route *route, const struct kv_reply *reply)
+static void follow_symlink(struct route *route, const struct kv_reply *reply)
 {
     struct kv_request *request = &route->request;
-    struct kv_ref *node = request->node_count ? (struct kv_ref *)(route + 1) : &request->node;
-    route->changed.len = 0;
-    if (++route->detours > SYMLINK_DEPTH_MAX) {
+    struct kv_ref *inode = request->node_count ? (struct kv_ref *)(route + 1) : &request->node;
+    route->rewritten.len = 0;
+    if (++route->symlinks > SYMLINK_DEPTH_MAX) {
         route_fail(route, -ELOOP, "%s: %s", kv_op_info(request->op)->name, error_text(-ELOOP));
-    } else if (buf_append(&route->changed, reply->primary.data, reply->primary.len) < 0) {
-        route_fail(route, -ENOMEM, "no memory for the request");
+    } else if (buf_append(&route->rewritten, reply->primary.data, reply->primary.len) < 0) {
+        route_fail(route, -ENOMEM, "out of memory for the request");
     } else {
-        leave_lanes(route);
-        *node = kv_ref_key(buf_bytes(&route->changed));
-        lanes_find(&route->lanes, &route->request);
-        route_again(route);
+        leave_queues(route);
+        *inode = kv_ref_key(buf_bytes(&route->rewritten));
+        order_queue_assign(&route->queues, &route->request);
+        route_retry(route);
     }
 }
 
-static void moved(struct route *route, const struct kv_reply *reply)
+static void handle_moved(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
-    const struct kv_ref *node = route_node(&route->request);
+    const struct kv_ref *inode = route_inode(&route->request);
     bool is_known = router->map && reply->stamp <= router->map->version;
-    lanes_set_careful(route->router->lanes, &route->lanes, true);
-    if (node && ref_goes_by_id(node))
-        places_remove(&router->places, places_find(&router->places, node->id));
+    order_queue_serialize(route->router->queues, &route->queues, true);
+    if (inode && ref_routes_by_id(inode))
+        id_shard_map_remove(&router->locations, id_shard_map_find(&router->locations, inode->id));
     if (is_known && route->request.op == KV_OP_MSET && !(route->request.options & KV_OPT_SPLIT) &&
         keys_are_spread(route))
-        keys_refuse(route);
-    else if (is_known && !route->redirects++ && route_destination(route) != route->at)
-        route_again(route);
+        keys_reject(route);
+    else if (is_known && !route->redirects++ && route_destination(route) != route->shard)
+        route_retry(route);
     else
-        route_again_later(route, route->at, reply);
+        route_retry_later(route, route->shard, reply);
 }
 
-/* May another shard have the node? Independent nodes, and one that has left its cluster, send no stamps. */
-static bool is_to_seek(const struct route *route, const struct kv_reply *reply)
+/* Returns whether another shard may have the inode. Independent nodes, and a node that has left its cluster, send no
+ * routing version. */
+static bool should_locate(const struct route *route, const struct kv_reply *reply)
 {
     const struct router *router = route->router;
-    if (reply->error != -ESTALE || !route->at)
+    if (reply->error != -ESTALE || !route->shard)
         return false;
-    return reply->stamp || (router->map && (router->map->cluster ? !route->at->in_map : router->map->shard_count > 1));
+    return reply->stamp ||
+           (router->map && (router->map->cluster ? !route->shard->in_map : router->map->shard_count > 1));
 }
 
-static void taken_back(struct route *route)
+static void finish_reroute(struct route *route)
 {
     if (route->is_uncertain)
-        route_fail(route, KV_UNCERTAIN, "shard %u has left the cluster: the change may or may not have happened",
-                   route->at->number);
+        route_fail(route, KV_UNCERTAIN, "shard %u has left the cluster: the write may or may not have been executed",
+                   route->shard->number);
     else if (route->pinned)
         fail_as_removed(route);
     else
-        route_again(route);
+        route_retry(route);
 }
 
-/* An attempt has ended. */
-static void judge(struct route *route, const struct kv_reply *reply)
+/* Handles the reply to an attempt: finishes the route, or retries it. */
+static void handle_reply(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
-    bool stamped = reply->error && reply->stamp;
+    bool has_version = reply->error && reply->stamp;
     dequeue(route);
-    if (route->at && !stamped)
-        learn(route, reply);
-    if (route->taken_back && reply->error == KV_MOVED && !stamped) {
-        taken_back(route);
-    } else if (route->waited_for && reply->error == -ETIMEDOUT) {
+    if (route->shard && !has_version)
+        record_reply(route, reply);
+    if (route->is_rerouting && reply->error == KV_MOVED && !has_version) {
+        finish_reroute(route);
+    } else if (route->overdue_shard && reply->error == -ETIMEDOUT) {
         fail_as_overdue(route);
     } else if (route->pinned || (!route->call && !route->parent)) {
-        if (stamped && route->at && reply->error != -ESTALE)
-            router_heard_of(route->at, reply->stamp);
+        if (has_version && route->shard && reply->error != -ESTALE)
+            router_hint_map(route->shard, reply->stamp);
         route_finish(route, reply);
-    } else if (route->request.node_count > 1 && stamped && (reply->error == KV_DETOUR || reply->error == -ESTALE)) {
-        route->singly = true;
-        route_again(route);
-    } else if (is_to_seek(route, reply)) {
-        lanes_use(route->router->lanes, &route->lanes, LANE_HELD, 0);
-        seek_start(route);
-    } else if (stamped && reply->error == KV_DETOUR) {
-        detour(route, reply);
-    } else if (stamped && (reply->error == KV_MOVED || reply->error == KV_CROSSSLOT)) {
-        moved(route, reply);
+    } else if (route->request.node_count > 1 && has_version && (reply->error == KV_DETOUR || reply->error == -ESTALE)) {
+        route->split_each_key = true;
+        route_retry(route);
+    } else if (should_locate(route, reply)) {
+        order_queue_set_state(route->router->queues, &route->queues, ORDER_BLOCKED, 0);
+        locate_start(route);
+    } else if (has_version && reply->error == KV_DETOUR) {
+        follow_symlink(route, reply);
+    } else if (has_version && (reply->error == KV_MOVED || reply->error == KV_CROSSSLOT)) {
+        handle_moved(route, reply);
     } else if (reply->error == -ECONNREFUSED && router_in_cluster(router) && is_unsent(route) && !route->rechecked) {
         route->rechecked = true; /* the shard may have been removed since the map was read */
         router_refresh(router, 0);
         route->redirects = 16;
-        route_again_later(route, NULL, reply);
+        route_retry_later(route, NULL, reply);
     } else if (!reply->error && reply->kind == KV_REPLY_ATTR && reply->attr.id == ROOT_ID) {
         route->request = (struct kv_request){.op = KV_OP_STAT, .options = route->request.options & KV_OPT_LEASE};
-        leave_lanes(route); /* by ".." or a symlink: one shard's part is not the root */
-        lanes_find(&route->lanes, &route->request);
-        route_again(route);
+        leave_queues(route); /* reached by ".." or a symlink; the root must be merged from all shards */
+        order_queue_assign(&route->queues, &route->request);
+        route_retry(route);
     } else {
-        lanes_set_careful(route->router->lanes, &route->lanes, false);
+        order_queue_serialize(route->router->queues, &route->queues, false);
         route_finish(route, reply);
     }
 }
 
-static void on_leg(struct kv_call *leg, const struct kv_reply *reply) { judge((struct route *)leg, reply); }
+static void on_shard_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    handle_reply((struct route *)call, reply);
+}
 
-/* --- ending early ----------------------------------------------------------------------------------------------- */
+/* --- cancellation --- */
 
 static struct backend *backend_of(const struct route *route)
 {
-    return route->at ? route->at->backend : route->router->watcher;
+    return route->shard ? route->shard->backend : route->router->watch_backend;
 }
 
-void route_end(struct route *route, int code)
+void route_cancel(struct route *route, int code)
 {
-    struct route *part;
-    if (route->ending || route->state == ROUTE_DONE)
+    struct route *sub;
+    if (route->cancel_code || route->state == ROUTE_DONE)
         return;
-    route->ending = code;
+    route->cancel_code = code;
     deadline_stop(route);
-    if (route->state == ROUTE_SENT && !route->taken_back && !route->router->closing)
-        backend_cancel(backend_of(route), &route->leg, code);
-    else if (route->state == ROUTE_HELD)
-        fail_as_ended(route);
+    if (route->state == ROUTE_SENT && !route->is_rerouting && !route->router->closing)
+        backend_cancel(backend_of(route), &route->shard_call, code);
+    else if (route->state == ROUTE_BLOCKED)
+        fail_as_cancelled(route);
     else if (route->state == ROUTE_PARENT)
-        TAILQ_FOREACH(part, &route->parts, sibling)
-            route_end(part, code);
+        TAILQ_FOREACH(sub, &route->subrequests, sibling)
+            route_cancel(sub, code);
 }
 
-void route_take_back(struct route *route, bool anyway)
+void route_reroute(struct route *route, bool force)
 {
-    if (route->ending || route->taken_back)
+    if (route->cancel_code || route->is_rerouting)
         return;
-    if (!anyway && (route->pinned || !route_may_go_elsewhere(route) || route_destination(route) == route->at))
+    if (!force && (route->pinned || !route_can_reroute(route) || route_destination(route) == route->shard))
         return;
-    route->taken_back = true;
-    route->is_uncertain = !route_may_go_elsewhere(route); /* the shard may connect before the backend reports */
-    backend_cancel(route->at->backend, &route->leg, KV_MOVED);
+    route->is_rerouting = true;
+    route->is_uncertain = !route_can_reroute(route); /* the shard may connect before the backend reports */
+    backend_cancel(route->shard->backend, &route->shard_call, KV_MOVED);
 }
 
 void route_withdraw(struct route *route)
 {
     route->withdrawn = true;
-    if (route->state == ROUTE_SENT && !route->ending && !route->taken_back)
-        backend_withdraw(backend_of(route), &route->leg);
-    else if (route->state == ROUTE_HELD || (route->state == ROUTE_PARENT && route->lanes.use == LANE_HELD))
-        route_end(route, -EINTR); /* no shard has the request: it waits, or its node is being sought */
+    if (route->state == ROUTE_SENT && !route->cancel_code && !route->is_rerouting)
+        backend_withdraw(backend_of(route), &route->shard_call);
+    else if (route->state == ROUTE_BLOCKED || (route->state == ROUTE_PARENT && route->queues.state == ORDER_BLOCKED))
+        route_cancel(route, -EINTR); /* no shard has the request: it is blocked, or its inode is being located */
 }
 
 /* --- calls ------------------------------------------------------------------------------------------------------ */
 
-static void give_call(struct route *route, struct kv_call *call, int64_t deadline_ms)
+static void attach_call(struct route *route, struct kv_call *call, int64_t deadline_ms)
 {
     route->call = call;
-    route->leg.patient = call->patient;
+    route->shard_call.patient = call->patient;
     route->router->call_count++;
     call->backend_state = route;
     deadline_start(route, deadline_ms);
-    if (route->request.op == KV_OP_LOCK) /* a lock goes along with its file, to a session that must be connected */
+    if (route->request.op == KV_OP_LOCK) /* a lock migrates with its file, to a session that must be connected */
         router_connect_all(route->router);
 }
 
 void route_start(struct route *route, struct kv_call *call, struct router_shard *pinned)
 {
-    give_call(route, call, 0);
+    attach_call(route, call, 0);
     if (pinned)
         pin(route, pinned);
     route_admit(route);
@@ -637,73 +646,73 @@ void route_start(struct route *route, struct kv_call *call, struct router_shard 
 
 struct kv_call *route_adopt(struct route *route, struct kv_call *call, const struct router_adoption *adoption)
 {
-    give_call(route, call, adoption->deadline_ms);
+    attach_call(route, call, adoption->deadline_ms);
     route->withdrawn = adoption->withdrawn;
-    if (!adoption->stays) {
+    if (!adoption->is_sent) {
         route_admit(route);
         return NULL;
     }
     mark_sent(route, route->router->origin);
-    route->ups = UINT32_MAX;
-    return &route->leg;
+    route->connects = UINT32_MAX;
+    return &route->shard_call;
 }
 
-/* --- time ------------------------------------------------------------------------------------------------------- */
+/* --- timers --- */
 
-/* While a shard has a request that may take long, its backend minds the deadline. */
+/* While a request that may block is at a shard, the shard's backend enforces the deadline. */
 static void expire(struct router *router, int64_t now_ms)
 {
     struct route *route;
     while ((route = TAILQ_FIRST(&router->deadlines)) && route->deadline_ms <= now_ms) {
         deadline_stop(route);
-        if (route->state != ROUTE_SENT || !route_takes_long(&route->request))
-            route_end(route, -ETIMEDOUT);
+        if (route->state != ROUTE_SENT || !route_may_block(&route->request))
+            route_cancel(route, -ETIMEDOUT);
     }
     if (route)
         router_wake_by(router, route->deadline_ms);
 }
 
-/* Only those that are ready now: a callback may add more without end. */
-static void look_at_ready(struct router *router)
+/* Processes only the routes that are ready now, because callbacks could add more indefinitely. */
+static void process_ready(struct router *router)
 {
     size_t count = 0;
     struct route *route;
-    TAILQ_FOREACH(route, &router->ready, queue)
+    TAILQ_FOREACH(route, &router->ready, by_state)
         count++;
     while (count-- && (route = TAILQ_FIRST(&router->ready)))
         if (route->is_final)
-            route_finish(route, &route->answer.reply);
+            route_finish(route, &route->result.reply);
         else
-            judge(route, &route->answer.reply);
+            handle_reply(route, &route->result.reply);
 }
 
-/* A callback may end any other parent, so each search begins anew. */
+/* A callback may finish any other parent, so the scan restarts after each one. */
 static void call_due_parents(struct router *router, int64_t now_ms)
 {
     struct route *route = TAILQ_FIRST(&router->timed);
     while (route) {
         if (route->due_ms > now_ms || route->sequence > router->tick_sequence) {
             router_wake_by(router, route->due_ms);
-            route = TAILQ_NEXT(route, queue);
+            route = TAILQ_NEXT(route, by_state);
             continue;
         }
         dequeue(route);
         route->state = ROUTE_PARENT;
-        route->on_part(route, NULL);
+        route->on_subrequest(route, NULL);
         route = TAILQ_FIRST(&router->timed);
     }
 }
 
-/* All held routes leave their lanes, and come back in order as if they were new. */
-static void admit_held(struct router *router)
+/* Takes all blocked routes out of their ordering queues, and readmits them in order of submission. */
+static void admit_blocked(struct router *router)
 {
-    struct route_list held = TAILQ_HEAD_INITIALIZER(held);
+    struct route_list blocked = TAILQ_HEAD_INITIALIZER(blocked);
     struct route *route;
-    TAILQ_CONCAT(&held, &router->held, queue);
-    TAILQ_FOREACH(route, &held, queue)
-        lanes_use(route->router->lanes, &route->lanes, LANE_NONE, 0);
-    while ((route = TAILQ_FIRST(&held))) {
-        TAILQ_REMOVE(&held, route, queue);
+    TAILQ_CONCAT(&blocked, &router->blocked, by_state);
+    TAILQ_FOREACH(route, &blocked, by_state)
+        order_queue_set_state(route->router->queues, &route->queues, ORDER_NONE, 0);
+    while ((route = TAILQ_FIRST(&blocked))) {
+        TAILQ_REMOVE(&blocked, route, by_state);
         route->state = ROUTE_NEW;
         route_admit(route);
     }
@@ -714,9 +723,9 @@ void routes_tick(struct router *router)
     int64_t now_ms = router_now_ms(router);
     router->tick_sequence = router->sequence;
     expire(router, now_ms);
-    look_at_ready(router);
+    process_ready(router);
     call_due_parents(router, now_ms);
-    admit_held(router);
+    admit_blocked(router);
 }
 
 void routes_close(struct router *router)

@@ -1,10 +1,12 @@
-/* Requests about the store as a whole, which every shard answers for itself. */
+/* Sends requests about the whole store (info, statfs, clients, locks, sync, snapshot) to every shard, and merges the
+ * replies.
+ */
 #include "kvcore/client/route/merge.h"
 #include "kvcore/client/route/router_internal.h"
 
 #include <stdlib.h>
 
-enum { STATFS_PATIENCE_MS = 700 }; /* a mount waits so long for a shard's figures, once */
+enum { STATFS_WAIT_MS = 700 }; /* a mount waits this long, once, for an unresponsive shard's statfs */
 
 /* A row of `clients` or `locks`. */
 struct row {
@@ -16,43 +18,43 @@ struct row {
 
 static bool is_in_map(const struct router_shard *shard) { return shard->in_map; }
 
-/* The fields are those of the first shard. */
+/* The first shard's reply determines the set of fields. */
 static void finish_info(struct route *parent)
 {
-    struct route *first = TAILQ_FIRST(&parent->parts);
-    for (const struct route *part = first; (part = TAILQ_NEXT(part, sibling));)
-        merge_figures(first->answer.items, first->answer.reply.count, &part->answer.reply);
-    route_finish(parent, &first->answer.reply);
+    struct route *first = TAILQ_FIRST(&parent->subrequests);
+    for (const struct route *sub = first; (sub = TAILQ_NEXT(sub, sibling));)
+        merge_metrics(first->result.items, first->result.reply.count, &sub->result.reply);
+    route_finish(parent, &first->result.reply);
 }
 
-static void on_figures(struct route *route, const struct kv_reply *reply)
+static void cache_statfs(struct route *route, const struct kv_reply *reply)
 {
     if (!reply->error)
-        reply_copy_set(&route->pinned->figures, reply);
+        reply_copy_set(&route->pinned->statfs, reply);
 }
 
-void all_ask_figures(struct router_shard *shard)
+void all_prefetch_statfs(struct router_shard *shard)
 {
     static const struct kv_request statfs = {.op = KV_OP_STATFS};
-    route_errand(shard, &statfs, on_figures, router_now_ms(shard->router) + 1);
+    route_send_internal(shard, &statfs, cache_statfs, router_now_ms(shard->router) + 1);
 }
 
-/* A shard that does not answer counts as it last was, so that a moment's delay does not shrink the store. */
-static void on_statfs(struct route *parent, struct route *part)
+/* A shard that does not reply counts with its last result, so that a brief delay does not shrink the store. */
+static void on_statfs(struct route *parent, struct route *sub)
 {
     const struct router_shard *shard;
     struct reply_copy whole = {0};
-    if (part)
-        on_figures(part, &part->answer.reply);
-    if (!lenient_is_over(parent, part, false))
+    if (sub)
+        cache_statfs(sub, &sub->result.reply);
+    if (!partial_is_complete(parent, sub, false))
         return;
     TAILQ_FOREACH(shard, &parent->router->shards, list) {
-        if (!shard->in_map || !shard->figures.items || whole.reply.error)
+        if (!shard->in_map || !shard->statfs.items || whole.reply.error)
             continue;
         if (whole.items)
-            merge_figures(whole.items, whole.reply.count, &shard->figures.reply);
+            merge_metrics(whole.items, whole.reply.count, &shard->statfs.reply);
         else
-            reply_copy_set(&whole, &shard->figures.reply);
+            reply_copy_set(&whole, &shard->statfs.reply);
     }
     whole.reply.kind = KV_REPLY_MAP;
     route_finish(parent, &whole.reply);
@@ -67,16 +69,16 @@ static int compare_rows(const void *a, const void *b)
     return (x->shard > y->shard) - (x->shard < y->shard);
 }
 
-/* Sessions are in the order of their numbers, by which their pages go. Locks stay in the order of the shards. */
+/* Sorts sessions by number, which their paging relies on. Locks stay in shard order. */
 static int collect_rows(const struct route *parent, struct buf *rows)
 {
-    const struct route *part;
-    TAILQ_FOREACH(part, &parent->parts, sibling) {
-        const struct kv_reply *reply = &part->answer.reply;
+    const struct route *sub;
+    TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
+        const struct kv_reply *reply = &sub->result.reply;
         for (size_t first = 0, end; first < reply->count; first = end) {
             for (end = first + 1; end < reply->count && !reply->fields[end].begins;)
                 end++;
-            struct row row = {&reply->fields[first], end - first, part->pinned->number,
+            struct row row = {&reply->fields[first], end - first, sub->pinned->number,
                               parent->request.op == KV_OP_CLIENTS ? reply->fields[first].number : rows->len};
             if (buf_append(rows, &row, sizeof row) < 0)
                 return -ENOMEM;
@@ -87,7 +89,7 @@ static int collect_rows(const struct route *parent, struct buf *rows)
     return 0;
 }
 
-/* Each row gets the field `shard`. */
+/* Finishes with the merged rows, adding the field `shard` to each. */
 static void finish_rows(struct route *parent)
 {
     const struct kv_request *request = &parent->request;
@@ -106,47 +108,47 @@ static void finish_rows(struct route *parent)
                                    .fields = (const struct kv_field *)(const void *)fields.data,
                                    .count = fields.len / sizeof(struct kv_field)};
     if (rc < 0)
-        route_fail(parent, rc, "no memory for the answer");
+        route_fail(parent, rc, "out of memory for the reply");
     else
         route_finish(parent, &reply);
     buf_close(&rows);
     buf_close(&fields);
 }
 
-static void on_part(struct route *parent, struct route *part)
+static void on_subrequest(struct route *parent, struct route *sub)
 {
     enum kv_reply_kind kind = kv_op_info(parent->request.op)->reply;
-    if (part->answer.reply.error == KV_MOVED && part->answer.reply.stamp)
-        route_again_later(parent, part->pinned, &part->answer.reply);
-    else if (part->answer.reply.error)
-        route_finish(parent, &part->answer.reply);
-    else if (parent->open)
+    if (sub->result.reply.error == KV_MOVED && sub->result.reply.stamp)
+        route_retry_later(parent, sub->pinned, &sub->result.reply);
+    else if (sub->result.reply.error)
+        route_finish(parent, &sub->result.reply);
+    else if (parent->outstanding)
         return;
     else if (kind == KV_REPLY_MAP)
         finish_info(parent);
     else if (kind == KV_REPLY_ROWS)
         finish_rows(parent);
     else
-        route_finish(parent, &TAILQ_FIRST(&parent->parts)->answer.reply);
+        route_finish(parent, &TAILQ_FIRST(&parent->subrequests)->result.reply);
 }
 
-static void ask_all(struct route *route)
+static void send_to_all(struct route *route)
 {
     const struct router *router = route->router;
     for (uint32_t i = 0; i < router->map->shard_count; i++)
-        if (!route_add_part(route, &route->request, router_shard(router, router->map->shards[i].number)))
+        if (!route_add_subrequest(route, &route->request, router_shard(router, router->map->shards[i].number)))
             return;
-    route_await_parts(route, on_part, 0);
+    route_await_subrequests(route, on_subrequest, 0);
 }
 
-/* Independent nodes know nothing of their map. */
-static void tell_map(struct route *route)
+/* Replies with the client's own map, because independent nodes have none. */
+static void reply_with_map(struct route *route)
 {
     struct buf map = {0};
     int rc = slot_map_encode(&map, route->router->map);
     struct bytes piece = buf_bytes(&map);
     if (rc < 0)
-        route_fail(route, rc, "no memory for the answer");
+        route_fail(route, rc, "out of memory for the reply");
     else
         route_finish_soon(route,
                           &(struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len});
@@ -160,8 +162,8 @@ bool all_begin(struct route *route)
         return false;
     switch (route->request.op) {
     case KV_OP_STATFS:
-        if (lenient_add_parts(route, &route->request, is_in_map))
-            route_await_parts(route, on_statfs, router_now_ms(router) + STATFS_PATIENCE_MS);
+        if (partial_add_subrequests(route, &route->request, is_in_map))
+            route_await_subrequests(route, on_statfs, router_now_ms(router) + STATFS_WAIT_MS);
         return true;
     case KV_OP_SYNC:
     case KV_OP_LOCKS:
@@ -170,14 +172,15 @@ bool all_begin(struct route *route)
     case KV_OP_CLIENTS:
         if (!ref_is_root(&route->request.node))
             return false;
-        ask_all(route);
+        send_to_all(route);
         return true;
     case KV_OP_KILL:
-        route_fail(route, -ENOTSUP, "kill: each shard numbers its sessions by itself; ask the node that has this one");
+        route_fail(route, -ENOTSUP,
+                   "kill: session numbers are per shard; send the request to the node that has this session");
         return true;
     case KV_OP_SLOT_MAP:
         if (!router_in_cluster(router))
-            tell_map(route);
+            reply_with_map(route);
         return !router_in_cluster(router);
     default:
         return false;

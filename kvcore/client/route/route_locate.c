@@ -1,40 +1,41 @@
-/* Seeks a node that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards are
- * asked at once, and the first that has the node ends the search. So a shard that is down holds up only the search for
- * a node that no other has.
+/* Locates an inode that is not at the shard where its id was expected (docs/reference/protocol.md, "Ids"). All shards
+ * are queried in parallel, and the first that has the inode ends the search. A shard that is down therefore delays only
+ * the search for an inode that no other shard has.
  *
- * A node may pass from a shard that has not been asked yet to one that has. So it is gone only after two rounds between
- * which nothing has arrived anywhere. Between independent nodes nothing moves, and one round is enough.
+ * An inode may migrate from a shard that has not been queried yet to one that has. It counts as deleted only after two
+ * rounds between which no shard has imported anything. Nothing migrates between independent nodes, so one round is
+ * enough for them.
  */
 #include "kvcore/client/route/router_internal.h"
 
-enum { VAIN_MAX = 4 }; /* so often a shard may deny a node that it has when it is asked again */
+enum { RETRIES_MAX = 4 }; /* retries if a shard replies -ESTALE for an inode that the search finds there */
 
-static void on_part(struct route *route, struct route *part);
+static void on_subrequest(struct route *route, struct route *sub);
 
-static const struct kv_ref *sought_of(const struct route *route)
+static const struct kv_ref *wanted_ref(const struct route *route)
 {
-    return route->seek.target ? route_target(&route->request) : route_node(&route->request);
+    return route->locate.target ? route_target(&route->request) : route_inode(&route->request);
 }
 
-static void ask_all(struct route *route)
+static void query_all(struct route *route)
 {
     struct router *router = route->router;
     struct router_shard *shard;
     struct kv_request stat = {.op = KV_OP_STAT,
                               .options = router_in_cluster(router) ? KV_OPT_MAP : 0,
-                              .node = kv_ref_id(sought_of(route)->id),
+                              .node = kv_ref_id(wanted_ref(route)->id),
                               .map_version = router->map->version};
-    route->seek.round++;
-    route_drop_parts(route);
+    route->locate.round++;
+    route_drop_subrequests(route);
     TAILQ_FOREACH(shard, &router->shards, list)
         if ((shard->in_map || (shard->backend && !shard->down && shard->number)) &&
-            !route_add_part(route, &stat, shard))
+            !route_add_subrequest(route, &stat, shard))
             return;
-    route_await_parts(route, on_part, 0);
+    route_await_subrequests(route, on_subrequest, 0);
 }
 
-/* Ends the route as a single node does that has no such id. */
-static void gone(struct route *route)
+/* Finishes the route with the reply that a single node gives for an unknown id. */
+static void finish_not_found(struct route *route)
 {
     static const struct kv_entry nil;
     enum kv_op op = route->request.op;
@@ -46,80 +47,82 @@ static void gone(struct route *route)
         route_fail(route, -ESTALE, "%s: %s", kv_op_info(op)->name, error_text(-ESTALE));
 }
 
-/* Would the request take another way now than the last time? */
-static bool has_new_way(const struct route *route)
+/* Returns whether the request or its target would now be routed differently than in the last attempt. */
+static bool has_new_destination(const struct route *route)
 {
-    const struct kv_ref *node = route_node(&route->request), *target = route_target(&route->request);
-    return route_shard_of(route->router, node) != route->at ||
-           (target && route_shard_of(route->router, target)->number != route->target_at);
+    const struct kv_ref *inode = route_inode(&route->request), *target = route_target(&route->request);
+    return route_shard_of(route->router, inode) != route->shard ||
+           (target && route_shard_of(route->router, target)->number != route->target_shard);
 }
 
-/* Seeks the node, or with `target` the target. False: that has no id. */
-static bool begin(struct route *route, bool target)
+/* Starts the search for the request's inode, or for its target if `target` is set. Returns false if that reference is
+ * not routed by id. */
+static bool start_search(struct route *route, bool target)
 {
-    route->seek.target = target;
-    route->seek.round = 0;
-    if (!sought_of(route) || !ref_goes_by_id(sought_of(route)))
+    route->locate.target = target;
+    route->locate.round = 0;
+    if (!wanted_ref(route) || !ref_routes_by_id(wanted_ref(route)))
         return false;
-    ask_all(route);
+    query_all(route);
     return true;
 }
 
-/* All is where the last attempt took it to be. It may have arrived there since. */
-static void in_vain(struct route *route)
+/* The search found the inodes where the last attempt expected them. They may have arrived there since, so retry. */
+static void retry_unchanged(struct route *route)
 {
-    const struct kv_reply denied = {.error = -ESTALE, .text = "a shard denies a node that it has"};
-    if (route->request.op == KV_OP_COPY && route->target_at != route->at->number)
-        route_fail(route, -EXDEV, "copy: the two files lie on different shards");
-    else if (route->seek.vain++ < VAIN_MAX)
-        route_again_later(route, NULL, &denied);
+    const struct kv_reply denied = {.error = -ESTALE, .text = "a shard reported an existing inode as stale"};
+    if (route->request.op == KV_OP_COPY && route->target_shard != route->shard->number)
+        route_fail(route, -EXDEV, "copy: the two files are on different shards");
+    else if (route->locate.retries++ < RETRIES_MAX)
+        route_retry_later(route, NULL, &denied);
     else
-        gone(route);
+        finish_not_found(route);
 }
 
-static void round_over(struct route *route)
+static void finish_round(struct route *route)
 {
-    const struct route *part;
-    uint64_t stamps = 0;
-    TAILQ_FOREACH(part, &route->parts, sibling) {
-        const struct kv_reply *reply = &part->answer.reply;
-        if (!part->pinned->in_map)
+    const struct route *sub;
+    uint64_t versions_hash = 0;
+    TAILQ_FOREACH(sub, &route->subrequests, sibling) {
+        const struct kv_reply *reply = &sub->result.reply;
+        if (!sub->pinned->in_map)
             continue;
         if (reply->error != -ESTALE) {
             route_finish(route, reply);
             return;
         }
-        stamps = (stamps + reply->stamp + part->pinned->number) * 0x9e3779b97f4a7c15ull;
+        versions_hash = (versions_hash + reply->stamp + sub->pinned->number) * 0x9e3779b97f4a7c15ull;
     }
-    bool is_certain = !router_in_cluster(route->router) || (route->seek.round > 1 && stamps == route->seek.stamps);
-    route->seek.stamps = stamps;
+    bool is_certain =
+        !router_in_cluster(route->router) || (route->locate.round > 1 && versions_hash == route->locate.versions_hash);
+    route->locate.versions_hash = versions_hash;
     if (is_certain)
-        gone(route);
+        finish_not_found(route);
     else
-        ask_all(route);
+        query_all(route);
 }
 
-static void on_part(struct route *route, struct route *part)
+static void on_subrequest(struct route *route, struct route *sub)
 {
-    const struct kv_reply *reply = &part->answer.reply;
+    const struct kv_reply *reply = &sub->result.reply;
     if (reply->error == KV_MOVED && reply->stamp)
-        route_again_later(route, part->pinned, reply);
-    else if (reply->error && !route->open)
-        round_over(route);
+        route_retry_later(route, sub->pinned, reply);
+    else if (reply->error && !route->outstanding)
+        finish_round(route);
     else if (reply->error)
         return;
-    else if (has_new_way(route))
-        route_again(route);
-    else if (route->seek.target || !begin(route, true))
-        in_vain(route);
+    else if (has_new_destination(route))
+        route_retry(route);
+    else if (route->locate.target || !start_search(route, true))
+        retry_unchanged(route);
 }
 
-void seek_start(struct route *route)
+void locate_start(struct route *route)
 {
-    if (!route_node(&route->request))
-        gone(route);
-    else if (!route->router->map || route->withdrawn || has_new_way(route))
-        route_again(route);
-    else if (!begin(route, false) && !begin(route, true))
-        gone(route);
+    if (!route_inode(&route->request))
+        finish_not_found(route);
+    else if (!route->router->map || route->withdrawn || has_new_destination(route))
+        route_retry(route);
+    else if (!start_search(route, false) && !start_search(route, true))
+        finish_not_found(route);
 }

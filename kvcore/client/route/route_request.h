@@ -5,11 +5,11 @@
 #include "kvcore/base/id.h"
 #include "kvcore/rpc/request.h"
 
-/* May a shard take any time to answer? */
-bool route_takes_long(const struct kv_request *request);
-/* The node by which a request is routed: its first. NULL: it has none. */
-const struct kv_ref *route_node(const struct kv_request *request);
-/* Its second node. NULL: it has none. */
+/* Returns whether the request may block indefinitely at a shard. */
+bool route_may_block(const struct kv_request *request);
+/* Returns the request's first inode, which determines its shard, or NULL if it has none. */
+const struct kv_ref *route_inode(const struct kv_request *request);
+/* Returns the request's second inode, or NULL if it has none. */
 const struct kv_ref *route_target(const struct kv_request *request);
 
 static inline bool ref_is_root(const struct kv_ref *ref)
@@ -17,7 +17,7 @@ static inline bool ref_is_root(const struct kv_ref *ref)
     return ref->kind == KV_REF_ID ? ref->id == ROOT_ID : ref->kind == KV_REF_KEY && !ref->name.len;
 }
 
-/* Does an id decide where the node is, and not a slot? */
-static inline bool ref_goes_by_id(const struct kv_ref *ref) { return ref->kind != KV_REF_KEY && ref->id != ROOT_ID; }
+/* Returns whether the reference is routed by inode id rather than by slot. */
+static inline bool ref_routes_by_id(const struct kv_ref *ref) { return ref->kind != KV_REF_KEY && ref->id != ROOT_ID; }
 
 #endif

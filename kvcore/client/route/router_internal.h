@@ -1,23 +1,24 @@
-/* What the files of the router share.
+/* Internal interface of the router.
  *
- *   router.c       life, the shards, the map
- *   route.c        one request from submit to reply, and what follows from a shard's answer
- *   route_select.c    where it goes
- *   route_keys.c   requests with several keys
- *   route_locate.c   ids that are not where they were expected
- *   route_root.c   the root's attributes and its listing
- *   route_all.c    other requests for all shards
+ *    router.c         lifecycle, shards and the slot map
+ *    route.c          one request from submit to reply, including redirects
+ *    route_select.c   shard selection
+ *    route_keys.c     multi-key requests
+ *    route_locate.c   the search for an inode that is not at the expected shard
+ *    route_root.c     the root's attributes and listing
+ *    route_all.c      other requests for all shards
  *
- * A route is a copy of a request. It is sent to one shard at a time, or it is the parent of other routes, its parts.
+ * A struct route is a routed request, with its own copy of the request. It is either sent to one shard at a time, or is
+ * the parent of other routes, its subrequests.
  *
- *                +-------------- a stamped error ---------------+
- *                v                                              |
- *   NEW --> route_admit --+--> SENT ----(READY)-----------------+--> route_finish --> freed; a part: DONE
- *                ^        +--> PARENT --- on_part --------------+
- *                +------- HELD <--+
+ *                 +------------------ redirect ------------------+
+ *                 v                                              |
+ *    NEW --> route_admit --+--> SENT ----(READY)-----------------+--> route_finish --> freed; a subrequest: DONE
+ *                 ^        +--> PARENT --- on_subrequest --------+
+ *                 +---- BLOCKED <--+
  *
- * route_admit calls no callback and ends no route, so it may run inside submit. What is known there already waits as
- * READY for the next tick.
+ * route_admit calls no callback and finishes no route, so it is safe inside submit. A result that is available at that
+ * point waits in the state READY for the next tick.
  */
 #ifndef KV_CLIENT_ROUTE_ROUTER_INTERNAL_H
 #define KV_CLIENT_ROUTE_ROUTER_INTERNAL_H
@@ -34,250 +35,258 @@
 #include <sys/queue.h>
 
 enum route_state {
-    ROUTE_NEW,    /* in no queue */
-    ROUTE_HELD,   /* waits for the map, for its time, or for earlier routes of its lanes */
-    ROUTE_SENT,   /* a backend has it */
-    ROUTE_READY,  /* has an answer, which the next tick looks at */
-    ROUTE_PARENT, /* waits for its parts */
-    ROUTE_DONE,   /* a part with its final answer */
+    ROUTE_NEW,     /* in no list */
+    ROUTE_BLOCKED, /* waiting for the map, for due_ms, or for earlier routes in its ordering queues */
+    ROUTE_SENT,    /* submitted to a backend */
+    ROUTE_READY,   /* has a reply, which the next tick processes */
+    ROUTE_PARENT,  /* waiting for its subrequests */
+    ROUTE_DONE,    /* a subrequest with its final reply */
 };
 
 TAILQ_HEAD(route_list, route);
 
-/* `part` has its answer; NULL: the parent's due_ms has come. */
-typedef void route_on_part(struct route *parent, struct route *part);
+/* Called when `sub` has its reply, or with NULL when the parent's due_ms is reached. */
+typedef void route_on_subrequest(struct route *parent, struct route *sub);
 
 struct route {
-    struct kv_call leg; /* first: what a shard's backend hands back */
+    struct kv_call shard_call; /* the call at a shard's backend; must be first */
     struct router *router;
     struct kv_request request;
-    uint64_t sequence; /* the order of submission; a part has its parent's */
+    uint64_t sequence; /* order of submission; a subrequest inherits its parent's */
     enum route_state state;
-    /* Who gets the answer: one of these, or nobody. */
+    /* Recipient of the reply; at most one is set. */
     struct kv_call *call;
     struct route *parent;
     void (*on_done)(struct route *route, const struct kv_reply *reply);
-    /* Where and when it goes. */
-    struct router_shard *pinned; /* this shard and no other; NULL: the request decides */
-    struct router_shard *at;     /* of the last attempt; NULL: the watcher, or the answer is the router's own */
-    uint32_t target_at;          /* where the last attempt took its target to be */
-    uint32_t ups;                /* at->ups then, if there was no connection; else UINT32_MAX */
-    uint64_t breaks;             /* router->breaks then, or when the parts were made */
-    int64_t due_ms;              /* HELD: not before this; PARENT: when to call on_part, 0: never */
-    int64_t deadline_ms;         /* 0: none */
-    unsigned redirects, detours;
-    int ending;          /* not 0: the route was cancelled with this code */
-    bool withdrawn;      /* the caller wants it not to be carried out */
-    bool taken_back;     /* the router has cancelled the attempt, to make another */
-    bool is_uncertain;   /* with taken_back: it is a change, and the shard may have got it */
-    bool rechecked;      /* the map was read again after a refused connection */
-    bool is_final;       /* READY: the answer is the router's own, and is not to be judged */
-    uint32_t waited_for; /* not 0: the route is ended since this shard is overdue (root_wait_ms) */
-    bool singly;         /* each key needs a request of its own */
-    bool continued;      /* of a listing: a later part has the same shard's next page */
-    struct lane_set lanes;
-    /* Of a parent. */
-    route_on_part *on_part;
-    struct route_list parts;
-    size_t open; /* parts without an answer */
+    /* Destination and timing. */
+    struct router_shard *pinned; /* the only allowed shard; NULL to route by the request */
+    /* shard of the last attempt; NULL for the watch backend or a reply from the router */
+    struct router_shard *shard;
+    uint32_t target_shard;  /* shard at which the last attempt expected the request's target */
+    uint32_t connects;      /* shard->connects at submit if it was disconnected; otherwise UINT32_MAX */
+    uint64_t invalidations; /* router->invalidations when the route or its subrequests were sent */
+    int64_t due_ms;         /* BLOCKED: earliest retry; PARENT: when to call on_subrequest, or 0 */
+    int64_t deadline_ms;    /* 0 if none */
+    unsigned redirects, symlinks;
+    int cancel_code;        /* error that the route was cancelled with, or 0 */
+    bool withdrawn;         /* the caller has withdrawn the request */
+    bool is_rerouting;      /* the router has cancelled the attempt in order to retry at another shard */
+    bool is_uncertain;      /* with is_rerouting: the request is a write that the shard may have received */
+    bool rechecked;         /* the map was read again after a refused connection */
+    bool is_final;          /* READY: the router generated the reply, which bypasses handle_reply */
+    uint32_t overdue_shard; /* shard whose root_wait_ms timeout cancelled the route, or 0 */
+    bool split_each_key;    /* each key needs its own subrequest */
+    bool continued;         /* in a listing: a later subrequest fetches this shard's next page */
+    struct order_queue_set queues;
+    /* Fields of a parent. */
+    route_on_subrequest *on_subrequest;
+    struct route_list subrequests;
+    size_t outstanding; /* number of subrequests without a reply */
     struct {
-        bool target;    /* the target's id is sought, not the node's */
-        unsigned round; /* from 1 */
-        unsigned vain;  /* searches that found everything where it had been expected */
-        uint64_t stamps;
-    } seek;
-    uint32_t *positions;      /* of a part with some of its parent's keys: their indexes there */
-    uint64_t generation;      /* of a request for the map: router->fetch.generation */
-    struct reply_copy answer; /* READY, DONE; else only the text of the last redirect */
-    struct buf changed;       /* bytes that the request got later: a detour's key, the name to list on from */
+        bool target;      /* the search is for the request's target, not its first inode */
+        unsigned round;   /* starts at 1 */
+        unsigned retries; /* searches that found the inodes at the expected shards */
+        uint64_t versions_hash;
+    } locate;
+    uint32_t *positions;      /* in a multi-key subrequest: the index of each key in the parent */
+    uint64_t generation;      /* in a request for the map: router->fetch.generation */
+    struct reply_copy result; /* READY, DONE: the reply; otherwise only the message of the last redirect */
+    struct buf rewritten;     /* storage for a symlink's target key, or the name that a listing continues after */
     size_t bytes;
-    TAILQ_ENTRY(route) queue;   /* in the router's `held`, `ready` or `timed`, or in its shard's `legs` */
-    TAILQ_ENTRY(route) sibling; /* in its parent's `parts`, or in the router's `routes` */
+    TAILQ_ENTRY(route) by_state; /* in the router's `blocked`, `ready` or `timed`, or in its shard's `in_flight` */
+    TAILQ_ENTRY(route) sibling;  /* in its parent's `subrequests`, or in the router's `routes` */
     TAILQ_ENTRY(route) by_deadline;
 };
 
 struct router_shard {
     struct router *router;
     uint32_t number;
-    struct backend *backend; /* NULL: not open */
-    uint32_t slots;          /* how many it owns */
+    struct backend *backend; /* NULL if not open */
+    uint32_t slots;          /* number of slots that the shard owns */
     bool in_map;
-    bool down;           /* as last reported */
-    bool silent;         /* it has left a question about the root without an answer, and has one more (route_root.c) */
-    bool fetching;       /* it has been asked for the map */
-    uint32_t ups;        /* connections so far */
-    int64_t lively_ms;   /* if it is down or silent: since when */
-    int64_t given_up_ms; /* if it is removed and down: when its changes end as uncertain; else 0 */
-    struct route_list legs;
-    size_t leg_count;
-    struct kv_attr root;       /* its part of the root, as last told; id 0: none. `leased`: still true */
-    uint64_t root_broken_at;   /* router->breaks when the lease on that part last ended */
-    struct reply_copy figures; /* its last answer to statfs */
-    uint64_t answered;         /* inside session_mux.c: the number that the shard is about to be answered */
+    bool down;             /* as last reported by the owner */
+    bool unresponsive;     /* a request about the root timed out, and a probe is outstanding (route_root.c) */
+    bool fetching;         /* a request for the map is outstanding */
+    uint32_t connects;     /* number of connections so far */
+    int64_t down_since_ms; /* since when the shard has been down or unresponsive */
+    int64_t abandon_ms;    /* if removed and down: when its writes fail with KV_UNCERTAIN; otherwise 0 */
+    struct route_list in_flight;
+    size_t in_flight_count;
+    struct kv_attr root;          /* the shard's last attributes of the root; id 0 if none, current if `leased` */
+    uint64_t root_invalidated_at; /* router->invalidations when the lease on `root` last ended */
+    struct reply_copy statfs;     /* the last reply to statfs */
+    uint64_t ack_number;          /* scratch for session_mux.c: the number about to be acknowledged */
     TAILQ_ENTRY(router_shard) list;
 };
 
 struct router {
-    struct backend backend; /* first, so that a pointer to it is one to the router */
+    struct backend backend; /* must be first: the backend pointer is cast to the router */
     const struct router_ops *ops;
     void *user;
     struct router_options options;
     uint64_t root; /* see subtree_root.h */
     struct slot_map *map;
-    TAILQ_HEAD(, router_shard) shards; /* all that there have been */
+    TAILQ_HEAD(, router_shard) shards; /* all shards, including removed ones */
     struct router_shard **by_number;
     uint32_t number_count;
-    struct router_shard *origin; /* the attached one: it was the whole store before the router began */
-    struct backend *watcher;
-    bool eager;   /* connects to all shards */
-    int stopped;  /* the error that ends all requests; 0: none */
-    bool closing; /* the backends are gone */
+    struct router_shard *origin; /* the attached shard, which was the whole store before the router existed */
+    struct backend *watch_backend;
+    bool connects_all; /* connect to all shards, not on demand */
+    int stopped;       /* error that fails all requests, or 0 */
+    bool closing;      /* the backends are closed */
     int64_t wake_ms;
     /* Routes. */
-    struct route_list routes; /* all that are no part */
-    struct route_list held;   /* by sequence */
+    struct route_list routes;  /* all routes except subrequests */
+    struct route_list blocked; /* sorted by sequence */
     struct route_list ready, timed, deadlines;
-    uint64_t sequence, tick_sequence; /* of the last route; of the last one before this tick */
-    size_t call_count, held_bytes;
-    struct lane *lanes;
-    struct places places; /* ids that are not at the owner of their slot of birth */
-    struct kv_reply refusal;
+    uint64_t sequence, tick_sequence; /* sequence of the newest route, now and at the start of this tick */
+    size_t call_count, request_bytes;
+    struct order_queue *queues;
+    struct id_shard_map locations; /* cache of the ids that are not at the owner of their origin slot */
+    struct kv_reply error_reply;
     /* Reading the map. */
     struct {
-        uint64_t version;          /* this one exists */
-        bool owed;                 /* it is to be read whatever its version */
-        uint64_t generation;       /* counts the times that this was asked for */
-        struct router_shard *hint; /* who has the newer one */
+        uint64_t version;          /* newest version known to exist */
+        bool is_forced;            /* read the map regardless of its version */
+        uint64_t generation;       /* number of forced reads requested */
+        struct router_shard *hint; /* a shard that has the newer map */
         unsigned tries;
-        uint32_t turn; /* index of the shard to ask next */
+        uint32_t turn; /* index of the next shard to query */
         int64_t due_ms;
     } fetch;
     /* Leases. */
-    uint64_t breaks; /* recalls and lapses so far */
+    uint64_t invalidations; /* number of recalls and lease expirations so far */
     struct {
         int64_t newest_ns, added_ns;
         uint64_t sum;
-    } mtime; /* of the root, as last merged */
-    struct relay relay;
+    } mtime; /* the root's mtime at the last merge */
+    struct session_mux sessions;
 };
 
 /* --- router.c --- */
 
 static inline int64_t router_now_ms(const struct router *router) { return router->ops->now_ms(router->user); }
 static inline bool router_in_cluster(const struct router *router) { return router->map && router->map->cluster; }
-static inline bool shard_is_lively(const struct router_shard *shard) { return !shard->down && !shard->silent; }
+static inline bool shard_is_responsive(const struct router_shard *shard)
+{
+    return !shard->down && !shard->unresponsive;
+}
 
-/* A tick is needed by then. */
+/* Schedules a tick no later than `at_ms`. */
 void router_wake_by(struct router *router, int64_t at_ms);
 static inline void router_wake_soon(struct router *router) { router_wake_by(router, 0); }
 
-/* NULL: there has been no such shard. Each shard of the map is found. */
+/* Returns the shard, or NULL if the number has never been used. Never NULL for a shard of the map. */
 static inline struct router_shard *router_shard(const struct router *router, uint32_t number)
 {
     return number < router->number_count ? router->by_number[number] : NULL;
 }
 
-/* Makes the shard's backend if it has none. */
+/* Creates the shard's backend if it has none. */
 int router_open(struct router_shard *shard);
-/* For requests that any shard can answer: `first` if it answers, else one that does. Needs a map. */
+/* Picks a shard for a request that any shard can serve: `first` if it is responsive, otherwise another. Requires a
+ * map. */
 struct router_shard *router_any_shard(const struct router *router, struct router_shard *first);
-/* Is the map to be read? */
-bool router_is_behind(const struct router *router);
-/* This shard has a map of that version; 0: perhaps a newer one. */
-void router_heard_of(struct router_shard *shard, uint64_t version);
+/* Returns whether the map must be read. */
+bool router_map_is_stale(const struct router *router);
+/* Records that the shard has a map of this version, or possibly a newer map if `version` is 0, and schedules a read. */
+void router_hint_map(struct router_shard *shard, uint64_t version);
 
 /* --- route.c --- */
 
-/* A route with a copy of the request; `parent` may be NULL. NULL: out of memory. */
+/* Creates a route with a copy of the request. `parent` may be NULL. Returns NULL if memory runs out. */
 struct route *route_new(struct router *router, struct route *parent, const struct kv_request *request);
-/* Sends a request of the router's own to a shard, without a deadline. on_done may be NULL. NULL: out of memory. */
-struct route *route_errand(struct router_shard *shard, const struct kv_request *request,
-                           void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms);
-/* Gives a new route its caller, and admits it. `pinned` may be NULL. */
+/* Sends one of the router's own requests to a shard, without a deadline. on_done may be NULL. Returns NULL if memory
+ * runs out or the router is stopped. */
+struct route *route_send_internal(struct router_shard *shard, const struct kv_request *request,
+                                  void (*on_done)(struct route *route, const struct kv_reply *reply), int64_t due_ms);
+/* Attaches the caller's call to a new route, and admits the route. `pinned` may be NULL. */
 void route_start(struct route *route, struct kv_call *call, struct router_shard *pinned);
 /* See router_adopt. */
 struct kv_call *route_adopt(struct route *route, struct kv_call *call, const struct router_adoption *adoption);
-/* Decides what becomes of a NEW route. */
+/* Sends, splits or blocks a route in the state NEW. */
 void route_admit(struct route *route);
-/* Gives a route its final answer. Not inside route_admit. */
+/* Delivers the route's final reply. Must not be called inside route_admit. */
 void route_finish(struct route *route, const struct kv_reply *reply);
-/* The same with an error, in the next tick; anywhere. */
+/* Finishes the route with an error in the next tick. Safe in any context. */
 void route_fail(struct route *route, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* The same with a copy of any reply. */
+/* Finishes the route with a copy of `reply` in the next tick. Safe in any context. */
 void route_finish_soon(struct route *route, const struct kv_reply *reply);
-/* Drops the route's parts, and admits it again in its old place of the order. */
-void route_again(struct route *route);
-/* The same after a stamped error of `shard`, when the map has been read or a moment has passed. */
-void route_again_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
-/* Ends the route with `code`, as backend_cancel does. */
-void route_end(struct route *route, int code);
+/* Drops the route's subrequests, and readmits it at its original position in the order. */
+void route_retry(struct route *route);
+/* Like route_retry, after a redirect from `shard`: waits for a new map or a short backoff. */
+void route_retry_later(struct route *route, struct router_shard *shard, const struct kv_reply *reply);
+/* Cancels the route with `code`, like backend_cancel. */
+void route_cancel(struct route *route, int code);
 void route_withdraw(struct route *route);
-/* Is it safe to send a SENT route to another shard? It is no change, or its shard has not got it. */
-bool route_may_go_elsewhere(const struct route *route);
-/* Takes a SENT route back from its shard, if it belongs elsewhere by now and that is safe, or else with `anyway`. */
-void route_take_back(struct route *route, bool anyway);
-/* The routes' share of a tick. */
+/* Returns whether a SENT route can safely be sent to another shard: it is not a write, or was never transmitted. */
+bool route_can_reroute(const struct route *route);
+/* Cancels the attempt of a SENT route if its destination has changed and rerouting is safe, or always with `force`. */
+void route_reroute(struct route *route, bool force);
+/* Processes deadlines, ready replies, parent timers and blocked routes. */
 void routes_tick(struct router *router);
-/* Ends all routes now, without a word to their backends. */
+/* Finishes all routes immediately, without calling their backends. */
 void routes_close(struct router *router);
 
-/* Adds a part for one shard. False: out of memory, and the parent has failed. */
-bool route_add_part(struct route *parent, const struct kv_request *request, struct router_shard *shard);
-void route_drop_parts(struct route *parent);
-/* Admits the parts that were added. `due_ms`: see route_on_part. */
-void route_await_parts(struct route *parent, route_on_part *on_part, int64_t due_ms);
-/* The error of the first part that has one. NULL: none has. */
-const struct kv_reply *route_parts_error(const struct route *parent);
+/* Adds a subrequest pinned to one shard. If memory runs out, fails the parent and returns false. */
+bool route_add_subrequest(struct route *parent, const struct kv_request *request, struct router_shard *shard);
+void route_drop_subrequests(struct route *parent);
+/* Admits the subrequests that were added. For `due_ms`, see route_on_subrequest. */
+void route_await_subrequests(struct route *parent, route_on_subrequest *on_subrequest, int64_t due_ms);
+/* Returns the reply of the first failed subrequest, or NULL if none has failed. */
+const struct kv_reply *route_subrequest_error(const struct route *parent);
 
 /* --- route_select.c --- */
 
-/* Where a route that is not spread over shards goes now. Needs a map. */
+/* Returns the current destination of a single-shard route. Requires a map. */
 struct router_shard *route_destination(const struct route *route);
-/* The shard at which the node is expected. Needs a map. */
+/* Returns the shard at which the inode is expected. Requires a map. */
 struct router_shard *route_shard_of(const struct router *router, const struct kv_ref *ref);
-/* A shard has the node with this id. */
-void route_learn(const struct router_shard *shard, uint64_t id);
+/* Records that the inode `id` is at this shard. */
+void route_record_location(const struct router_shard *shard, uint64_t id);
 
-/* Each of the *_begin is called by route_admit. True: it has taken care of the route. */
+/* route_admit calls the *_begin functions below. Each returns true if it has taken over the route. */
 
 /* --- route_keys.c --- */
 
 bool keys_begin(struct route *route);
-/* Do the keys belong to several shards? */
+/* Returns whether the keys belong to several shards. */
 bool keys_are_spread(const struct route *route);
-/* Fails an mset across shards. */
-void keys_refuse(struct route *route);
+/* Fails a cross-shard mset with KV_CROSSSLOT. */
+void keys_reject(struct route *route);
 
 /* --- route_locate.c --- */
 
-/* The last attempt was answered with -ESTALE. Not inside route_admit. */
-void seek_start(struct route *route);
+/* Starts the search after an attempt has failed with -ESTALE. Must not be called inside route_admit. */
+void locate_start(struct route *route);
 
 /* --- route_root.c --- */
 
 bool root_begin(struct route *route);
-/* Notes what a shard's answer says of the root, and puts the whole root into its `touched`. */
-void root_learn(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
-/* The shard has stopped to answer, perhaps: it counts as silent until it has. */
-void root_mark_silent(struct router_shard *shard);
-/* The number of a shard that the route has waited for too long, if it goes to `shard` (root_wait_ms); else 0. */
+/* Caches the root's attributes from a shard's reply, and replaces them in its post-op attributes with the merged
+ * ones. */
+void root_update(struct router_shard *shard, const struct route *route, const struct kv_reply *reply);
+/* Marks the shard as unresponsive until it replies to a probe. */
+void root_mark_unresponsive(struct router_shard *shard);
+/* Returns the number of a shard that the route needs and that has exceeded root_wait_ms, or 0. `shard` is the route's
+ * destination. */
 uint32_t root_overdue_shard(const struct route *route, const struct router_shard *shard);
-/* Ends the routes of which that is so. */
+/* Cancels the routes that need an overdue shard. */
 void root_tick(struct router *router);
-/* What the shard has told of the root may be out of date. */
-void root_forget(struct router_shard *shard);
-/* For parents that can do without silent shards. Adds a part for each shard that `wanted` names and that answers, or
- * for each if none does. False: the parent has failed. */
-bool lenient_add_parts(struct route *parent, const struct kv_request *request,
-                       bool (*wanted)(const struct router_shard *shard));
-/* To be called by their on_part. True: go on with what the parts have brought. `has_some`: there is something to show
- * even if they bring nothing. */
-bool lenient_is_over(struct route *parent, const struct route *part, bool has_some);
+/* Marks the shard's cached attributes of the root as stale. */
+void root_invalidate(struct router_shard *shard);
+/* For parents that accept partial results: adds a subrequest for each responsive shard that `wanted` selects, or for
+ * all selected shards if none is responsive. Returns false if the parent has failed. */
+bool partial_add_subrequests(struct route *parent, const struct kv_request *request,
+                             bool (*wanted)(const struct router_shard *shard));
+/* Call this from such a parent's on_subrequest. Returns true if the parent should finish with the replies so far.
+ * `has_some` means that a result exists even without any reply. */
+bool partial_is_complete(struct route *parent, const struct route *sub, bool has_some);
 
 /* --- route_all.c --- */
 
 bool all_begin(struct route *route);
-/* Asks for the shard's `figures`, in a later tick. */
-void all_ask_figures(struct router_shard *shard);
+/* Requests the shard's statfs in a later tick, and caches the reply. */
+void all_prefetch_statfs(struct router_shard *shard);
 
 #endif

@@ -1,4 +1,4 @@
-/* Merges the sessions at all shards into one. Internal to the router; only session_mux.c uses the fields. */
+/* Presents the sessions at all shards as one session. Internal to the router; only session_mux.c uses the fields. */
 #ifndef KV_CLIENT_ROUTE_SESSION_MUX_H
 #define KV_CLIENT_ROUTE_SESSION_MUX_H
 
@@ -9,24 +9,25 @@
 struct route;
 struct router_shard;
 
-/* Numbered messages of the shards that await an answer, under numbers of the router's. */
-struct relayed {
-    struct buf items; /* struct relayed_item, in session_mux.c; oldest first */
+/* Maps the router's sequence numbers to the shards' unacknowledged messages. */
+struct sequence_map {
+    struct buf items; /* struct sequence_item (session_mux.c), oldest first */
     uint64_t last;
 };
 
-/* Zeroed: empty. */
-struct relay {
-    struct relayed recalls, questions;
-    struct places asked;    /* ids in questions without an answer; `count`: in how many */
-    struct buf asked_order; /* of each such id two uint64_t: the question's number, the id */
-    struct places holds;    /* `count`: how often it is held; `released`: releases that the router has done ahead */
+/* A zeroed struct is empty. */
+struct session_mux {
+    struct sequence_map recalls, queries;
+    struct id_shard_map queried; /* ids in outstanding in-use queries; `count` is the number of queries */
+    struct buf queried_order;    /* a pair of uint64_t for each such id: query number, id */
+    /* held inodes; `count` is the number of holds, `released` those released early by the router */
+    struct id_shard_map holds;
 };
 
-/* Called by route_admit. True: the request is `keep` or `release`, and the relay has handled it. */
-bool relay_begin(struct route *route);
-/* Notes the node that this answer holds for the session. */
-void relay_learn(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
-void relay_close(struct relay *relay);
+/* Handles `keep` and `release` for route_admit. Returns false for any other request. */
+bool session_mux_begin(struct route *route);
+/* Records the shard of an inode that this reply makes the session hold. */
+void session_mux_record_hold(struct router_shard *shard, enum kv_op op, const struct kv_reply *reply);
+void session_mux_close(struct session_mux *mux);
 
 #endif

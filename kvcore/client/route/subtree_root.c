@@ -3,10 +3,10 @@
 static void swap_ref(uint64_t root, struct kv_ref *ref)
 {
     if (ref->kind != KV_REF_KEY)
-        ref->id = root_swap(root, ref->id);
+        ref->id = subtree_root_swap(root, ref->id);
 }
 
-struct kv_request root_request(uint64_t root, const struct kv_request *request)
+struct kv_request subtree_root_request(uint64_t root, const struct kv_request *request)
 {
     struct kv_request copy = *request;
     swap_ref(root, &copy.node);
@@ -14,19 +14,19 @@ struct kv_request root_request(uint64_t root, const struct kv_request *request)
     return copy;
 }
 
-/* Entries of a listing need no conversion: none of them is the root, since a directory has only one place. */
-void root_reply(uint64_t root, struct kv_reply *reply)
+/* Directory entries need no translation: a directory has only one parent, so no entry is the root. */
+void subtree_root_reply(uint64_t root, struct kv_reply *reply)
 {
     struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
     if (!reply->error && reply->kind == KV_REPLY_ATTR)
-        reply->attr.id = root_swap(root, reply->attr.id);
+        reply->attr.id = subtree_root_swap(root, reply->attr.id);
     for (size_t i = 0; touched && i < reply->touched_count; i++)
-        touched[i].id = root_swap(root, touched[i].id);
+        touched[i].id = subtree_root_swap(root, touched[i].id);
 }
 
-void root_recall(uint64_t root, const struct kv_recall *recall)
+void subtree_root_recall(uint64_t root, const struct kv_recall *recall)
 {
     struct kv_change *changes = (struct kv_change *)(uintptr_t)recall->changes;
     for (size_t i = 0; i < recall->count; i++)
-        changes[i].id = root_swap(root, changes[i].id);
+        changes[i].id = subtree_root_swap(root, changes[i].id);
 }

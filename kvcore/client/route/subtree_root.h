@@ -1,8 +1,8 @@
-/* Shows a client one directory of the store as if it were the root, so that the client sees only what is below it.
+/* Presents one directory of the store as the root, so that a client sees only that subtree.
  *
- * The root's id is 1. So the ids of the root and of the directory change places in every message between the client's
- * user and the server. To the user that looks like a whole store: 1 is the directory, and no answer about it leads out.
- * Whole keys (KV_REF_KEY) stay as they are: they begin at the store's own root.
+ * The root's id is 1, so the ids of the root and of the directory are swapped in every message between the caller and
+ * the server. The caller sees a complete store in which inode 1 is the directory, and no reply leads outside it. Full
+ * keys (KV_REF_KEY) are not translated: they start at the store's real root.
  */
 #ifndef KV_CLIENT_ROUTE_SUBTREE_ROOT_H
 #define KV_CLIENT_ROUTE_SUBTREE_ROOT_H
@@ -11,22 +11,21 @@
 #include "kvcore/rpc/recall.h"
 #include "kvcore/rpc/request.h"
 
-/* Converts an id between the client's user and the server, in either direction: the user's 1 is the server's `root`.
- * `root` 0: both use the same ids. */
-static inline uint64_t root_swap(uint64_t root, uint64_t id)
+/* Translates an id in either direction: the caller's 1 is the server's `root`. If `root` is 0, the id is unchanged. */
+static inline uint64_t subtree_root_swap(uint64_t root, uint64_t id)
 {
     if (!root || (id != ROOT_ID && id != root))
         return id;
     return id == ROOT_ID ? root : ROOT_ID;
 }
 
-/* A copy of the user's request with the server's ids. Borrows what the request borrows. Lists of nodes are not
- * converted: release, keep and claim never name the root, and client_report_inuse converts its own. */
-struct kv_request root_request(uint64_t root, const struct kv_request *request);
+/* Returns a shallow copy of the caller's request with the server's ids. Lists of inodes are not translated: `release`,
+ * `keep` and `claim` never refer to the root, and client_report_inuse translates its own list. */
+struct kv_request subtree_root_request(uint64_t root, const struct kv_request *request);
 
-/* These turn the server's ids in a message into the user's. Attributes and changes are converted in place: they belong
- * to the decoder, which made them for this message. */
-void root_reply(uint64_t root, struct kv_reply *reply);
-void root_recall(uint64_t root, const struct kv_recall *recall);
+/* Translate the server's ids in a message to the caller's. Attributes and invalidations are modified in place, which is
+ * safe because the decoder allocated them for this message. */
+void subtree_root_reply(uint64_t root, struct kv_reply *reply);
+void subtree_root_recall(uint64_t root, const struct kv_recall *recall);
 
 #endif

@@ -594,7 +594,7 @@ c.sendall(b"220 mail.example ESMTP\r\n")
 c.recv(1000)
 c.recv(1)' >"$T/port" 3>&- &
     wait_until test -s "$T/port"
-    says 1 'there is no kvfs store' kvfs "kv://127.0.0.1:$(cat "$T/port")" "$M"
+    says 1 'is not a kvfs store' kvfs "kv://127.0.0.1:$(cat "$T/port")" "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 

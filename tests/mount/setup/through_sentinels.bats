@@ -28,6 +28,6 @@ teardown() {
     start_watched
     mount_kvfs "$WATCHED" "$T/mnt"
     mkdir "$T/other"
-    says 1 "no shard is watched under the name 'other'" kvfs "kv+sentinel://$SENTINELS/other" "$T/other"
+    says 1 "no shard is monitored under the name 'other'" kvfs "kv+sentinel://$SENTINELS/other" "$T/other"
     says 1 "/cache mkdir -p 'none'" kvfs "$WATCHED/none" "$T/other"
 }

@@ -87,7 +87,7 @@ static void lose_line(struct leg *leg)
     leg->line = NULL;
     leg->is_up = false;
     user_forget(leg, NULL);
-    router_shard_lapsed(leg->entry);
+    router_shard_expired(leg->entry);
     sim_later(1 + sim_below(RETRY_MS), on_connect, leg);
     router_shard_down(leg->entry);
 }
@@ -113,7 +113,7 @@ static void claim(struct leg *leg)
         line_request(
             leg->line, 0,
             &(struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = kv_ref_id(user->locked)});
-    if (user->held && router_filter_claim(leg->entry, &held, 1))
+    if (user->held && router_filter_reclaim(leg->entry, &held, 1))
         line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .nodes = &held, .node_count = 1});
     line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM});
 }
@@ -131,11 +131,11 @@ static void on_hello(struct leg *leg)
     struct kv_reply reply;
     struct flight *flight;
     CHECK(decode_result(universe.decoder, KV_OP_HELLO, 0, &reply) == 0 && reply.error == 0);
-    const struct router_claim says = {field_of(&reply, "cluster"), field_of(&reply, "map"),
-                                      (uint32_t)field_of(&reply, "number")};
+    const struct router_identity says = {field_of(&reply, "cluster"), field_of(&reply, "map"),
+                                         (uint32_t)field_of(&reply, "number")};
     if (field_of(&reply, "restarted"))
         claim(leg);
-    router_shard_is(leg->entry, &says);
+    router_shard_identify(leg->entry, &says);
     router_shard_up(leg->entry);
     if (leg->is_closed)
         return;
@@ -170,7 +170,7 @@ static void on_kept(struct kv_call *call, const struct kv_reply *reply) { (void)
 
 static void on_gone(struct leg *leg, const struct kv_gone *gone)
 {
-    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = router_gone(leg->entry, gone)};
+    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = router_inuse_query(leg->entry, gone)};
     struct kv_call *call = sim_alloc(sizeof *call);
     call->on_reply = on_kept;
     backend_submit(router_backend(leg->user->router), &keep, call);
@@ -324,7 +324,7 @@ static void wake(void *user, int64_t at_ms)
 void user_open(struct actor *user, unsigned number, bool is_mount)
 {
     static const struct router_ops ops = {
-        .open = open_leg, .close = close_leg, .now_ms = now_ms, .wake = wake, .tell = tell};
+        .open = open_leg, .close = close_leg, .now_ms = now_ms, .wake = wake, .notify = tell};
     struct slot_map *map;
     *user = (struct actor){.number = number, .is_mount = is_mount};
     CHECK(router_new(&ops, user, &(struct router_options){.for_mount = is_mount}, &user->router) == 0);

@@ -141,7 +141,7 @@ static void another_protocol_is_named_as_such(void **state)
     call_start(f, &call, KV_OP_GET, 5);
     run_until(f, call.ended);
     assert_int_equal(call.error, -EPROTO);
-    assert_non_null(strstr(call.text, "what answers there is no kvfs store"));
+    assert_non_null(strstr(call.text, "the peer is not a kvfs store"));
 }
 
 static void a_server_that_loads_is_waited_for(void **state)
@@ -171,7 +171,7 @@ static void a_server_that_is_silent_is_tried_again(void **state)
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
     run_until(f, f->downs == 1);
-    assert_non_null(strstr(f->state, "no answer to our hello within"));
+    assert_non_null(strstr(f->state, "no reply to hello within"));
     assert_int_equal(f->peer.accepted, 1);
     assert_false(call.ended);
     f->peer.hello_silent = false;
@@ -436,7 +436,7 @@ static void bytes_that_are_no_message_break_the_connection(void **state)
     run_until(f, f->peer.count == 2);
     assert_int_equal(buf_append(&f->peer.requests[0].from->out, "\xc1", 1), 0);
     conn_flush_soon(f->peer.requests[0].from);
-    after_nonsense_all_goes_on(f, &get, &append, "no MessagePack-RPC");
+    after_nonsense_all_goes_on(f, &get, &append, "invalid MessagePack-RPC");
 }
 
 int main(void)

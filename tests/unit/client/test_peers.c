@@ -152,7 +152,7 @@ static void a_timeout_in_silence_retires_the_connection(void **state)
     peer_answer(&f.peer.requests[1]);
     expect_end(&later, 0, "12"); /* so the answer to hello has been heard, too */
     call(&hasty, 22, SHORT_MS);
-    expect_end(&hasty, -ETIMEDOUT, "no answer within 50 ms");
+    expect_end(&hasty, -ETIMEDOUT, "no reply within 50 ms");
     later = (struct outcome){0};
     f.peer.on_request = on_request;
     call(&later, 33, LONG_MS);
@@ -173,7 +173,7 @@ static void a_timeout_beside_other_answers_keeps_the_connection(void **state)
     call(&other, 22, LONG_MS);
     loop_until(&f.loop, f.peer.count == 2);
     peer_answer(&f.peer.requests[1]);
-    expect_end(&hasty, -ETIMEDOUT, "no answer");
+    expect_end(&hasty, -ETIMEDOUT, "no reply");
     f.peer.on_request = on_request;
     call(&later, 33, LONG_MS);
     expect_end(&later, 0, "33");
@@ -274,7 +274,7 @@ static void a_callback_may_call_again_after_a_timeout_a_break_and_an_answer(void
     (void)state;
     struct outcome last = {0}, answered = {.next = &last}, broken = {.next = &answered}, hasty = {.next = &broken};
     call(&hasty, 11, SHORT_MS);
-    expect_end(&hasty, -ETIMEDOUT, "no answer");
+    expect_end(&hasty, -ETIMEDOUT, "no reply");
     loop_until(&f.loop, f.peer.count && f.peer.requests[f.peer.count - 1].tag == 99);
     f.peer.on_request = on_request;
     peer_drop(&f.peer);

@@ -83,33 +83,33 @@ static void places_agree_with_an_array(void **state)
 {
     enum { IDS = 500 };
     struct chance chance = chance_start("places");
-    struct places places = {0};
+    struct id_shard_map places = {0};
     uint32_t model[IDS] = {0};
     (void)state;
     for (uint32_t step = 1; step < 50000; step++) {
         size_t at = chance_below(&chance, IDS);
         uint64_t id = id_make(at % 7, at + 1);
-        struct place *found = places_find(&places, id);
+        struct id_shard_entry *found = id_shard_map_find(&places, id);
         assert_int_equal(found ? found->shard : 0, model[at]);
         model[at] = chance_below(&chance, 2) ? step : 0;
         if (model[at])
-            places_add(&places, id)->shard = step;
+            id_shard_map_add(&places, id)->shard = step;
         else
-            places_remove(&places, found);
+            id_shard_map_remove(&places, found);
     }
-    places_clear(&places);
+    id_shard_map_clear(&places);
 }
 
 static void places_keep_their_bound_and_the_newest(void **state)
 {
-    struct places places = {.count_max = 128};
+    struct id_shard_map places = {.count_max = 128};
     (void)state;
     for (uint64_t id = 1; id < 5000; id++) {
-        places_add(&places, id)->shard = 1;
-        assert_non_null(places_find(&places, id));
+        id_shard_map_add(&places, id)->shard = 1;
+        assert_non_null(id_shard_map_find(&places, id));
         assert_true(places.count <= 128 && places.capacity <= 256);
     }
-    places_clear(&places);
+    id_shard_map_clear(&places);
 }
 
 int main(void)

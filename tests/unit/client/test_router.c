@@ -704,8 +704,8 @@ static void a_node_is_kept_and_released_at_the_shard_that_asked(void **state)
     const struct kv_ref ref = kv_ref_id(id);
     (void)state;
     begin(7, true);
-    router_gone(world.fakes[3].shard, &(struct kv_gone){8, &id, 1});
-    uint64_t number = router_gone(world.fakes[2].shard, &(struct kv_gone){2, &other, 1});
+    router_inuse_query(world.fakes[3].shard, &(struct kv_gone){8, &id, 1});
+    uint64_t number = router_inuse_query(world.fakes[2].shard, &(struct kv_gone){2, &other, 1});
     ended(ask((struct kv_request){.op = KV_OP_KEEP, .ticket = number, .nodes = &ref, .node_count = 1}), 0);
     assert_true(next_at(2, KV_OP_KEEP)->request.ticket == 2 && next_at(2, KV_OP_KEEP)->request.node_count == 0);
     assert_true(next_at(3, KV_OP_KEEP)->request.ticket == 8 && next_at(3, KV_OP_KEEP)->first_id == id);
@@ -723,9 +723,9 @@ static void a_node_is_claimed_only_where_it_will_be_released(void **state)
     struct kv_ref nodes[] = {kv_ref_id(id), kv_ref_id(unknown)};
     (void)state;
     begin(7, true);
-    router_late(world.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
-    assert_int_equal(router_filter_claim(world.fakes[3].shard, nodes, 2), 2);
-    assert_int_equal(router_filter_claim(world.fakes[1].shard, nodes, 2), 1);
+    router_late_reply(world.fakes[3].shard, KV_OP_TMPFILE, &(struct kv_reply){.kind = KV_REPLY_ATTR, .attr.id = id});
+    assert_int_equal(router_filter_reclaim(world.fakes[3].shard, nodes, 2), 2);
+    assert_int_equal(router_filter_reclaim(world.fakes[1].shard, nodes, 2), 1);
     assert_int_equal(nodes[0].id, unknown);
 }
 
@@ -734,10 +734,10 @@ static void a_node_must_be_the_shard_that_the_map_says(void **state)
     (void)state;
     begin(7, true);
     const struct router_shard *shard = world.fakes[2].shard;
-    assert_true(router_shard_accepts(shard, &(struct router_claim){7, 1, 2}, false));
-    assert_false(router_shard_accepts(shard, &(struct router_claim){7, 1, 3}, true));
-    assert_false(router_shard_accepts(shard, &(struct router_claim){8, 1, 2}, true));
-    assert_false(router_shard_accepts(shard, &(struct router_claim){0}, true));
+    assert_true(router_shard_accepts(shard, &(struct router_identity){7, 1, 2}, false));
+    assert_false(router_shard_accepts(shard, &(struct router_identity){7, 1, 3}, true));
+    assert_false(router_shard_accepts(shard, &(struct router_identity){8, 1, 2}, true));
+    assert_false(router_shard_accepts(shard, &(struct router_identity){0}, true));
 }
 
 static void freeing_ends_each_call_once(void **state)
