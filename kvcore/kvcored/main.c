@@ -13,7 +13,7 @@
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
-#include "replica/migrate/courier.h"
+#include "replica/migrate/migrator_io.h"
 #include "sentinel/duty.h"
 
 #include <limits.h>

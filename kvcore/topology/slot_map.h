@@ -6,7 +6,7 @@
  *
  *    writer                changes
  *    `kv cluster`          adds and removes shards without slots; begins or cancels a migration
- *    a migration's source  ends it: assigns the slots to the target, or cancels (replica/migrate/mover.h)
+ *    a migration's source  ends it: assigns the slots to the target, or cancels (replica/migrate/migrator.h)
  *    a primary             updates the addresses of its shard
  *
  * Invariants, checked by slot_map_decode: shards are sorted by number, and no number is reused. Every slot is owned by

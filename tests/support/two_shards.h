@@ -8,7 +8,7 @@
 #include "kvcore/store/migrate/carry.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
-#include "replica/migrate/mover.h"
+#include "replica/migrate/migrator.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

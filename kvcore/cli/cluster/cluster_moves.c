@@ -1,8 +1,8 @@
 /* Carries a plan out: begins its moves, as many side by side as the shards allow, and follows them to their end.
  *
- * A move's source drives it and ends it (replica/migrate/mover.h). The tool asks the source how it gets on, and reads
- * the register only when that has a newer map, so as not to get in the way of its swap. After a move that was cancelled
- * the plan is made anew, since a new hard link may have been the reason.
+ * A move's source drives it and ends it (replica/migrate/migrator.h). The tool asks the source how it gets on, and
+ * reads the register only when that has a newer map, so as not to get in the way of its swap. After a move that was
+ * cancelled the plan is made anew, since a new hard link may have been the reason.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster.h"

@@ -1,5 +1,5 @@
 /* Takes one file to another shard, for a rename or for the first name of a file from `tmpfile`. Pure. This is the
- * source's side; replica/migrate/mover.h sends the messages, and exec_take.c receives them.
+ * source's side; replica/migrate/migrator.h sends the messages, and exec_take.c receives them.
  *
  *   source                                               target
  *   logs an INTENT: requests that meet the file wait

@@ -1,4 +1,4 @@
-/* The operation `carry`, and the target's side of a move (replica/migrate/mover.h).
+/* The operation `carry`, and the target's side of a move (replica/migrate/migrator.h).
  *
  * The target applies the source's stream to its own tree, where nobody sees it (shard_runtime.h), and answers as it
  * does any change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and

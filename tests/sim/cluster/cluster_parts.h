@@ -7,7 +7,7 @@
 #include "kvcore/client/route/router.h"
 #include "kvcore/engine/writer/recorder.h"
 #include "kvcore/rpc/message.h"
-#include "replica/migrate/mover.h"
+#include "replica/migrate/migrator.h"
 #include "tests/sim/cluster/cluster_model.h"
 #include "tests/sim/cluster/cluster_world.h"
 #include "tests/support/seed.h"

@@ -1,5 +1,5 @@
-/* Every order of events while one slot moves between two shards, there and back, in a model of replica/migrate/mover.h. The
- * rules hold, and each one that is left out is missed.
+/* Every order of events while one slot moves between two shards, there and back, in a model of
+ * replica/migrate/migrator.h. The rules hold, and each one that is left out is missed.
  *
  * A shard is its log, of which a part is safe; a failover drops the rest, and all that was in memory. What was sent may
  * arrive at any later time, again, or never. That covers deposed primaries, whose batches and swaps are just late. A

@@ -1,10 +1,10 @@
-/* The source's side of a move; mover.h has the picture. */
+/* The source's side of a move; migrator.h has the picture. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
-#include "replica/migrate/mover_parts.h"
+#include "replica/migrate/migrator_internal.h"
 
 #include <stdarg.h>
 #include <stdio.h>

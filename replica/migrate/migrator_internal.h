@@ -1,9 +1,9 @@
 /* What the files of the mover share. */
-#ifndef KV_REPLICA_MIGRATE_MOVER_PARTS_H
-#define KV_REPLICA_MIGRATE_MOVER_PARTS_H
+#ifndef KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
+#define KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
 
 #include "kvcore/store/migrate/carry.h"
-#include "replica/migrate/mover.h"
+#include "replica/migrate/migrator.h"
 
 enum {
     MOVER_POLL_MS = 1,   /* while a sync or recalls are awaited */
@@ -78,7 +78,7 @@ static inline const struct slot_ownership *mover_placement(const struct mover *m
     return &mover->store->state.ownership;
 }
 
-/* --- mover.c --- */
+/* --- migrator.c --- */
 
 /* The next step is due in so many ms at the latest. */
 void mover_wake_in(struct mover *mover, int64_t ms);
@@ -87,7 +87,7 @@ bool mover_may_send(struct mover *mover, const struct errand *errand);
 /* Completes the message with what all have, and sends it. */
 void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct carry *carry, bool with_map);
 
-/* --- mover_slots.c, mover_files.c --- */
+/* --- migrator_slots.c, migrator_renames.c --- */
 
 void move_step(struct mover *mover);
 /* `carried` is NULL if the reply is an error. */

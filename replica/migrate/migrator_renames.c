@@ -5,7 +5,7 @@
 #include "kvcore/store/migrate/transfer.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
-#include "replica/migrate/mover_parts.h"
+#include "replica/migrate/migrator_internal.h"
 
 #include <stdio.h>
 

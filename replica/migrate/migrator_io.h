@@ -1,11 +1,11 @@
-/* Carries out what the mover (mover.h) asks for, with the other shards, the sentinels and the log. A node outside any
- * cluster pays one comparison for each effect.
+/* Carries out what the mover (migrator.h) asks for, with the other shards, the sentinels and the log. A node outside
+ * any cluster pays one comparison for each effect.
  *
  * Links to other nodes are made when needed (kvcore/client/link/peers.h). A shard's primary is looked for where it last
  * was, then where a replica says, then at the shard's other addresses in turn; likewise a sentinel that answers.
  */
-#ifndef KV_REPLICA_MIGRATE_COURIER_H
-#define KV_REPLICA_MIGRATE_COURIER_H
+#ifndef KV_REPLICA_MIGRATE_MIGRATOR_IO_H
+#define KV_REPLICA_MIGRATE_MIGRATOR_IO_H
 
 #include "replica/host/replication.h"
 

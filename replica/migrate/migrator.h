@@ -22,8 +22,8 @@
  * A TRANSFER takes one file to another shard for a rename (kvcore/store/migrate/transfer.h). It is sent until the
  * target has said yes or no, by whoever is the primary.
  */
-#ifndef KV_REPLICA_MIGRATE_MOVER_H
-#define KV_REPLICA_MIGRATE_MOVER_H
+#ifndef KV_REPLICA_MIGRATE_MIGRATOR_H
+#define KV_REPLICA_MIGRATE_MIGRATOR_H
 
 #include "kvcore/store/exec/store.h"
 #include "kvcore/topology/slot_map.h"

@@ -3,7 +3,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/sweep.h"
 #include "kvcore/store/ops/exec_carry.h"
-#include "replica/migrate/mover_parts.h"
+#include "replica/migrate/migrator_internal.h"
 
 #include <stdlib.h>
 

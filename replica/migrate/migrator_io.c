@@ -1,4 +1,4 @@
-#include "replica/migrate/courier.h"
+#include "replica/migrate/migrator_io.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
@@ -7,7 +7,7 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 #include "replica/host/replication_internal.h"
-#include "replica/migrate/mover.h"
+#include "replica/migrate/migrator.h"
 
 #include <stdio.h>
 #include <stdlib.h>
