@@ -27,8 +27,8 @@ struct daemon {
     struct engine engine;
     struct server *server;
     struct replication membership;
-    struct courier *courier; /* NULL: there is none yet */
-    int port;                /* the first on which the server listens */
+    struct migrator_io *courier; /* NULL: there is none yet */
+    int port;                    /* the first on which the server listens */
     struct end_signals signals;
     struct duty *duty;
     struct login login; /* at other nodes and sentinels */
@@ -56,7 +56,7 @@ static void on_courier_closed(void *user)
 static void on_server_closed(void *user)
 {
     struct daemon *daemon = user;
-    courier_free(daemon->courier, on_courier_closed, daemon);
+    migrator_io_free(daemon->courier, on_courier_closed, daemon);
 }
 
 /* Closes everything in order. The loop ends when that is done. */
@@ -114,7 +114,7 @@ static void on_loaded(void *user, int rc, const char *why)
         say_ready(daemon);
     if (rc == 0)
         rc = replication_start(&daemon->membership, &errmsg);
-    if (rc == 0 && (rc = courier_new(&daemon->membership, &daemon->courier)) < 0)
+    if (rc == 0 && (rc = migrator_io_new(&daemon->membership, &daemon->courier)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
         return;

@@ -1,4 +1,4 @@
-/* The mover's steps, its messages, and its dealings with the register. */
+/* The migrator's main step, its messages to other shards, and its use of the slot map's register. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/sweep.h"
@@ -8,273 +8,278 @@
 #include <stdlib.h>
 
 enum {
-    SWEEP_NODES = 256,
-    SWEEP_FULL_MS = 1000,
+    PURGE_INODES = 256,
+    PURGE_RETRY_MS = 1000,
     STALLED_POLL_MS = 1000,
-    READ_MOVING_MS = 500,
-    READ_ARRIVED_MS = 100, /* the source tells the target; this is in case it has failed */
-    READ_BEHIND_MS = 100,  /* while clients name a shard that the map lacks */
-    HEDGE_MS = 150,        /* then a swap goes to another sentinel as well */
-    CONSULTS_MAX = 3,
+    READ_MIGRATING_MS = 500,
+    READ_IMPORTED_MS = 100, /* fallback in case the source fails before notifying the target */
+    READ_BEHIND_MS = 100,   /* while clients refer to a shard that the map lacks */
+    HEDGE_MS = 150,         /* after this, a compare-and-swap goes to another sentinel as well */
+    REGISTER_CALLS_MAX = 3,
     REGISTER_FAILED_MS = 50,
     ADDRESSES_MS = 500,
-    TELLS_MAX = 5,
+    NOTIFIES_MAX = 5,
 };
 
-struct mover *mover_new(struct store *store, const struct mover_io *io, uint64_t chance)
+struct migrator *migrator_new(struct store *store, const struct migrator_host *host, uint64_t seed)
 {
-    struct mover *mover = calloc(1, sizeof *mover);
-    if (mover)
-        *mover = (struct mover){.store = store,
-                                .io = io,
-                                .chance = chance,
-                                .frozen_limit_ms = MOVER_FROZEN_MS,
-                                .term = store->cluster.promotions,
-                                .consulted_ms = INT32_MIN,
-                                .swapped_ms = INT32_MIN};
-    return mover;
+    struct migrator *migrator = calloc(1, sizeof *migrator);
+    if (migrator)
+        *migrator = (struct migrator){.store = store,
+                                      .host = host,
+                                      .seed = seed,
+                                      .frozen_limit_ms = MIGRATOR_FROZEN_MS,
+                                      .generation = store->cluster.promotions,
+                                      .register_call_ms = INT32_MIN,
+                                      .swapped_ms = INT32_MIN};
+    return migrator;
 }
 
-void mover_set_frozen_ms(struct mover *mover, int64_t frozen_ms) { mover->frozen_limit_ms = frozen_ms; }
+void migrator_set_frozen_ms(struct migrator *migrator, int64_t frozen_ms) { migrator->frozen_limit_ms = frozen_ms; }
 
-static void forget(struct mover *mover)
+static void reset(struct migrator *migrator)
 {
-    move_forget(mover);
+    migration_reset(migrator);
     for (int i = 0; i < TRANSFERS_MAX; i++)
-        sending_forget(&mover->sendings[i]);
-    mover->store->cluster.renames_paused = false;
-    mover->tells_left = 0;
-    mover->consulted_ms = INT32_MIN;
-    mover->term = mover->store->cluster.promotions;
+        rename_reset(&migrator->renames[i]);
+    migrator->store->cluster.renames_paused = false;
+    migrator->notifies_left = 0;
+    migrator->register_call_ms = INT32_MIN;
+    migrator->generation = migrator->store->cluster.promotions;
 }
 
-void mover_free(struct mover *mover)
+void migrator_free(struct migrator *migrator)
 {
-    if (!mover)
+    if (!migrator)
         return;
-    forget(mover);
-    free(mover->addresses);
-    free(mover);
+    reset(migrator);
+    free(migrator->addresses);
+    free(migrator);
 }
 
-void mover_locate(struct mover *mover, const char *addresses)
+void migrator_set_addresses(struct migrator *migrator, const char *addresses)
 {
-    if (addresses && mover->addresses && strcmp(addresses, mover->addresses) == 0)
+    if (addresses && migrator->addresses && strcmp(addresses, migrator->addresses) == 0)
         return;
-    free(mover->addresses);
-    mover->addresses = addresses ? strdup(addresses) : NULL;
+    free(migrator->addresses);
+    migrator->addresses = addresses ? strdup(addresses) : NULL;
 }
 
-/* May the mover act? If its term is over, it forgets that. */
-static bool is_at_work(struct mover *mover)
+/* Returns whether the migrator may act. Discards its state if it may not, or if the node has been promoted again. */
+static bool is_active(struct migrator *migrator)
 {
-    const struct store *store = mover->store;
-    bool works = !store->follows && !store->loading && store->state.ownership.map;
-    if (!works || mover->term != store->cluster.promotions)
-        forget(mover);
-    return works;
+    const struct store *store = migrator->store;
+    bool can_act = !store->follows && !store->loading && store->state.ownership.map;
+    if (!can_act || migrator->generation != store->cluster.promotions)
+        reset(migrator);
+    return can_act;
 }
 
-void mover_wake_in(struct mover *mover, int64_t ms)
+void migrator_wake_in(struct migrator *migrator, int64_t ms)
 {
     ms = ms > 0 ? ms : 0;
-    mover->wake_ms = ms < mover->wake_ms ? ms : mover->wake_ms;
+    migrator->wake_ms = ms < migrator->wake_ms ? ms : migrator->wake_ms;
 }
 
 /* --- other shards --- */
 
-bool mover_may_send(struct mover *mover, const struct errand *errand)
+bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc)
 {
-    if (!errand->tag && mover->now_ms < errand->again_ms)
-        mover_wake_in(mover, errand->again_ms - mover->now_ms);
-    return !errand->tag && mover->now_ms >= errand->again_ms;
+    if (!rpc->tag && migrator->now_ms < rpc->retry_ms)
+        migrator_wake_in(migrator, rpc->retry_ms - migrator->now_ms);
+    return !rpc->tag && migrator->now_ms >= rpc->retry_ms;
 }
 
-void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct carry *carry, bool with_map)
+void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct carry *request,
+                   bool with_map)
 {
-    const struct store *store = mover->store;
-    const struct slot_ownership *placement = mover_placement(mover);
-    const struct map_shard *shard = slot_map_shard(placement->map, to);
+    const struct store *store = migrator->store;
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    const struct map_shard *shard = slot_map_shard(ownership->map, to);
     struct buf map = {0}, message = {0};
-    int rc = !shard ? -ENOENT : with_map ? slot_map_encode(&map, placement->map) : 0;
-    carry->cluster = placement->map->cluster;
-    carry->from = placement->number;
-    carry->to = to;
-    carry->map_version = placement->map->version;
-    carry->map = buf_bytes(&map);
-    carry->version = state_version(&store->state, store->state.index);
-    carry->timeline_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    int rc = !shard ? -ENOENT : with_map ? slot_map_encode(&map, ownership->map) : 0;
+    request->cluster = ownership->map->cluster;
+    request->from = ownership->number;
+    request->to = to;
+    request->map_version = ownership->map->version;
+    request->map = buf_bytes(&map);
+    request->version = state_version(&store->state, store->state.index);
+    request->timeline_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
     if (rc == 0)
-        rc = carry_encode(&message, carry);
+        rc = carry_encode(&message, request);
     if (rc == 0)
-        rc = mover->io->carry(mover->io->user, shard, buf_bytes(&message),
-                              carry->kind == CARRY_LAST || (carry->kind == CARRY_FILE && !carry->next), ++mover->tags);
+        rc = migrator->host->send(migrator->host->user, shard, buf_bytes(&message),
+                                  request->kind == CARRY_LAST || (request->kind == CARRY_FILE && !request->next),
+                                  ++migrator->tags);
     buf_close(&map);
     buf_close(&message);
-    errand->tag = rc == 0 ? mover->tags : 0;
-    errand->again_ms = rc == 0 ? 0 : mover->now_ms + MOVER_AGAIN_MS;
+    rpc->tag = rc == 0 ? migrator->tags : 0;
+    rpc->retry_ms = rc == 0 ? 0 : migrator->now_ms + MIGRATOR_RETRY_MS;
     if (rc < 0)
-        mover_wake_in(mover, MOVER_AGAIN_MS);
+        migrator_wake_in(migrator, MIGRATOR_RETRY_MS);
 }
 
-/* Is this the errand's answer? Then the next message may follow, after a pause if this one has failed. */
-static bool ends(struct mover *mover, struct errand *errand, uint64_t tag, const struct carried *carried)
+/* Returns whether the reply belongs to this RPC. If so, the next message may follow, after a pause if this one
+ * failed. */
+static bool complete_rpc(struct migrator *migrator, struct pending_rpc *rpc, uint64_t tag, const struct carried *result)
 {
-    if (errand->tag != tag)
+    if (rpc->tag != tag)
         return false;
-    errand->tag = 0;
-    errand->again_ms = mover->now_ms + (!carried                           ? MOVER_AGAIN_MS
-                                        : carried->status == CARRIED_LATER ? 2 * MOVER_POLL_MS
-                                                                           : 0);
+    rpc->tag = 0;
+    rpc->retry_ms = migrator->now_ms + (!result                           ? MIGRATOR_RETRY_MS
+                                        : result->status == CARRIED_LATER ? 2 * MIGRATOR_POLL_MS
+                                                                          : 0);
     return true;
 }
 
-void mover_carried(struct mover *mover, uint64_t tag, const struct kv_reply *reply, int64_t now_ms)
+void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct kv_reply *reply, int64_t now_ms)
 {
-    static const struct kv_reply no_lease = {.error = KV_BUSY, .text = "this primary waits for its lease"};
+    static const struct kv_reply no_lease = {.error = KV_BUSY, .text = "this primary is waiting for its lease"};
     struct carried decoded;
-    mover->now_ms = now_ms;
-    if (!is_at_work(mover))
+    migrator->now_ms = now_ms;
+    if (!is_active(migrator))
         return;
-    if (!reply->error && !store_may_log(mover->store)) /* handled as a lost reply: the message is sent again */
+    if (!reply->error && !store_may_log(migrator->store)) /* handled as a lost reply: the message is sent again */
         reply = &no_lease;
-    const struct carried *carried =
+    const struct carried *result =
         !reply->error && carried_decode(kv_reply_bytes(reply), &decoded) == 0 ? &decoded : NULL;
-    if (carried && carried->map.len)
-        (void)store_adopt_map(mover->store, carried->map);
-    if (ends(mover, &mover->move.errand, tag, carried))
-        move_answered(mover, carried, reply);
-    if (ends(mover, &mover->telling, tag, carried) && carried)
-        mover->tells_left = 0;
+    if (result && result->map.len)
+        (void)store_adopt_map(migrator->store, result->map);
+    if (complete_rpc(migrator, &migrator->migration.rpc, tag, result))
+        migration_handle_reply(migrator, result, reply);
+    if (complete_rpc(migrator, &migrator->notify_rpc, tag, result) && result)
+        migrator->notifies_left = 0;
     for (int i = 0; i < TRANSFERS_MAX; i++)
-        if (ends(mover, &mover->sendings[i].errand, tag, carried))
-            sending_answered(mover, &mover->sendings[i], carried, reply);
+        if (complete_rpc(migrator, &migrator->renames[i].rpc, tag, result))
+            rename_handle_reply(migrator, &migrator->renames[i], result, reply);
 }
 
-static void tell_target(struct mover *mover)
+static void notify_target(struct migrator *migrator)
 {
-    const struct map_migration *move = mover_placement(mover)->migration;
-    if (mover->move.number && (!move || move->number != mover->move.number)) {
-        mover->told = mover->move.to;
-        mover->tells_left = TELLS_MAX;
-        mover->telling = (struct errand){0};
+    const struct map_migration *migration = migrator_ownership(migrator)->migration;
+    if (migrator->migration.number && (!migration || migration->number != migrator->migration.number)) {
+        migrator->notify_shard = migrator->migration.to;
+        migrator->notifies_left = NOTIFIES_MAX;
+        migrator->notify_rpc = (struct pending_rpc){0};
     }
-    if (!mover->tells_left || !mover_may_send(mover, &mover->telling))
+    if (!migrator->notifies_left || !migrator_can_send(migrator, &migrator->notify_rpc))
         return;
-    mover->tells_left--;
-    mover_send(mover, &mover->telling, mover->told, &(struct carry){.kind = CARRY_MAP}, true);
+    migrator->notifies_left--;
+    migrator_send(migrator, &migrator->notify_rpc, migrator->notify_shard, &(struct carry){.kind = CARRY_MAP}, true);
 }
 
 /* --- the register --- */
 
-void mover_consulted(struct mover *mover, int rc, const struct register_value *value, int64_t now_ms)
+void migrator_handle_register_reply(struct migrator *migrator, int rc, const struct register_value *value,
+                                    int64_t now_ms)
 {
-    mover->now_ms = now_ms;
-    mover->consults--;
-    if (!is_at_work(mover) || !store_may_log(mover->store)) /* the register is read again later */
+    migrator->now_ms = now_ms;
+    migrator->register_calls--;
+    if (!is_active(migrator) || !store_may_log(migrator->store)) /* the register is read again later */
         return;
-    uint64_t version = mover_placement(mover)->map->version;
+    uint64_t version = migrator_ownership(migrator)->map->version;
     if (rc == 0 && value->version > version)
-        (void)store_adopt_map(mover->store, value->bytes);
-    if (mover_placement(mover)->map->version > version)
-        mover->swapped_ms = INT32_MIN; /* what is still wanted is asked for anew */
+        (void)store_adopt_map(migrator->store, value->bytes);
+    if (migrator_ownership(migrator)->map->version > version)
+        migrator->swapped_ms = INT32_MIN; /* a change that is still needed is proposed again immediately */
 }
 
-static void consult(struct mover *mover, const struct register_value *value)
+static void call_register(struct migrator *migrator, const struct register_value *value)
 {
-    const struct mover_io *io = mover->io;
-    mover->consulted_ms = mover->now_ms;
-    if (io->consult(io->user, mover_placement(mover)->map->version, value) == 0)
-        mover->consults++;
+    const struct migrator_host *host = migrator->host;
+    migrator->register_call_ms = migrator->now_ms;
+    if (host->call_register(host->user, migrator_ownership(migrator)->map->version, value) == 0)
+        migrator->register_calls++;
 }
 
-static bool has_other_addresses(const struct mover *mover)
+static bool has_other_addresses(const struct migrator *migrator)
 {
-    const struct slot_ownership *placement = mover_placement(mover);
-    const struct map_shard *own = slot_map_shard(placement->map, placement->number);
-    return own && mover->addresses && strcmp(own->addresses, mover->addresses) != 0;
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    const struct map_shard *own = slot_map_shard(ownership->map, ownership->number);
+    return own && migrator->addresses && strcmp(own->addresses, migrator->addresses) != 0;
 }
 
-static void swap(struct mover *mover)
+static void swap(struct migrator *migrator)
 {
-    const struct slot_ownership *placement = mover_placement(mover);
-    struct slot_map *next = slot_map_next(placement->map);
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    struct slot_map *next = slot_map_next(ownership->map);
     struct buf bytes = {0};
     int rc = next ? 0 : -ENOMEM;
-    if (rc == 0 && mover->move.step >= MOVE_GIVING)
-        slot_map_end_migration(next, placement->number, mover->move.step == MOVE_GIVING);
-    if (rc == 0 && has_other_addresses(mover))
-        rc = slot_map_set_addresses(next, placement->number, mover->addresses);
+    if (rc == 0 && migrator->migration.phase >= MIGRATION_COMMITTING)
+        slot_map_end_migration(next, ownership->number, migrator->migration.phase == MIGRATION_COMMITTING);
+    if (rc == 0 && has_other_addresses(migrator))
+        rc = slot_map_set_addresses(next, ownership->number, migrator->addresses);
     if (rc == 0)
         rc = slot_map_encode(&bytes, next);
-    mover->swapped_ms = mover->now_ms;
+    migrator->swapped_ms = migrator->now_ms;
     if (rc == 0)
-        consult(mover, &(struct register_value){next->version, mover->chance + ++mover->tags, buf_bytes(&bytes)});
+        call_register(migrator,
+                      &(struct register_value){next->version, migrator->seed + ++migrator->tags, buf_bytes(&bytes)});
     buf_close(&bytes);
     slot_map_free(next);
 }
 
-/* True: the time has come. Otherwise sees to the next step. */
-static bool is_due(struct mover *mover, int64_t at_ms)
+/* Returns whether `at_ms` has been reached. If not, schedules a step for that time. */
+static bool is_due(struct migrator *migrator, int64_t at_ms)
 {
-    if (mover->now_ms < at_ms)
-        mover_wake_in(mover, at_ms - mover->now_ms);
-    return mover->now_ms >= at_ms;
+    if (migrator->now_ms < at_ms)
+        migrator_wake_in(migrator, at_ms - migrator->now_ms);
+    return migrator->now_ms >= at_ms;
 }
 
-static void mind_register(struct mover *mover)
+static void poll_register(struct migrator *migrator)
 {
-    const struct slot_ownership *placement = mover_placement(mover);
-    if (placement->stage == STAGE_IMPORTED && mover->stage != STAGE_IMPORTED)
-        mover->consulted_ms = mover->now_ms;
-    mover->stage = placement->stage;
-    bool ends_move = mover->move.step >= MOVE_GIVING;
-    if (ends_move || has_other_addresses(mover)) {
-        int64_t pause_ms = !ends_move ? ADDRESSES_MS : mover->consults ? HEDGE_MS : REGISTER_FAILED_MS;
-        if (mover->consults < CONSULTS_MAX && is_due(mover, mover->swapped_ms + pause_ms)) {
-            swap(mover);
-            mover_wake_in(mover, HEDGE_MS);
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    if (ownership->stage == STAGE_IMPORTED && migrator->stage != STAGE_IMPORTED)
+        migrator->register_call_ms = migrator->now_ms;
+    migrator->stage = ownership->stage;
+    bool ends_migration = migrator->migration.phase >= MIGRATION_COMMITTING;
+    if (ends_migration || has_other_addresses(migrator)) {
+        int64_t pause_ms = !ends_migration ? ADDRESSES_MS : migrator->register_calls ? HEDGE_MS : REGISTER_FAILED_MS;
+        if (migrator->register_calls < REGISTER_CALLS_MAX && is_due(migrator, migrator->swapped_ms + pause_ms)) {
+            swap(migrator);
+            migrator_wake_in(migrator, HEDGE_MS);
         }
         return;
     }
-    int64_t period_ms = placement->stage == STAGE_IMPORTED   ? READ_ARRIVED_MS
-                        : mover->store->cluster.map_is_stale ? READ_BEHIND_MS
-                        : placement->migration               ? READ_MOVING_MS
-                                                             : MOVER_READ_MS;
-    if (mover->consults < (placement->migration ? CONSULTS_MAX - 1 : 1) &&
-        is_due(mover, mover->consulted_ms + period_ms)) {
-        mover->store->cluster.map_is_stale = false;
-        consult(mover, NULL);
-        mover_wake_in(mover, period_ms);
+    int64_t period_ms = ownership->stage == STAGE_IMPORTED      ? READ_IMPORTED_MS
+                        : migrator->store->cluster.map_is_stale ? READ_BEHIND_MS
+                        : ownership->migration                  ? READ_MIGRATING_MS
+                                                                : MIGRATOR_READ_MS;
+    if (migrator->register_calls < (ownership->migration ? REGISTER_CALLS_MAX - 1 : 1) &&
+        is_due(migrator, migrator->register_call_ms + period_ms)) {
+        migrator->store->cluster.map_is_stale = false;
+        call_register(migrator, NULL);
+        migrator_wake_in(migrator, period_ms);
     }
 }
 
-/* A process that never sleeps is not woken first either, so on a busy machine its clients would wait for whole time
- * slices. With the pause the sweep still keeps up with a move. It hurries where slots wait for it, or the shard
- * serves none. */
-static int64_t sweep_pause_ms(const struct mover *mover)
+/* The kernel's scheduler favours processes that sleep, so without a pause the clients of a busy host would wait for
+ * whole time slices. With the pause, the purge still keeps up with a migration. There is no pause if incoming slots are
+ * waiting for the purge, or if the shard serves no slots. */
+static int64_t purge_pause_ms(const struct migrator *migrator)
 {
-    const struct slot_ownership *placement = mover_placement(mover);
-    bool is_target = placement->migration && placement->migration->to == placement->number;
-    return is_target || slot_set_count(&placement->owned) == 0 ? 0 : MOVER_POLL_MS;
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
+    bool is_target = ownership->migration && ownership->migration->to == ownership->number;
+    return is_target || slot_set_count(&ownership->owned) == 0 ? 0 : MIGRATOR_POLL_MS;
 }
 
-int64_t mover_step(struct mover *mover, int64_t now_ms)
+int64_t migrator_step(struct migrator *migrator, int64_t now_ms)
 {
-    struct store *store = mover->store;
-    mover->now_ms = now_ms;
-    mover->wake_ms = INT64_MAX;
-    if (!is_at_work(mover))
+    struct store *store = migrator->store;
+    migrator->now_ms = now_ms;
+    migrator->wake_ms = INT64_MAX;
+    if (!is_active(migrator))
         return INT64_MAX;
     if (!store_may_log(store))
-        return MOVER_AGAIN_MS;
-    tell_target(mover);
-    move_step(mover);
-    sendings_step(mover);
+        return MIGRATOR_RETRY_MS;
+    notify_target(migrator);
+    migration_step(migrator);
+    renames_step(migrator);
     if (store_drop_stalled(store, now_ms))
-        mover_wake_in(mover, STALLED_POLL_MS);
-    mind_register(mover);
+        migrator_wake_in(migrator, STALLED_POLL_MS);
+    poll_register(migrator);
     if (!store->cluster.is_purged)
-        mover_wake_in(mover, store_sweep(store, SWEEP_NODES) ? sweep_pause_ms(mover) : SWEEP_FULL_MS);
-    return mover->wake_ms;
+        migrator_wake_in(migrator, store_sweep(store, PURGE_INODES) ? purge_pause_ms(migrator) : PURGE_RETRY_MS);
+    return migrator->wake_ms;
 }

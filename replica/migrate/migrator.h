@@ -1,26 +1,30 @@
-/* What the primary of a shard does for its cluster: it moves slots away, takes renamed files to other shards, removes
- * what is no longer its own, and keeps its slot map up to date. Pure: it changes its store, and asks its owner for
- * everything else (struct mover_io). The receiving side needs no such part: the store answers the operation `carry`.
+/* The cluster duties of a shard's primary: it migrates slots to other shards, sends files for cross-shard renames,
+ * purges slots that it no longer owns, and keeps its slot map up to date. The migrator modifies its store directly, and
+ * does all I/O through struct migrator_host. The receiving side needs no such module, because the store handles the
+ * operation `carry`.
  *
- * A MOVE is begun by whoever puts it into the map, and driven by its source:
+ * A slot migration begins when it is added to the slot map, and is driven by its source:
  *
- *   SENDING ──> RECALLING ──> FROZEN ─────> DELIVERING ────> GIVING ──────> the map has no such move any more
- *   nodes, and  leases there  logged; waits the rest; the    swaps the map: whoever reads that opens the slots,
- *   changes to  are recalled  for the sync  target syncs it  the target     or thaws them, and sweeps
- *   sent ones   once before   and recalls   and says so      is the owner
- *       └───────────┴─────────────┴─────────────┴──> CANCELLING: swaps the map to one without the move
+ *    SENDING ───> RECALLING ──> FROZEN ──────> DELIVERING ───> COMMITTING ───> the migration has left the map
+ *    inodes, and  recalls the   logs the       sends the rest; makes the       on reading that map, each shard opens
+ *    later writes slots' leases freeze; waits  the target      target the      or unfreezes its slots, and purges
+ *    to them      in advance    for the sync   syncs it and    owner in the    the ones it does not own
+ *        │            │         and recalls    confirms        map
+ *        └────────────┴─────────────┴──────────────┴──> CANCELLING: removes the migration from the map
  *
- * ONE OWNER. The map names the target only after the freeze is safe at the source and the whole copy at the target. The
- * source thaws only on a later map without the move. Giving and cancelling are swaps of one register, so only one of
- * them happens. A shard that is not frozen needs no register to serve.
+ * One owner: the map assigns the slots to the target only after the freeze is durable at the source and all the data is
+ * durable at the target. The source unfreezes only on seeing a newer map without the migration. Commit and cancel are
+ * compare-and-swaps on one register, so only one of them succeeds. A shard that is not frozen can serve without the
+ * register.
  *
- * FAILURES. The copy's progress is in memory only. A new primary of the source that finds a freeze cancels; one of the
- * target refuses the rest, so the source cancels. So it does if the target is silent, or a freeze lasts
- * MOVER_FROZEN_MS. Whoever has begun the move begins it again. Rejected: to go on where the old primary was, for which
- * the source's log would have to say what the target has.
+ * Failures: the progress of a migration is kept only in memory. A new primary of the source that finds a freeze cancels
+ * the migration. A new primary of the target rejects the remaining data, so the source cancels. The source also cancels
+ * if the target is unresponsive or a freeze lasts MIGRATOR_FROZEN_MS. The client that began the migration then begins
+ * it again. Rejected: resuming where the old primary stopped, because the source's log would have to record what the
+ * target has.
  *
- * A TRANSFER takes one file to another shard for a rename (kvcore/store/migrate/transfer.h). It is sent until the
- * target has said yes or no, by whoever is the primary.
+ * A cross-shard rename sends one file to another shard (kvcore/store/migrate/transfer.h). The current primary keeps
+ * resending the file until the target accepts or rejects it.
  */
 #ifndef KV_REPLICA_MIGRATE_MIGRATOR_H
 #define KV_REPLICA_MIGRATE_MIGRATOR_H
@@ -29,44 +33,47 @@
 #include "kvcore/topology/slot_map.h"
 
 enum {
-    MOVER_FROZEN_MS = 1000,
-    MOVER_SILENT_MS = 3000, /* a target that takes nothing for so long */
-    MOVER_READ_MS = 5000,   /* between two looks at the register; shorter during a move */
+    MIGRATOR_FROZEN_MS = 1000,
+    MIGRATOR_TIMEOUT_MS = 3000, /* a target that makes no progress for this long has timed out */
+    MIGRATOR_READ_MS = 5000,    /* interval between reads of the register; shorter during a migration */
 };
 
-struct mover;
+struct migrator;
 
-/* None of these calls the mover before it returns. After `carry` or `consult` has returned 0, exactly one answer
- * follows, in bounded time unless the message is still being transmitted; it may be an error although the other side
- * has done, or will do, what was asked. */
-struct mover_io {
-    /* Sends the operation `carry` to the primary of a shard, with the option `durability` synced if `syncs`. The answer
-     * goes to mover_carried, with the tag. */
-    int (*carry)(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag);
-    /* Gets the register CLUSTER_REGISTER, or swaps it if `value` is not NULL. The answer goes to mover_consulted. */
-    int (*consult)(void *user, uint64_t expected, const struct register_value *value);
-    /* Has every member in sync the log up to `index` on its disk? If not, sees to that. */
-    bool (*is_safe)(void *user, uint64_t index);
+/* The I/O that the migrator needs. No function may call the migrator before it returns. After `send` or `call_register`
+ * has returned 0, exactly one reply follows, within a bounded time unless the message is still being transmitted. The
+ * reply may be an error even though the receiver has executed the request, or will. */
+struct migrator_host {
+    /* Sends the operation `carry` to the primary of a shard. With `syncs`, the option `durability` is set to synced.
+     * The reply goes to migrator_handle_reply, with the tag. */
+    int (*send)(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag);
+    /* Reads the register CLUSTER_REGISTER, or does a compare-and-swap if `value` is not NULL. The reply goes to
+     * migrator_handle_register_reply. */
+    int (*call_register)(void *user, uint64_t expected, const struct register_value *value);
+    /* Returns whether every in-sync member has synced its log up to `index`. If not, starts the sync. */
+    bool (*is_durable)(void *user, uint64_t index);
     void *user;
 };
 
-/* `chance`: a random number. The store and `io` are borrowed. NULL: out of memory. */
-struct mover *mover_new(struct store *store, const struct mover_io *io, uint64_t chance);
-/* Replaces MOVER_FROZEN_MS, and scales MOVER_SILENT_MS with it: for shards whose members are far apart. */
-void mover_set_frozen_ms(struct mover *mover, int64_t frozen_ms);
-/* No answer may follow. Accepts NULL. */
-void mover_free(struct mover *mover);
+/* `seed` is a random number. The store and `host` are borrowed. Returns NULL if out of memory. */
+struct migrator *migrator_new(struct store *store, const struct migrator_host *host, uint64_t seed);
+/* Overrides MIGRATOR_FROZEN_MS and scales MIGRATOR_TIMEOUT_MS with it, for shards whose members are far apart. */
+void migrator_set_frozen_ms(struct migrator *migrator, int64_t frozen_ms);
+/* Accepts NULL. Pending replies must not be delivered afterwards. */
+void migrator_free(struct migrator *migrator);
 
-/* Does what is due, for a fraction of a millisecond, and returns in how many ms to call again; INT64_MAX: only when
- * something has happened. That is: an answer has come, the store has applied an EFFECT_SLOT_OWNERSHIP, or it has begun
- * to lead. While the store follows or loads, it only forgets what it was doing. Never call it inside a request. */
-int64_t mover_step(struct mover *mover, int64_t now_ms);
+/* Does the work that is due, for a fraction of a millisecond. Returns the delay in ms until the next step, or INT64_MAX
+ * to wait for an event: a reply, an EFFECT_PLACE applied by the store, or a promotion. While the store is a replica or
+ * is loading, a step only discards the migrator's state. Never call this inside a request. */
+int64_t migrator_step(struct migrator *migrator, int64_t now_ms);
 
-/* HOST:PORT of the shard's members, this primary's first, for the map; NULL: they are not known. Copied. */
-void mover_locate(struct mover *mover, const char *addresses);
+/* Sets the addresses to publish in the slot map: the HOST:PORT of the shard's members, with this primary first, or NULL
+ * if unknown. The text is copied. */
+void migrator_set_addresses(struct migrator *migrator, const char *addresses);
 
-/* The replies are borrowed. `rc`, `value`: as registers_on_value has them. Call mover_step afterwards. */
-void mover_carried(struct mover *mover, uint64_t tag, const struct kv_reply *reply, int64_t now_ms);
-void mover_consulted(struct mover *mover, int rc, const struct register_value *value, int64_t now_ms);
+/* Deliver replies, which are borrowed. `rc` and `value` are as in registers_on_value. Call migrator_step afterwards. */
+void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct kv_reply *reply, int64_t now_ms);
+void migrator_handle_register_reply(struct migrator *migrator, int rc, const struct register_value *value,
+                                    int64_t now_ms);
 
 #endif

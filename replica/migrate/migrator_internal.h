@@ -1,4 +1,4 @@
-/* What the files of the mover share. */
+/* Internal state and functions shared by the files that implement migrator.h. */
 #ifndef KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
 #define KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
 
@@ -6,97 +6,106 @@
 #include "replica/migrate/migrator.h"
 
 enum {
-    MOVER_POLL_MS = 1,   /* while a sync or recalls are awaited */
-    MOVER_AGAIN_MS = 10, /* after a message has failed */
+    MIGRATOR_POLL_MS = 1,   /* polling interval while waiting for a sync or for recalls */
+    MIGRATOR_RETRY_MS = 10, /* delay after a message has failed */
 };
 
-enum move_step { MOVE_NONE, MOVE_SENDING, MOVE_RECALLING, MOVE_FROZEN, MOVE_DELIVERING, MOVE_GIVING, MOVE_CANCELLING };
-
-/* One message at a time to another shard. */
-struct errand {
-    uint64_t tag;     /* of the message without an answer; 0: there is none */
-    int64_t again_ms; /* none is sent before */
+enum migration_phase {
+    MIGRATION_NONE,
+    MIGRATION_SENDING,
+    MIGRATION_RECALLING,
+    MIGRATION_FROZEN,
+    MIGRATION_DELIVERING,
+    MIGRATION_COMMITTING,
+    MIGRATION_CANCELLING
 };
 
-/* The move of which this shard is the source. */
-struct move {
-    uint64_t number; /* 0: there is none */
-    enum move_step step;
+/* A sequence of messages to another shard, of which at most one is in flight. */
+struct pending_rpc {
+    uint64_t tag;     /* tag of the message in flight; 0 for none */
+    int64_t retry_ms; /* no message is sent before this time */
+};
+
+/* The slot migration of which this shard is the source. */
+struct migration {
+    uint64_t number; /* 0 if there is no migration */
+    enum migration_phase phase;
     uint32_t to;
     uint64_t run;
     struct exporter *exporter;
-    struct errand errand;
-    bool is_taken;        /* the target has answered, so it has the map */
-    bool has_expired;     /* RECALLING: the store may still have nodes that have expired */
-    struct wait *recalls; /* NULL: none are open */
-    bool is_last;         /* the errand is the CARRY_LAST */
+    struct pending_rpc rpc;
+    bool has_replied;     /* the target has replied, so it has the slot map */
+    bool has_expired;     /* RECALLING: the store may still contain expired inodes */
+    struct wait *recalls; /* NULL if no recall is outstanding */
+    bool is_last;         /* the message in flight is the last batch */
     int64_t sent_ms;      /* when the last batch was sent */
-    uint64_t batch_bytes; /* how much the link delivers in half of the time that slots may be frozen */
+    uint64_t batch_bytes; /* how much the link delivers in half of the maximum freeze time */
     uint64_t frozen_index;
     int64_t frozen_ms;
-    int64_t since_ms;                   /* of the step */
-    int64_t heard_ms;                   /* when the target last took something, or nothing was to be sent */
-    char trouble[ERROR_TEXT_BYTES / 2]; /* why it has not since */
+    int64_t since_ms;                      /* when the current phase began */
+    int64_t progress_ms;                   /* when the target last accepted data, or there was nothing to send */
+    char last_error[ERROR_TEXT_BYTES / 2]; /* the target's last error */
 };
 
-/* An open intent. */
-struct sending {
-    uint64_t number;   /* 0: this place is free */
-    uint64_t index;    /* the intent is safe with this record */
-    uint64_t position; /* the move's stream no longer has the file from here on */
+/* The progress of one cross-shard rename, that is, of one open intent. */
+struct rename_state {
+    uint64_t number;   /* the intent's number; 0 if this entry is free */
+    uint64_t index;    /* the intent is durable once the log is synced up to this index */
+    uint64_t position; /* the migration stream no longer includes the file from this position on */
     struct wait *recalls;
-    struct errand errand;
-    bool probes;      /* the target has not answered; the file is sent again once it has answered an empty message */
-    int64_t pause_ms; /* after the next answer that decides nothing; doubles */
-    uint64_t piece;   /* the position from which the target wants the file */
-    int given_up;     /* the target cannot take the file for this reason, and is only asked whether it has; 0: it can */
+    struct pending_rpc rpc;
+    bool probes;      /* the target did not reply; the file is resent once it replies to an empty message */
+    int64_t pause_ms; /* delay after the next inconclusive reply; doubles each time */
+    uint64_t piece;   /* the position in the file's stream that the target expects next */
+    int abort_error;  /* if nonzero, why the target cannot take the file; it is then only asked for the outcome */
 };
 
-struct mover {
+struct migrator {
     struct store *store;
-    const struct mover_io *io;
-    uint64_t chance, tags;
-    uint64_t term; /* cluster.terms, for which all below holds */
+    const struct migrator_host *host;
+    uint64_t seed, tags;
+    uint64_t generation; /* the store's count of promotions for which the state below is valid */
     int64_t now_ms, wake_ms;
     int64_t frozen_limit_ms;
-    struct move move;
-    struct sending sendings[TRANSFERS_MAX];
-    int64_t rests_until_ms;
-    /* the register */
-    unsigned consults; /* without an answer */
-    int64_t consulted_ms, swapped_ms;
-    enum migration_stage stage; /* as last seen */
-    char *addresses;            /* of the shard's members; NULL: unknown */
-    /* the last move's target, which is told how that has ended */
-    uint32_t told;
-    unsigned tells_left;
-    struct errand telling;
+    struct migration migration;
+    struct rename_state renames[TRANSFERS_MAX];
+    int64_t paused_until_ms;
+    /* The slot map's register: */
+    unsigned register_calls; /* calls in flight */
+    int64_t register_call_ms, swapped_ms;
+    enum migration_stage stage; /* as of the previous step */
+    char *addresses;            /* addresses of the shard's members; NULL if unknown */
+    /* The target of the last migration, which must be notified of the outcome: */
+    uint32_t notify_shard;
+    unsigned notifies_left;
+    struct pending_rpc notify_rpc;
 };
 
-static inline const struct slot_ownership *mover_placement(const struct mover *mover)
+static inline const struct slot_ownership *migrator_ownership(const struct migrator *migrator)
 {
-    return &mover->store->state.ownership;
+    return &migrator->store->state.ownership;
 }
 
 /* --- migrator.c --- */
 
-/* The next step is due in so many ms at the latest. */
-void mover_wake_in(struct mover *mover, int64_t ms);
-/* May the errand's next message be sent now? If it is too early, sees to the next step. */
-bool mover_may_send(struct mover *mover, const struct errand *errand);
-/* Completes the message with what all have, and sends it. */
-void mover_send(struct mover *mover, struct errand *errand, uint32_t to, struct carry *carry, bool with_map);
+/* Schedules the next step within `ms`. */
+void migrator_wake_in(struct migrator *migrator, int64_t ms);
+/* Returns whether the next message of `rpc` may be sent now. If it is too early, schedules a step for that time. */
+bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc);
+/* Fills in the fields common to all messages, and sends the request. */
+void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct carry *request,
+                   bool with_map);
 
 /* --- migrator_slots.c, migrator_renames.c --- */
 
-void move_step(struct mover *mover);
-/* `carried` is NULL if the reply is an error. */
-void move_answered(struct mover *mover, const struct carried *carried, const struct kv_reply *reply);
-void move_forget(struct mover *mover);
+void migration_step(struct migrator *migrator);
+/* `result` is NULL if the reply is an error. */
+void migration_handle_reply(struct migrator *migrator, const struct carried *result, const struct kv_reply *reply);
+void migration_reset(struct migrator *migrator);
 
-void sendings_step(struct mover *mover);
-void sending_answered(struct mover *mover, struct sending *sending, const struct carried *carried,
-                      const struct kv_reply *reply);
-void sending_forget(struct sending *sending);
+void renames_step(struct migrator *migrator);
+void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct carried *result,
+                         const struct kv_reply *reply);
+void rename_reset(struct rename_state *rename);
 
 #endif

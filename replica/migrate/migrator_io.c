@@ -13,43 +13,43 @@
 #include <stdlib.h>
 
 enum {
-    PATIENCE_MS = 1000,
-    BYTES_PER_MS = 10000,   /* extra time for a long message, since an older node does not report its arrival */
-    SENTINEL_MS = 1500,     /* a sentinel gives up sooner, and says why */
-    LOOK_MS = 100,          /* in a cluster: has the node begun to lead, has its roster changed? */
-    LOOK_OUTSIDE_MS = 1000, /* has it got the copy of a store that is in a cluster? */
-    WAYS = 64,
+    TIMEOUT_MS = 1000,
+    BYTES_PER_MS = 10000,   /* extends the timeout of a long message, since an older node does not report progress */
+    SENTINEL_MS = 1500,     /* a sentinel times out sooner, and replies with the reason */
+    POLL_MS = 100,          /* in a cluster: checks for a promotion or a new membership */
+    POLL_OUTSIDE_MS = 1000, /* outside a cluster: checks whether a full sync has brought a slot map */
+    PRIMARY_HINTS = 64,
 };
 
-/* Where a shard's primary is thought to be. Shards share these by their numbers. */
-struct way {
+/* The last known address of a shard's primary. Indexed by shard number modulo PRIMARY_HINTS. */
+struct primary_hint {
     uint32_t shard;
-    unsigned turn; /* of the shard's addresses, the one to try next */
+    unsigned attempt; /* selects which of the shard's addresses to try next */
     char address[ROSTER_ADDRESS_BYTES];
 };
 
-struct courier {
+struct migrator_io {
     struct replication *replication;
     struct store *store;
-    struct mover *mover;
-    struct mover_io io;
+    struct migrator *migrator;
+    struct migrator_host host;
     struct peers peers;
     struct store_sink sink;
     struct sync_wait synced;
     uv_timer_t timer;
-    uv_idle_t idle; /* instead of a timer of 0 ms, which would keep the loop from its sockets */
-    struct way ways[WAYS];
-    unsigned sentinel, consults;
+    uv_idle_t idle; /* used instead of a 0 ms timer, which would starve the loop's sockets */
+    struct primary_hint hints[PRIMARY_HINTS];
+    unsigned sentinel, register_calls;
     uint64_t logged_failure, logged_since;
-    bool logged_trouble;
+    bool logged_error;
     int closing;
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* A call without an answer. */
-struct call {
-    struct courier *courier;
+/* A call that is waiting for its reply. */
+struct migrator_call {
+    struct migrator_io *io;
     uint64_t tag;
     uint32_t shard;
     unsigned sentinel;
@@ -61,16 +61,16 @@ struct call {
 static void on_timer(uv_timer_t *timer);
 static void on_idle(uv_idle_t *idle);
 
-static void wake(struct courier *courier)
+static void wake(struct migrator_io *io)
 {
-    if (!courier->closing)
-        uv_idle_start(&courier->idle, on_idle);
+    if (!io->closing)
+        uv_idle_start(&io->idle, on_idle);
 }
 
-/* Tells the mover the members' addresses, this node's first. */
-static void locate(struct courier *courier)
+/* Passes the members' addresses to the migrator, with this node's first. */
+static void update_addresses(struct migrator_io *io)
 {
-    struct replication *replication = courier->replication;
+    struct replication *replication = io->replication;
     const struct membership *membership = &replication->member.file.membership;
     const char *own = replication->member.in_shard && member_is_serving(&replication->member, clock_now_ms())
                           ? membership_address(membership, replication->member.file.node)
@@ -80,39 +80,39 @@ static void locate(struct courier *courier)
     for (uint32_t i = 0; own[0] && i < membership->config.count; i++)
         if (membership->addresses[i] != own && membership->addresses[i][0])
             len += (size_t)snprintf(all + len, sizeof all - len, " %s", membership->addresses[i]);
-    mover_locate(courier->mover, own[0] ? all : replication_new_address(replication));
+    migrator_set_addresses(io->migrator, own[0] ? all : replication_new_address(replication));
 }
 
-static void tell_log(struct courier *courier)
+static void log_changes(struct migrator_io *io)
 {
-    const struct slot_ownership *placement = &courier->store->state.ownership;
-    const struct shard_runtime *cluster = &courier->store->cluster;
-    if (cluster->failed_migration && cluster->failed_migration != courier->logged_failure)
-        log_warning("the move of slots %llu is cancelled: %s", (unsigned long long)cluster->failed_migration,
-                    cluster->failure);
-    if (placement->map && placement->since != courier->logged_since)
-        log_info("shard %u of a cluster, with %u slots by map %llu", placement->number,
-                 slot_set_count(&placement->owned), (unsigned long long)placement->since);
-    if (cluster->rename_error[0] && !courier->logged_trouble)
-        log_warning("%s; its old name waits until it does", cluster->rename_error);
-    courier->logged_trouble = cluster->rename_error[0];
-    courier->logged_failure = cluster->failed_migration;
-    courier->logged_since = placement->since;
+    const struct slot_ownership *ownership = &io->store->state.ownership;
+    const struct shard_runtime *runtime = &io->store->cluster;
+    if (runtime->failed_migration && runtime->failed_migration != io->logged_failure)
+        log_warning("slot migration %llu is cancelled: %s", (unsigned long long)runtime->failed_migration,
+                    runtime->failure);
+    if (ownership->map && ownership->since != io->logged_since)
+        log_info("shard %u of a cluster, with %u slots by map %llu", ownership->number,
+                 slot_set_count(&ownership->owned), (unsigned long long)ownership->since);
+    if (runtime->rename_error[0] && !io->logged_error)
+        log_warning("%s; retrying. Requests for the source key wait until the rename completes", runtime->rename_error);
+    io->logged_error = runtime->rename_error[0];
+    io->logged_failure = runtime->failed_migration;
+    io->logged_since = ownership->since;
 }
 
-static void step(struct courier *courier)
+static void step(struct migrator_io *io)
 {
-    uv_idle_stop(&courier->idle);
-    locate(courier);
-    int64_t ms = mover_step(courier->mover, clock_now_ms());
-    tell_log(courier);
-    int64_t look_ms = courier->store->state.ownership.map ? LOOK_MS : LOOK_OUTSIDE_MS;
-    ms = ms < look_ms ? ms : look_ms;
+    uv_idle_stop(&io->idle);
+    update_addresses(io);
+    int64_t ms = migrator_step(io->migrator, clock_now_ms());
+    log_changes(io);
+    int64_t poll_ms = io->store->state.ownership.map ? POLL_MS : POLL_OUTSIDE_MS;
+    ms = ms < poll_ms ? ms : poll_ms;
     if (ms == 0)
-        wake(courier);
-    uv_update_time(courier->timer.loop);
+        wake(io);
+    uv_update_time(io->timer.loop);
     if (ms > 0)
-        uv_timer_start(&courier->timer, on_timer, (uint64_t)ms, 0);
+        uv_timer_start(&io->timer, on_timer, (uint64_t)ms, 0);
 }
 
 static void on_timer(uv_timer_t *timer) { step(timer->data); }
@@ -122,58 +122,58 @@ static void on_idle(uv_idle_t *idle) { step(idle->data); }
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     (void)from;
-    struct courier *courier = container_of(sink, struct courier, sink);
+    struct migrator_io *io = container_of(sink, struct migrator_io, sink);
     if (effect->kind == EFFECT_SLOT_OWNERSHIP)
-        wake(courier);
+        wake(io);
 }
 
 /* --- other shards --- */
 
-/* Writes the address of a shard that comes `turn` places behind its first. */
-static void pick_address(const struct map_shard *shard, unsigned turn, char *ret_address)
+/* Writes the shard's address number `attempt`, wrapping around at the end of the list. */
+static void pick_address(const struct map_shard *shard, unsigned attempt, char *ret_address)
 {
     const char *at = shard->addresses;
-    for (; turn > 0; turn--)
+    for (; attempt > 0; attempt--)
         at = strchr(at, ' ') ? strchr(at, ' ') + 1 : shard->addresses;
     snprintf(ret_address, ROSTER_ADDRESS_BYTES, "%.*s", (int)strcspn(at, " "), at);
 }
 
-static void on_carried(void *user, const struct kv_reply *reply)
+static void on_shard_reply(void *user, const struct kv_reply *reply)
 {
-    struct call *call = user;
-    struct courier *courier = call->courier;
-    struct way *way = &courier->ways[call->shard % WAYS];
+    struct migrator_call *call = user;
+    struct migrator_io *io = call->io;
+    struct primary_hint *hint = &io->hints[call->shard % PRIMARY_HINTS];
     struct bytes primary = reply->error == KV_MOVED ? reply->primary : (struct bytes){0};
-    if (reply->error && way->shard == call->shard && strcmp(way->address, call->address) == 0)
-        snprintf(way->address, sizeof way->address, "%.*s", (int)primary.len, primary.len ? primary.data : "");
-    if (!courier->closing)
-        mover_carried(courier->mover, call->tag, reply, clock_now_ms());
-    wake(courier);
+    if (reply->error && hint->shard == call->shard && strcmp(hint->address, call->address) == 0)
+        snprintf(hint->address, sizeof hint->address, "%.*s", (int)primary.len, primary.len ? primary.data : "");
+    if (!io->closing)
+        migrator_handle_reply(io->migrator, call->tag, reply, clock_now_ms());
+    wake(io);
     free(call);
 }
 
-static int carry(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
+static int send_to_shard(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
 {
-    struct courier *courier = user;
-    struct way *way = &courier->ways[shard->number % WAYS];
+    struct migrator_io *io = user;
+    struct primary_hint *hint = &io->hints[shard->number % PRIMARY_HINTS];
     const struct kv_request request = {.op = KV_OP_CARRY,
                                        .options = syncs ? KV_OPT_DURABILITY : 0,
                                        .value = message,
                                        .durability = bytes_of("synced")};
-    struct call *call = malloc(sizeof *call);
+    struct migrator_call *call = malloc(sizeof *call);
     if (!call)
         return -ENOMEM;
-    if (way->shard != shard->number)
-        *way = (struct way){.shard = shard->number};
-    if (!way->address[0])
-        pick_address(shard, way->turn++ % (2 * SHARD_MEMBERS_MAX), way->address);
-    *call = (struct call){.courier = courier, .tag = tag, .shard = shard->number};
-    memcpy(call->address, way->address, sizeof call->address);
-    int64_t timeout_ms = shard_scale_ms(&courier->replication->options.times, PATIENCE_MS);
-    int rc = peers_call(&courier->peers, call->address, &request,
-                        (uint32_t)timeout_ms + (uint32_t)(message.len / BYTES_PER_MS), on_carried, call);
+    if (hint->shard != shard->number)
+        *hint = (struct primary_hint){.shard = shard->number};
+    if (!hint->address[0])
+        pick_address(shard, hint->attempt++ % (2 * SHARD_MEMBERS_MAX), hint->address);
+    *call = (struct migrator_call){.io = io, .tag = tag, .shard = shard->number};
+    memcpy(call->address, hint->address, sizeof call->address);
+    int64_t timeout_ms = shard_scale_ms(&io->replication->options.times, TIMEOUT_MS);
+    int rc = peers_call(&io->peers, call->address, &request,
+                        (uint32_t)timeout_ms + (uint32_t)(message.len / BYTES_PER_MS), on_shard_reply, call);
     if (rc < 0) {
-        way->address[0] = '\0';
+        hint->address[0] = '\0';
         free(call);
     }
     return rc;
@@ -181,50 +181,50 @@ static int carry(void *user, const struct map_shard *shard, struct bytes message
 
 /* --- the register --- */
 
-static void on_consulted(void *user, const struct kv_reply *reply)
+static void on_register_reply(void *user, const struct kv_reply *reply)
 {
-    struct call *call = user;
-    struct courier *courier = call->courier;
+    struct migrator_call *call = user;
+    struct migrator_io *io = call->io;
     struct register_value value = {0};
     int rc = reply->error ? reply->error : register_value_decode(kv_reply_bytes(reply), &value);
-    courier->consults--;
+    io->register_calls--;
     if (rc == 0)
-        courier->sentinel = call->sentinel;
-    else if (courier->sentinel == call->sentinel)
-        courier->sentinel++;
-    if (!courier->closing)
-        mover_consulted(courier->mover, rc, &value, clock_now_ms());
-    wake(courier);
+        io->sentinel = call->sentinel;
+    else if (io->sentinel == call->sentinel)
+        io->sentinel++;
+    if (!io->closing)
+        migrator_handle_register_reply(io->migrator, rc, &value, clock_now_ms());
+    wake(io);
     free(call);
 }
 
-/* The roster's list of the sentinels is the more recent one. While one has not answered, the next is asked. */
-static int consult(void *user, uint64_t expected, const struct register_value *value)
+/* Prefers the sentinel list in the membership, which is more recent than the slot map's. While a call is in flight, the
+ * next call goes to the next sentinel. */
+static int call_register(void *user, uint64_t expected, const struct register_value *value)
 {
-    struct courier *courier = user;
-    const struct sentinel_group *group = &courier->store->state.ownership.map->group,
-                                *own = &courier->replication->member.file.membership.group;
-    if (member_is_monitored(&courier->replication->member) && own->registers_id == group->registers_id)
+    struct migrator_io *io = user;
+    const struct sentinel_group *group = &io->store->state.ownership.map->group,
+                                *own = &io->replication->member.file.membership.group;
+    if (member_is_monitored(&io->replication->member) && own->registers_id == group->registers_id)
         group = own;
-    else if (!courier->replication->member.in_shard &&
-             courier->replication->sentinel_group.registers_id == group->registers_id)
-        group = &courier->replication->sentinel_group;
-    struct register_request asked = {.registers_id = group->registers_id,
-                                     .name = CLUSTER_REGISTER,
-                                     .expected = value ? expected : 0,
-                                     .value = value ? *value : (struct register_value){0}};
+    else if (!io->replication->member.in_shard && io->replication->sentinel_group.registers_id == group->registers_id)
+        group = &io->replication->sentinel_group;
+    struct register_request register_request = {.registers_id = group->registers_id,
+                                                .name = CLUSTER_REGISTER,
+                                                .expected = value ? expected : 0,
+                                                .value = value ? *value : (struct register_value){0}};
     struct buf bytes = {0};
-    struct call *call = group->sentinels.count ? malloc(sizeof *call) : NULL;
+    struct migrator_call *call = group->sentinels.count ? malloc(sizeof *call) : NULL;
     if (!call)
         return group->sentinels.count ? -ENOMEM : -ENXIO;
-    *call = (struct call){.courier = courier, .sentinel = courier->sentinel + courier->consults};
-    int rc = register_request_encode(&bytes, &asked);
+    *call = (struct migrator_call){.io = io, .sentinel = io->sentinel + io->register_calls};
+    int rc = register_request_encode(&bytes, &register_request);
     const struct kv_request request = {.op = KV_OP_REGISTER, .value = buf_bytes(&bytes)};
     if (rc == 0)
-        rc = peers_call(&courier->peers, group->sentinels.addresses[call->sentinel % group->sentinels.count], &request,
-                        SENTINEL_MS, on_consulted, call);
+        rc = peers_call(&io->peers, group->sentinels.addresses[call->sentinel % group->sentinels.count], &request,
+                        SENTINEL_MS, on_register_reply, call);
     buf_close(&bytes);
-    courier->consults += rc == 0;
+    io->register_calls += rc == 0;
     if (rc < 0)
         free(call);
     return rc;
@@ -235,81 +235,80 @@ static int consult(void *user, uint64_t expected, const struct register_value *v
 static void on_synced(struct sync_wait *wait, int error)
 {
     if (!error)
-        wake(container_of(wait, struct courier, synced));
+        wake(container_of(wait, struct migrator_io, synced));
 }
 
-static bool is_safe(void *user, uint64_t index)
+static bool is_durable(void *user, uint64_t index)
 {
-    struct courier *courier = user;
-    struct journal *journal = engine_journal(courier->replication->engine);
-    const struct store_wait what = {index, DURABILITY_SYNCED, false};
-    if (!journal || journal_judge(journal, &what) == JOURNAL_LEAVES)
+    struct migrator_io *io = user;
+    struct journal *journal = engine_journal(io->replication->engine);
+    const struct store_wait target = {index, DURABILITY_SYNCED, false};
+    if (!journal || journal_judge(journal, &target) == JOURNAL_LEAVES)
         return journal;
     if (journal_error(journal) == 0)
-        journal_await(journal, &what, &courier->synced);
+        journal_await(journal, &target, &io->synced);
     return false;
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
-int courier_new(struct replication *replication, struct courier **ret_courier)
+int migrator_io_new(struct replication *replication, struct migrator_io **ret_io)
 {
-    struct courier *courier = calloc(1, sizeof *courier);
-    if (!courier)
+    struct migrator_io *io = calloc(1, sizeof *io);
+    if (!io)
         return -ENOMEM;
-    uint64_t chance = random_nonzero();
-    courier->io = (struct mover_io){carry, consult, is_safe, courier};
-    courier->mover = mover_new(&replication->engine->store, &courier->io, chance);
-    int rc = courier->mover ? peers_open(&courier->peers, replication->loop, "kvcored", &replication->options.login)
-                            : -ENOMEM;
+    uint64_t seed = random_nonzero();
+    io->host = (struct migrator_host){send_to_shard, call_register, is_durable, io};
+    io->migrator = migrator_new(&replication->engine->store, &io->host, seed);
+    int rc = io->migrator ? peers_open(&io->peers, replication->loop, "kvcored", &replication->options.login) : -ENOMEM;
     if (rc < 0) {
-        mover_free(courier->mover);
-        free(courier);
+        migrator_free(io->migrator);
+        free(io);
         return rc;
     }
-    courier->peers.waits_for_slow_links = true;
-    mover_set_frozen_ms(courier->mover, shard_scale_ms(&replication->options.times, MOVER_FROZEN_MS));
-    courier->replication = replication;
-    courier->store = &replication->engine->store;
-    courier->sentinel = (unsigned)(chance % SENTINELS_MAX);
-    courier->sink.on_effect = on_effect;
-    courier->synced.on_open = on_synced;
-    uv_timer_init(replication->loop, &courier->timer);
-    uv_idle_init(replication->loop, &courier->idle);
-    courier->timer.data = courier->idle.data = courier;
-    store_add_sink(courier->store, &courier->sink);
-    wake(courier);
-    *ret_courier = courier;
+    io->peers.waits_for_slow_links = true;
+    migrator_set_frozen_ms(io->migrator, shard_scale_ms(&replication->options.times, MIGRATOR_FROZEN_MS));
+    io->replication = replication;
+    io->store = &replication->engine->store;
+    io->sentinel = (unsigned)(seed % SENTINELS_MAX);
+    io->sink.on_effect = on_effect;
+    io->synced.on_open = on_synced;
+    uv_timer_init(replication->loop, &io->timer);
+    uv_idle_init(replication->loop, &io->idle);
+    io->timer.data = io->idle.data = io;
+    store_add_sink(io->store, &io->sink);
+    wake(io);
+    *ret_io = io;
     return 0;
 }
 
 static void on_part_closed(void *user)
 {
-    struct courier *courier = user;
-    if (--courier->closing > 0)
+    struct migrator_io *io = user;
+    if (--io->closing > 0)
         return;
-    void (*on_closed)(void *user) = courier->on_closed;
-    user = courier->user;
-    free(courier);
+    void (*on_closed)(void *user) = io->on_closed;
+    user = io->user;
+    free(io);
     on_closed(user);
 }
 
 static void on_handle_closed(uv_handle_t *handle) { on_part_closed(handle->data); }
 
-void courier_free(struct courier *courier, void (*on_closed)(void *user), void *user)
+void migrator_io_free(struct migrator_io *io, void (*on_closed)(void *user), void *user)
 {
-    if (!courier) {
+    if (!io) {
         on_closed(user);
         return;
     }
-    courier->closing = 3;
-    courier->on_closed = on_closed;
-    courier->user = user;
-    store_remove_sink(courier->store, &courier->sink);
-    if (courier->synced.gate)
-        sync_gate_leave(&courier->synced);
-    mover_free(courier->mover);
-    uv_close((uv_handle_t *)&courier->timer, on_handle_closed);
-    uv_close((uv_handle_t *)&courier->idle, on_handle_closed);
-    peers_close(&courier->peers, on_part_closed, courier);
+    io->closing = 3;
+    io->on_closed = on_closed;
+    io->user = user;
+    store_remove_sink(io->store, &io->sink);
+    if (io->synced.gate)
+        sync_gate_leave(&io->synced);
+    migrator_free(io->migrator);
+    uv_close((uv_handle_t *)&io->timer, on_handle_closed);
+    uv_close((uv_handle_t *)&io->idle, on_handle_closed);
+    peers_close(&io->peers, on_part_closed, io);
 }

@@ -1,4 +1,6 @@
-/* Sends the files of open intents to their targets (kvcore/store/migrate/transfer.h), each by itself. */
+/* The source side of cross-shard renames: sends the file of each open intent to its target shard, independently of the
+ * others (kvcore/store/migrate/transfer.h).
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
@@ -10,157 +12,161 @@
 #include <stdio.h>
 
 enum {
-    REST_MS = 20, /* after two renames have met: time for the other one */
+    CONFLICT_PAUSE_MS = 20, /* after two renames conflict: time for the other one to finish */
     PAUSE_MAX_MS = 200,
-    STEP_BYTES = 256 << 10, /* no further piece is packed in a step that has packed so much */
+    STEP_BYTES = 256 << 10, /* a step stops encoding once it has encoded this much */
 };
 
-void sending_forget(struct sending *sending)
+void rename_reset(struct rename_state *rename)
 {
-    wait_disown_all(&sending->recalls);
-    *sending = (struct sending){0};
+    wait_disown_all(&rename->recalls);
+    *rename = (struct rename_state){0};
 }
 
-static void end(struct mover *mover, struct sending *sending, int error, struct bytes text)
+static void finish_rename(struct migrator *migrator, struct rename_state *rename, int error, struct bytes text)
 {
     if (error == KV_BUSY || error == KV_MOVED) {
-        mover->store->cluster.renames_paused = true;
-        mover->rests_until_ms = mover->now_ms + (error == KV_BUSY ? REST_MS : MOVER_POLL_MS);
+        migrator->store->cluster.renames_paused = true;
+        migrator->paused_until_ms = migrator->now_ms + (error == KV_BUSY ? CONFLICT_PAUSE_MS : MIGRATOR_POLL_MS);
     }
-    if (transfer_end(mover->store, sending->number, error, text) == 0)
-        sending_forget(sending);
-    else /* the target is asked again, and says the same */
-        sending->errand.again_ms = mover->now_ms + MOVER_FROZEN_MS;
+    if (transfer_end(migrator->store, rename->number, error, text) == 0)
+        rename_reset(rename);
+    else /* retry later; the target will repeat its reply */
+        rename->rpc.retry_ms = migrator->now_ms + MIGRATOR_FROZEN_MS;
 }
 
-static void pause_sending(struct mover *mover, struct sending *sending, struct bytes why)
+static void back_off(struct migrator *migrator, struct rename_state *rename, struct bytes reason)
 {
-    struct shard_runtime *cluster = &mover->store->cluster;
-    sending->pause_ms = sending->pause_ms ? 2 * sending->pause_ms : MOVER_POLL_MS;
-    sending->errand.again_ms += sending->pause_ms;
-    if (sending->pause_ms < PAUSE_MAX_MS / 2)
+    struct shard_runtime *runtime = &migrator->store->cluster;
+    rename->pause_ms = rename->pause_ms ? 2 * rename->pause_ms : MIGRATOR_POLL_MS;
+    rename->rpc.retry_ms += rename->pause_ms;
+    if (rename->pause_ms < PAUSE_MAX_MS / 2)
         return;
-    sending->pause_ms = PAUSE_MAX_MS / 2;
-    snprintf(cluster->rename_error, sizeof cluster->rename_error, "shard %u does not take a file: %.*s",
-             slot_ownership_intent(mover_placement(mover), sending->number)->to, (int)why.len, why.data);
+    rename->pause_ms = PAUSE_MAX_MS / 2;
+    snprintf(runtime->rename_error, sizeof runtime->rename_error, "cross-shard rename to shard %u is stalled: %.*s",
+             slot_ownership_intent(migrator_ownership(migrator), rename->number)->to, (int)reason.len, reason.data);
 }
 
-void sending_answered(struct mover *mover, struct sending *sending, const struct carried *carried,
-                      const struct kv_reply *reply)
+void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct carried *result,
+                         const struct kv_reply *reply)
 {
     if (reply->error == -ENOSPC || reply->error == -EDQUOT)
-        sending->given_up = reply->error;
-    if (!carried || carried->status == CARRIED_LATER) {
-        pause_sending(mover, sending,
-                      carried ? carried->text : bytes_of(reply->text[0] ? reply->text : error_text(reply->error)));
-        sending->probes = !carried;
+        rename->abort_error = reply->error;
+    if (!result || result->status == CARRIED_LATER) {
+        back_off(migrator, rename,
+                 result ? result->text : bytes_of(reply->text[0] ? reply->text : error_text(reply->error)));
+        rename->probes = !result;
         return;
     }
-    if (sending->probes) {
-        sending->probes = false;
+    if (rename->probes) {
+        rename->probes = false;
         return;
     }
-    if (carried->status == CARRIED_MORE) {
-        sending->piece = carried->position;
-        sending->pause_ms = 0;
+    if (result->status == CARRIED_MORE) {
+        rename->piece = result->position;
+        rename->pause_ms = 0;
         return;
     }
-    end(mover, sending, carried->error == KV_BUSY && sending->given_up ? sending->given_up : carried->error,
-        carried->text);
+    finish_rename(migrator, rename,
+                  result->error == KV_BUSY && rename->abort_error ? rename->abort_error : result->error, result->text);
 }
 
-static int recall(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
+static int recall(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
 {
-    return store_recall(mover->store, &(struct migrating_set){.id = intent->id}, &sending->recalls);
+    return store_recall(migrator->store, &(struct migrating_set){.id = intent->id}, &rename->recalls);
 }
 
-/* The place of an intent, which is taken if it has none yet. NULL: out of memory. */
-static struct sending *find_or_begin(struct mover *mover, const struct rename_intent *intent)
+/* Returns the state for an intent, and initializes a free entry if the intent has none. Returns NULL if out of
+ * memory. */
+static struct rename_state *find_or_begin(struct migrator *migrator, const struct rename_intent *intent)
 {
-    struct sending *free_one = NULL;
-    for (struct sending *sending = mover->sendings; sending < mover->sendings + TRANSFERS_MAX; sending++) {
-        if (sending->number == intent->number)
-            return sending;
-        free_one = free_one || sending->number ? free_one : sending;
+    struct rename_state *unused = NULL;
+    for (struct rename_state *rename = migrator->renames; rename < migrator->renames + TRANSFERS_MAX; rename++) {
+        if (rename->number == intent->number)
+            return rename;
+        unused = unused || rename->number ? unused : rename;
     }
-    if (!transfer_is_readable(mover->store, intent) && recall(mover, intent, free_one) < 0)
+    if (!transfer_is_readable(migrator->store, intent) && recall(migrator, intent, unused) < 0)
         return NULL;
-    free_one->number = intent->number;
-    free_one->index = mover->store->state.index;
-    free_one->position =
-        mover->move.exporter && mover->move.to == intent->to ? export_progress(mover->move.exporter).end : 0;
-    return free_one;
+    unused->number = intent->number;
+    unused->index = migrator->store->state.index;
+    unused->position = migrator->migration.exporter && migrator->migration.to == intent->to
+                           ? export_progress(migrator->migration.exporter).end
+                           : 0;
+    return unused;
 }
 
-static bool is_ready(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
+static bool is_ready(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
 {
-    struct store *store = mover->store;
-    const struct exporter *exporter = mover->move.exporter;
+    struct store *store = migrator->store;
+    const struct exporter *exporter = migrator->migration.exporter;
     locks_dismiss_leaving(store, &(struct migrating_set){.id = intent->id});
-    /* it was waiting when the intent began */
+    /* that session was waiting when the intent began */
     if (companions_hindrance(store, &(struct migrating_set){.id = intent->id}))
-        sending->given_up = -EXDEV;
-    if (!mover->io->is_safe(mover->io->user, sending->index) || sending->recalls)
+        rename->abort_error = -EXDEV;
+    if (!migrator->host->is_durable(migrator->host->user, rename->index) || rename->recalls)
         return false;
-    if (exporter && export_progress(exporter).acknowledged < sending->position)
+    if (exporter && export_progress(exporter).acknowledged < rename->position)
         return false;
     return store_end_claims_if_due(store) || !sessions_may_reclaim_lock(&store->state.sessions, intent->id);
 }
 
-/* Returns how many bytes it has packed. */
-static uint64_t send_file(struct mover *mover, const struct rename_intent *intent, struct sending *sending)
+/* Returns the number of bytes encoded. */
+static uint64_t send_file(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
 {
     struct buf bytes = {0};
-    struct carry carry = {.kind = CARRY_MAP};
-    uint64_t position = sending->given_up ? CARRIED_DECIDED : sending->piece;
-    int rc = sending->probes ? 0 : transfer_pack(mover->store, intent, position, &bytes, &carry);
+    struct carry request = {.kind = CARRY_MAP};
+    uint64_t position = rename->abort_error ? CARRIED_DECIDED : rename->piece;
+    int rc = rename->probes ? 0 : transfer_pack(migrator->store, intent, position, &bytes, &request);
     uint64_t packed = bytes.len;
-    bool is_last = rc == 0 && carry.id && !carry.next;
-    if (is_last && transfer_is_readable(mover->store, intent)) { /* it is packed again when no cache has the file */
-        rc = recall(mover, intent, sending);
+    bool is_last = rc == 0 && request.id && !request.next;
+    /* encode it again once no client caches the file */
+    if (is_last && transfer_is_readable(migrator->store, intent)) {
+        rc = recall(migrator, intent, rename);
         if (rc == 0)
-            transfer_hide(mover->store, intent->number);
-        mover_wake_in(mover, rc == 0 ? 0 : MOVER_AGAIN_MS);
+            transfer_hide(migrator->store, intent->number);
+        migrator_wake_in(migrator, rc == 0 ? 0 : MIGRATOR_RETRY_MS);
     } else {
         if (rc == 0)
-            mover_send(mover, &sending->errand, intent->to, &carry, false);
+            migrator_send(migrator, &rename->rpc, intent->to, &request, false);
         else
-            mover_wake_in(mover, MOVER_AGAIN_MS);
-        sending->probes |= !sending->errand.tag;
+            migrator_wake_in(migrator, MIGRATOR_RETRY_MS);
+        rename->probes |= !rename->rpc.tag;
     }
     buf_close(&bytes);
     return packed;
 }
 
-static void end_rest(struct mover *mover)
+static void end_pause(struct migrator *migrator)
 {
-    struct shard_runtime *cluster = &mover->store->cluster;
-    if (cluster->renames_paused && mover->now_ms < mover->rests_until_ms) {
-        mover_wake_in(mover, mover->rests_until_ms - mover->now_ms);
-    } else if (cluster->renames_paused) {
-        cluster->renames_paused = false;
-        store_wake(mover->store);
+    struct shard_runtime *runtime = &migrator->store->cluster;
+    if (runtime->renames_paused && migrator->now_ms < migrator->paused_until_ms) {
+        migrator_wake_in(migrator, migrator->paused_until_ms - migrator->now_ms);
+    } else if (runtime->renames_paused) {
+        runtime->renames_paused = false;
+        store_wake(migrator->store);
     }
 }
 
-void sendings_step(struct mover *mover)
+void renames_step(struct migrator *migrator)
 {
-    const struct slot_ownership *placement = mover_placement(mover);
+    const struct slot_ownership *ownership = migrator_ownership(migrator);
     uint64_t packed = 0;
-    if (!placement->intent_count)
-        mover->store->cluster.rename_error[0] = '\0';
-    for (uint32_t i = placement->intent_count; i-- > 0;) {
-        const struct rename_intent *intent = &placement->intents[i];
-        struct sending *sending = find_or_begin(mover, intent);
-        if (sending && !mover_may_send(mover, &sending->errand))
+    if (!ownership->intent_count)
+        migrator->store->cluster.rename_error[0] = '\0';
+    for (uint32_t i = ownership->intent_count; i-- > 0;) {
+        const struct rename_intent *intent = &ownership->intents[i];
+        struct rename_state *rename = find_or_begin(migrator, intent);
+        if (rename && !migrator_can_send(migrator, &rename->rpc))
             continue;
-        if (sending &&
-            !slot_map_shard(placement->map, intent->to)) /* removed by force: to keep the file loses nothing */
-            end(mover, sending, KV_MOVED, (struct bytes){0});
-        else if (!sending || !is_ready(mover, intent, sending) || packed >= STEP_BYTES)
-            mover_wake_in(mover, MOVER_POLL_MS);
+        if (rename &&
+            /* the target was removed by force; keeping the file loses nothing */
+            !slot_map_shard(ownership->map, intent->to))
+            finish_rename(migrator, rename, KV_MOVED, (struct bytes){0});
+        else if (!rename || !is_ready(migrator, intent, rename) || packed >= STEP_BYTES)
+            migrator_wake_in(migrator, MIGRATOR_POLL_MS);
         else
-            packed += send_file(mover, intent, sending);
+            packed += send_file(migrator, intent, rename);
     }
-    end_rest(mover);
+    end_pause(migrator);
 }

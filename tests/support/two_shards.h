@@ -23,8 +23,8 @@ struct side {
     struct pair *pair;
     struct store store;
     struct session session, peer;
-    struct mover *mover;
-    struct mover_io io;
+    struct migrator *mover;
+    struct migrator_host io;
     struct buf message; /* on its way to the other side, ... */
     uint64_t tag;       /* ... unless this is 0 */
     unsigned consults;
@@ -103,14 +103,14 @@ static inline void side_open(struct side *side, struct pair *pair, uint64_t seed
     tree_set_base_sequence(side->store.state.tree, seed * 1000);
     store_session_begin(&side->store, &side->session);
     store_session_begin(&side->store, &side->peer);
-    side->mover = mover_new(&side->store, &side->io, seed << 32);
+    side->mover = migrator_new(&side->store, &side->io, seed << 32);
     assert_non_null(side->mover);
 }
 
 static inline void side_close(struct side *side)
 {
     tree_verify(side->store.state.tree);
-    mover_free(side->mover);
+    migrator_free(side->mover);
     store_session_end(&side->store, &side->session);
     store_session_end(&side->store, &side->peer);
     store_close(&side->store);
@@ -152,13 +152,14 @@ static inline void side_step(struct side *side, struct side *other)
         store_execute(&other->store, &other->peer,
                       &(struct kv_request){.op = KV_OP_CARRY, .value = buf_bytes(&side->message)}, &reply);
         side->tag = 0;
-        mover_carried(side->mover, tag, &reply, pair->now_ms);
+        migrator_handle_reply(side->mover, tag, &reply, pair->now_ms);
     }
     for (; side->consults; side->consults--, buf_close(&map)) {
         assert_int_equal(slot_map_encode(&map, pair->map), 0);
-        mover_consulted(side->mover, 0, &(struct register_value){pair->map->version, 0, buf_bytes(&map)}, pair->now_ms);
+        migrator_handle_register_reply(side->mover, 0, &(struct register_value){pair->map->version, 0, buf_bytes(&map)},
+                                       pair->now_ms);
     }
-    mover_step(side->mover, pair->now_ms);
+    migrator_step(side->mover, pair->now_ms);
     store_reap(&side->store, 3);
 }
 

@@ -45,7 +45,8 @@ static void on_consulted(void *subject, uint64_t has_failed, struct bytes bytes)
     if (!primary || primary->is_dead)
         return;
     struct register_value value = {call->value.version, call->value.request, bytes};
-    mover_consulted(primary->mover, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value, universe.now_ms);
+    migrator_handle_register_reply(primary->mover, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value,
+                                   universe.now_ms);
     primary->is_mover_due = true;
     primary_settle(primary);
 }

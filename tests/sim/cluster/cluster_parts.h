@@ -58,8 +58,8 @@ struct primary {
     struct coherence coherence;
     struct store_backing backing;
     struct recorder recorder;
-    struct mover *mover;
-    struct mover_io io;
+    struct migrator *mover;
+    struct migrator_host io;
     struct taking *taking; /* the snapshot under way; NULL: none */
     struct buf log;        /* the records that are not committed */
     struct kept_list answers, parked;

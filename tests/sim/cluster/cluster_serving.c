@@ -266,7 +266,7 @@ static void on_mover_timer(void *subject, uint64_t at_ms, struct bytes bytes)
 static void step_mover(struct primary *primary)
 {
     primary->is_mover_due = false;
-    int64_t next_ms = mover_step(primary->mover, universe.now_ms);
+    int64_t next_ms = migrator_step(primary->mover, universe.now_ms);
     int64_t at_ms = next_ms == INT64_MAX ? 0 : universe.now_ms + (next_ms ? next_ms : sim_below(2));
     if (at_ms && at_ms != primary->mover_ms)
         sim_after(at_ms - universe.now_ms, on_mover_timer, primary, (uint64_t)at_ms, (struct bytes){0});

@@ -109,7 +109,7 @@ static void on_carried(void *user, uint64_t tag, const struct kv_reply *reply)
         return;
     universe_say("  shard %u hears of carry %" PRIu64 ": %s", primary->shard->number, tag,
                  reply->error ? reply->text : "ok");
-    mover_carried(primary->mover, tag, reply, universe.now_ms);
+    migrator_handle_reply(primary->mover, tag, reply, universe.now_ms);
     primary->is_mover_due = true;
     primary_settle(primary);
 }
@@ -192,7 +192,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     (void)number, (void)bytes;
     primary->shard = shard;
     primary->backing = (struct store_backing){.admit = admit, .room = room};
-    primary->io = (struct mover_io){carry, consult, is_safe, primary};
+    primary->io = (struct migrator_host){carry, consult, is_safe, primary};
     STAILQ_INIT(&primary->answers);
     STAILQ_INIT(&primary->parked);
     sim_shard_load(shard, store);
@@ -202,7 +202,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->shared = true;
     store_use_users(store, universe.table);
     recorder_open(&primary->recorder, store, 0, on_record);
-    CHECK((primary->mover = mover_new(store, &primary->io, chance_next(&universe.chance))));
+    CHECK((primary->mover = migrator_new(store, &primary->io, chance_next(&universe.chance))));
     universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     lead(primary, true);
 }
@@ -212,7 +212,7 @@ static void step_down(struct primary *primary)
     store_follow(&primary->store, "");
     while (!LIST_EMPTY(&primary->lines))
         primary_hang_up(LIST_FIRST(&primary->lines));
-    mover_step(primary->mover, universe.now_ms);
+    migrator_step(primary->mover, universe.now_ms);
 }
 
 static void on_death(void *subject, uint64_t number, struct bytes bytes)
@@ -227,7 +227,7 @@ static void on_death(void *subject, uint64_t number, struct bytes bytes)
     for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits));)
         wait_free(wait);
     taking_drop(primary);
-    mover_free(primary->mover);
+    migrator_free(primary->mover);
     recorder_close(&primary->recorder);
     store_close(&primary->store);
     coherence_close(&primary->coherence);

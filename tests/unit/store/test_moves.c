@@ -585,7 +585,7 @@ static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **sta
     begin_move(pair, "m");
     for (int left = 1000; source->store.state.ownership.migration; pair_step(pair))
         assert_true(--left);
-    assert_int_equal(mover_step(source->mover, pair->now_ms), 1);
+    assert_int_equal(migrator_step(source->mover, pair->now_ms), 1);
     assert_false(source->store.cluster.is_purged);
 }
 

@@ -164,12 +164,12 @@ static void the_file_is_not_packed_again_and_again(void **state)
     set.value = bytes_make(data, sizeof data);
     move_key(pair, "far");
     assert_int_equal(ask(pair, set), 0);
-    pair->sides->io.carry = count_and_refuse;
+    pair->sides->io.send = count_and_refuse;
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
     for (int i = 0; i < 1000; i++)
         pair_step(pair);
     assert_in_range(offered_bytes, 1, sizeof data / 4);
-    pair->sides->io.carry = side_carry;
+    pair->sides->io.send = side_carry;
     pair_settle(pair);
     assert_int_equal(attr_of(pair, "far").size, sizeof data);
 }
@@ -416,7 +416,7 @@ static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void *
     rename.target = kv_ref_name(attr_of(pair, "far").id, bytes_of("x"));
     assert_int_equal(run_at(side, rename), KV_MOVED);
     assert_int_equal(pair->reply.stamp, pair->map->version - 1);
-    for (int ms = 0; ms < MOVER_READ_MS / 10; ms++)
+    for (int ms = 0; ms < MIGRATOR_READ_MS / 10; ms++)
         pair_step(pair);
     run_at(side, rename);
     assert_true(pair->outcome.parks);
