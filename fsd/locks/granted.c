@@ -16,15 +16,15 @@ void granted_init(struct granted *granted, const struct dentries *dentries)
 
 void granted_close(struct granted *granted)
 {
-    locks_end(&granted->locks, &granted->locker);
-    locks_end(&granted->lost, &granted->lost_locker);
+    locks_drop_all(&granted->locks, &granted->locker);
+    locks_drop_all(&granted->lost, &granted->lost_locker);
 }
 
 /* The claim has no locker. */
-static struct lock_claim range_of(const struct kv_request *request)
+static struct lock_spec range_of(const struct kv_request *request)
 {
     bool record = bytes_equal(request->name, bytes_of("posix"));
-    struct lock_claim claim = {
+    struct lock_spec claim = {
         .owner = request->owner,
         .start = record && request->options & KV_OPT_OFFSET ? request->offset : 0,
         .last = UINT64_MAX,
@@ -37,16 +37,16 @@ static struct lock_claim range_of(const struct kv_request *request)
     return claim;
 }
 
-static struct lock_claim claim_of(struct granted *granted, const struct kv_request *request)
+static struct lock_spec claim_of(struct granted *granted, const struct kv_request *request)
 {
-    struct lock_claim claim = range_of(request);
+    struct lock_spec claim = range_of(request);
     claim.locker = &granted->locker;
     return claim;
 }
 
 /* --- ranges --- */
 
-static bool claims_overlap(const struct lock_claim *one, const struct lock_claim *other)
+static bool claims_overlap(const struct lock_spec *one, const struct lock_spec *other)
 {
     return one->owner == other->owner && one->kind == other->kind && one->start <= other->last &&
            other->start <= one->last;
@@ -54,7 +54,7 @@ static bool claims_overlap(const struct lock_claim *one, const struct lock_claim
 
 bool granted_conflicts(struct granted *granted, const struct kv_request *lock)
 {
-    struct lock_claim claim = claim_of(granted, lock);
+    struct lock_spec claim = claim_of(granted, lock);
     return locks_test(&granted->locks, lock->node.id, &claim);
 }
 
@@ -62,17 +62,17 @@ bool granted_overlap(const struct kv_request *one, const struct kv_request *othe
 {
     if (one->node.id != other->node.id || one->owner != other->owner)
         return false;
-    struct lock_claim first = range_of(one), second = range_of(other);
+    struct lock_spec first = range_of(one), second = range_of(other);
     return claims_overlap(&first, &second);
 }
 
 struct first_part {
-    struct lock_claim range;
+    struct lock_spec range;
     bool is_held;
 };
 
 /* Shortens the range until the owner holds all of it or none of it. */
-static bool trim_part(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool trim_part(void *user, uint64_t id, const struct lock_spec *claim, bool waits)
 {
     struct first_part *part = user;
     (void)id;
@@ -89,7 +89,7 @@ static bool trim_part(void *user, uint64_t id, const struct lock_claim *claim, b
 void granted_split(struct granted *granted, const struct kv_request *lock,
                    void (*visit)(void *user, const struct kv_request *part, bool is_held), void *user)
 {
-    struct lock_claim rest = range_of(lock);
+    struct lock_spec rest = range_of(lock);
     struct kv_request request = *lock;
     struct first_part part;
     do {
@@ -140,7 +140,7 @@ static const char *find_path(const struct dentries *dentries, uint64_t id, struc
     return memcpy(path->text + path->start - strlen("..."), "...", strlen("..."));
 }
 
-static void log_loss(const struct granted *granted, uint64_t id, const struct lock_claim *claim)
+static void log_loss(const struct granted *granted, uint64_t id, const struct lock_spec *claim)
 {
     struct logged_path path;
     log_error("the %s lock of process %" PRIu32 " on inode %" PRIu64 " (%s) is lost; its holder's reads and writes of "
@@ -148,18 +148,18 @@ static void log_loss(const struct granted *granted, uint64_t id, const struct lo
               claim->kind == LOCK_FLOCK ? "flock" : "fcntl", claim->pid, id, find_path(granted->dentries, id, &path));
 }
 
-static void add_lost(struct granted *granted, uint64_t id, const struct lock_claim *claim)
+static void add_lost(struct granted *granted, uint64_t id, const struct lock_spec *claim)
 {
-    struct lock_claim lost = *claim;
+    struct lock_spec lost = *claim;
     lost.locker = &granted->lost_locker;
     lost.shared = true;
     if (!granted_has_lost(granted, id, claim->owner))
         log_loss(granted, id, claim);
-    if (locks_take(&granted->lost, id, &lost, NULL) < 0)
+    if (locks_acquire(&granted->lost, id, &lost, NULL) < 0)
         log_error("no memory to record a lost lock on inode %" PRIu64 ": its holder can still write", id);
 }
 
-static bool on_lost(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_lost(void *user, uint64_t id, const struct lock_spec *claim, bool waits)
 {
     (void)waits;
     add_lost(user, id, claim);
@@ -169,12 +169,12 @@ static bool on_lost(void *user, uint64_t id, const struct lock_claim *claim, boo
 void granted_note_loss(struct granted *granted, uint64_t id)
 {
     locks_each(&granted->locks, id, on_lost, granted);
-    locks_end_node(&granted->locks, id);
+    locks_clear_inode(&granted->locks, id);
 }
 
 bool granted_has_lost(struct granted *granted, uint64_t id, uint64_t owner)
 {
-    struct lock_claim claim = {.locker = &granted->lost_locker, .owner = owner, .last = UINT64_MAX, .kind = LOCK_FLOCK};
+    struct lock_spec claim = {.locker = &granted->lost_locker, .owner = owner, .last = UINT64_MAX, .kind = LOCK_FLOCK};
     if (locks_has_own(&granted->lost, id, &claim))
         return true;
     claim.kind = LOCK_POSIX;
@@ -187,38 +187,38 @@ bool granted_has_lost(struct granted *granted, uint64_t id, uint64_t owner)
  * lock, that lock cannot be claimed, should it ever be needed. */
 void granted_note(struct granted *granted, const struct kv_request *request)
 {
-    struct lock_claim claim = claim_of(granted, request);
-    const struct lock_claim *stale;
+    struct lock_spec claim = claim_of(granted, request);
+    const struct lock_spec *stale;
     if (request->op != KV_OP_LOCK) {
-        (void)locks_give(&granted->locks, request->node.id, &claim);
+        (void)locks_release(&granted->locks, request->node.id, &claim);
         claim.locker = &granted->lost_locker;
-        (void)locks_give(&granted->lost, request->node.id, &claim);
+        (void)locks_release(&granted->lost, request->node.id, &claim);
         return;
     }
     while ((stale = locks_test(&granted->locks, request->node.id, &claim))) {
-        struct lock_claim gone = *stale;
+        struct lock_spec gone = *stale;
         add_lost(granted, request->node.id, &gone);
-        if (locks_give(&granted->locks, request->node.id, &gone) < 0)
+        if (locks_release(&granted->locks, request->node.id, &gone) < 0)
             return;
     }
-    (void)locks_take(&granted->locks, request->node.id, &claim, NULL);
+    (void)locks_acquire(&granted->locks, request->node.id, &claim, NULL);
 }
 
 /* Of record locks only a downgrade within one lock is certain to succeed. */
 void granted_note_conversion(struct granted *granted, const struct kv_request *lock)
 {
     uint64_t id = lock->node.id;
-    struct lock_claim claim = claim_of(granted, lock), reader = claim;
+    struct lock_spec claim = claim_of(granted, lock), reader = claim;
     if (!locks_has_own(&granted->locks, id, &claim))
         return;
     reader.locker = NULL;
     reader.shared = true;
-    const struct lock_claim *exclusive = locks_test(&granted->locks, id, &reader);
+    const struct lock_spec *exclusive = locks_test(&granted->locks, id, &reader);
     if (claim.kind == LOCK_FLOCK && claim.shared == (exclusive != NULL))
-        (void)locks_give(&granted->locks, id, &claim);
+        (void)locks_release(&granted->locks, id, &claim);
     else if (claim.shared && exclusive && exclusive->owner == claim.owner && exclusive->start <= claim.start &&
              exclusive->last >= claim.last)
-        (void)locks_take(&granted->locks, id, &claim, NULL);
+        (void)locks_acquire(&granted->locks, id, &claim, NULL);
 }
 
 /* --- reclaims --- */
@@ -228,7 +228,7 @@ struct claiming {
     void *user;
 };
 
-static bool on_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_lock(void *user, uint64_t id, const struct lock_spec *claim, bool waits)
 {
     const struct claiming *claiming = user;
     bool record = claim->kind != LOCK_FLOCK;

@@ -110,6 +110,6 @@ static void on_timer(uv_timer_t *timer)
     check->round++;
     check->ids.len = 0;
     check->has_failed = false;
-    locker_each_node(&check->granted->locker, add_file, check);
+    locker_each_inode(&check->granted->locker, add_file, check);
     advance(check);
 }

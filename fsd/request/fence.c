@@ -31,7 +31,7 @@ struct search {
     bool found;
 };
 
-static bool on_lost_lock(void *user, uint64_t id, const struct lock_claim *claim, bool waits)
+static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *claim, bool waits)
 {
     struct search *search = user;
     const struct holder *holder = holders_find(search->holders, id, claim->owner);

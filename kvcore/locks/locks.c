@@ -1,4 +1,4 @@
-/* The locks that are held. locks_internal.h shows the structures, and locks_queue.c has the waiting requests. */
+/* Manages the held locks. See locks_internal.h for the data structures, and locks_queue.c for the waiting requests. */
 #include "kvcore/locks/locks.h"
 
 #include "kvcore/base/check.h"
@@ -11,33 +11,33 @@
 #include <search.h>
 #include <stdlib.h>
 
-/* Counts the locks of one process in a session. */
+/* The number of locks that one process holds in a session. */
 struct lock_process {
-    uint32_t pid; /* 0: locks without a process, or merged from requests of several; they count for every process */
+    uint32_t pid; /* 0 for locks without a pid or merged from several processes; these count for every process */
     size_t count;
-    RB_ENTRY(lock_process) of_account;
+    RB_ENTRY(lock_process) of_set;
 };
 
 static int order(uint64_t a, uint64_t b) { return (a > b) - (a < b); }
 
-static int compare_last(const struct lock *a, const struct lock *b) { return order(a->claim.last, b->claim.last); }
+static int compare_last(const struct lock *a, const struct lock *b) { return order(a->spec.last, b->spec.last); }
 
 static int compare_pids(const struct lock_process *a, const struct lock_process *b) { return order(a->pid, b->pid); }
 
 static int compare_owners(const struct lock_owner *a, const struct lock_owner *b)
 {
-    if (a->node != b->node)
-        return order(a->node, b->node);
+    if (a->inode != b->inode)
+        return order(a->inode, b->inode);
     return a->family != b->family ? order(a->family, b->family) : order(a->number, b->number);
 }
 
 RB_GENERATE_STATIC(lock_tree, lock, of_owner, compare_last)
-RB_GENERATE_STATIC(owner_tree, lock_owner, of_account, compare_owners)
-RB_GENERATE_STATIC(process_tree, lock_process, of_account, compare_pids)
+RB_GENERATE_STATIC(owner_tree, lock_owner, of_set, compare_owners)
+RB_GENERATE_STATIC(process_tree, lock_process, of_set, compare_pids)
 
 /* RB_NEXT takes two or three arguments, depending on libuv's version. */
 static struct lock *next_of_owner(struct lock *lock) { return lock_tree_RB_NEXT(lock); }
-static struct lock_owner *next_of_account(struct lock_owner *owner) { return owner_tree_RB_NEXT(owner); }
+static struct lock_owner *next_of_set(struct lock_owner *owner) { return owner_tree_RB_NEXT(owner); }
 
 /* --- files --- */
 
@@ -47,23 +47,23 @@ void locks_close(struct locks *locks) { CHECK(!locks->held && !locks->waiting &&
 
 static int compare(const void *a, const void *b) { return order(*(const uint64_t *)a, *(const uint64_t *)b); }
 
-static struct lock_file *file_find(const struct locks *locks, uint64_t node)
+static struct lock_file *file_find(const struct locks *locks, uint64_t inode)
 {
-    struct lock_file **found = tfind(&node, &locks->tree, compare);
+    struct lock_file **found = tfind(&inode, &locks->tree, compare);
     return found ? *found : NULL;
 }
 
-bool locks_has(const struct locks *locks, uint64_t node) { return file_find(locks, node); }
+bool locks_has(const struct locks *locks, uint64_t inode) { return file_find(locks, inode); }
 
-static struct lock_file *file_get(struct locks *locks, uint64_t node)
+static struct lock_file *file_get(struct locks *locks, uint64_t inode)
 {
-    struct lock_file *file = file_find(locks, node);
+    struct lock_file *file = file_find(locks, inode);
     if (file)
         return file;
     file = calloc(1, sizeof *file);
     if (!file)
         return NULL;
-    file->node = node;
+    file->inode = inode;
     if (!tsearch(file, &locks->tree, compare)) {
         free(file);
         return NULL;
@@ -108,107 +108,107 @@ void locks_finish_change(struct locks *locks)
 
 /* --- owners and processes --- */
 
-static struct lock_owner *owner_find(uint64_t node, const struct lock_claim *claim)
+static struct lock_owner *owner_find(uint64_t inode, const struct lock_spec *spec)
 {
-    struct lock_owner key = {.node = node, .family = family_of(claim), .number = claim->owner};
-    return claim->locker && claim->locker->account ? RB_FIND(owner_tree, &claim->locker->account->owners, &key) : NULL;
+    struct lock_owner key = {.inode = inode, .family = family_of(spec), .number = spec->owner};
+    return spec->locker && spec->locker->set ? RB_FIND(owner_tree, &spec->locker->set->owners, &key) : NULL;
 }
 
-/* The session's first owner on a node, or NULL. */
-static struct lock_owner *first_on_node(const struct locker *locker, uint64_t node)
+/* Returns the session's first owner on an inode, or NULL. */
+static struct lock_owner *first_on_inode(const struct locker *locker, uint64_t inode)
 {
-    struct lock_owner key = {.node = node};
-    struct lock_owner *owner = locker->account ? RB_NFIND(owner_tree, &locker->account->owners, &key) : NULL;
-    return owner && owner->node == node ? owner : NULL;
+    struct lock_owner key = {.inode = inode};
+    struct lock_owner *owner = locker->set ? RB_NFIND(owner_tree, &locker->set->owners, &key) : NULL;
+    return owner && owner->inode == inode ? owner : NULL;
 }
 
-static struct lock_owner *owner_get(struct locks *locks, struct lock_file *file, const struct lock_claim *claim)
+static struct lock_owner *owner_get(struct locks *locks, struct lock_file *file, const struct lock_spec *spec)
 {
-    struct locker *locker = claim->locker;
-    struct lock_owner *owner = owner_find(file->node, claim);
+    struct locker *locker = spec->locker;
+    struct lock_owner *owner = owner_find(file->inode, spec);
     if (owner || !(owner = malloc(sizeof *owner)))
         return owner;
-    if (!locker->account && !(locker->account = calloc(1, sizeof *locker->account))) {
+    if (!locker->set && !(locker->set = calloc(1, sizeof *locker->set))) {
         free(owner);
         return NULL;
     }
-    locker->account->locker = locker;
-    *owner = (struct lock_owner){.node = file->node,
-                                 .number = claim->owner,
-                                 .family = family_of(claim),
+    locker->set->locker = locker;
+    *owner = (struct lock_owner){.inode = file->inode,
+                                 .number = spec->owner,
+                                 .family = family_of(spec),
                                  .rank = ++locks->arrivals,
-                                 .account = locker->account,
+                                 .set = locker->set,
                                  .file = file};
     TAILQ_INSERT_TAIL(&file->families[owner->family].owners, owner, of_file);
-    RB_INSERT(owner_tree, &locker->account->owners, owner);
+    RB_INSERT(owner_tree, &locker->set->owners, owner);
     return owner;
 }
 
-/* Also frees the account with its last owner. */
+/* Frees an owner that has no locks, and frees its lock set if it was the last owner. */
 static void owner_free_if_idle(struct lock_owner *owner)
 {
-    struct lock_account *account = owner->account;
+    struct lock_set *set = owner->set;
     if (!RB_EMPTY(&owner->locks))
         return;
     TAILQ_REMOVE(&owner->file->families[owner->family].owners, owner, of_file);
-    RB_REMOVE(owner_tree, &account->owners, owner);
+    RB_REMOVE(owner_tree, &set->owners, owner);
     free(owner);
-    if (!RB_EMPTY(&account->owners))
+    if (!RB_EMPTY(&set->owners))
         return;
-    if (account->locker)
-        account->locker->account = NULL;
+    if (set->locker)
+        set->locker->set = NULL;
     else
-        LIST_REMOVE(account, abandoned);
-    free(account);
+        LIST_REMOVE(set, abandoned);
+    free(set);
 }
 
-static struct lock_process *process_find(struct lock_account *account, uint32_t pid)
+static struct lock_process *process_find(struct lock_set *set, uint32_t pid)
 {
     struct lock_process key = {.pid = pid};
-    return RB_FIND(process_tree, &account->processes, &key);
+    return RB_FIND(process_tree, &set->processes, &key);
 }
 
-bool locks_process_has_any(const struct lock_claim *claim)
+bool locks_process_has_any(const struct lock_spec *spec)
 {
-    struct lock_account *account = claim->locker->account;
-    return account && (process_find(account, 0) || process_find(account, claim->pid));
+    struct lock_set *set = spec->locker->set;
+    return set && (process_find(set, 0) || process_find(set, spec->pid));
 }
 
-/* The owner's first lock that contains this byte or lies behind it. */
+/* Returns the owner's first lock that ends at or after `byte`, or NULL. */
 static struct lock *first_from(struct lock_owner *owner, uint64_t byte)
 {
-    struct lock at = {.claim.last = byte};
+    struct lock at = {.spec.last = byte};
     return RB_NFIND(lock_tree, &owner->locks, &at);
 }
 
-struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_claim *claim,
+struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_spec *spec,
                                  struct interval_query *query)
 {
-    const struct lock_family *family = &file->families[family_of(claim)];
-    const struct lock_owner *own = owner_find(file->node, claim);
-    query->start = claim->start;
-    query->last = claim->last;
+    const struct lock_family *family = &file->families[family_of(spec)];
+    const struct lock_owner *own = owner_find(file->inode, spec);
+    query->start = spec->start;
+    query->last = spec->last;
     query->skipped_rank = own ? own->rank : 0;
     struct interval *found = interval_find(family->held[false], query);
-    return (struct lock *)(found || claim->shared ? found : interval_find(family->held[true], query));
+    return (struct lock *)(found || spec->shared ? found : interval_find(family->held[true], query));
 }
 
-/* --- taking and releasing --- */
+/* --- acquiring and releasing --- */
 
-/* The memory that one change of an owner's locks may need. */
-struct spares {
-    struct lock *own, *rest;
+/* Preallocated memory for one update of an owner's locks. */
+struct lock_spares {
+    struct lock *lock, *rest;
     struct lock_process *process;
 };
 
 static struct interval **tree_of(const struct lock *lock)
 {
-    return &lock->owner->file->families[lock->owner->family].held[lock->claim.shared];
+    return &lock->owner->file->families[lock->owner->family].held[lock->spec.shared];
 }
 
 static void index_lock(struct lock *lock)
 {
-    lock->range = (struct interval){.start = lock->claim.start, .last = lock->claim.last, .rank = lock->owner->rank};
+    lock->range = (struct interval){.start = lock->spec.start, .last = lock->spec.last, .rank = lock->owner->rank};
     interval_insert(tree_of(lock), &lock->range);
     liveness_report(LIVENESS_ITEM_BYTES);
 }
@@ -221,372 +221,374 @@ static void unindex_lock(struct locks *locks, struct lock *lock)
     liveness_report(LIVENESS_ITEM_BYTES);
 }
 
-static void lock_end(struct locks *locks, struct lock *lock)
+static void lock_free(struct locks *locks, struct lock *lock)
 {
-    struct lock_account *account = lock->owner->account;
+    struct lock_set *set = lock->owner->set;
     unindex_lock(locks, lock);
     RB_REMOVE(lock_tree, &lock->owner->locks, lock);
     if (--lock->process->count == 0) {
-        RB_REMOVE(process_tree, &account->processes, lock->process);
+        RB_REMOVE(process_tree, &set->processes, lock->process);
         free(lock->process);
     }
-    if (account->locker)
-        account->locker->count--;
+    if (set->locker)
+        set->locker->count--;
     locks->held--;
     free(lock);
 }
 
 static void lock_insert(struct locks *locks, struct lock_owner *owner, struct lock_process *process, struct lock *lock,
-                        const struct lock_claim *claim)
+                        const struct lock_spec *spec)
 {
-    *lock = (struct lock){.claim = *claim, .owner = owner, .process = process};
+    *lock = (struct lock){.spec = *spec, .owner = owner, .process = process};
     RB_INSERT(lock_tree, &owner->locks, lock);
     index_lock(lock);
     process->count++;
-    claim->locker->count++;
+    spec->locker->count++;
     locks->held++;
 }
 
-/* Does the claim's range split the lock in two? */
-static bool splits(const struct lock *lock, const struct lock_claim *claim)
+/* Returns whether removing the range of `spec` would split the lock in two. */
+static bool is_split_by(const struct lock *lock, const struct lock_spec *spec)
 {
-    return lock->claim.start < claim->start && lock->claim.last > claim->last;
+    return lock->spec.start < spec->start && lock->spec.last > spec->last;
 }
 
-/* Cuts the claim's range out of a lock of the same owner. */
-static void cut(struct locks *locks, struct lock *lock, const struct lock_claim *claim, struct spares *spares)
+/* Removes the range of `spec` from a lock of the same owner. */
+static void subtract_range(struct locks *locks, struct lock *lock, const struct lock_spec *spec,
+                           struct lock_spares *spares)
 {
-    struct lock_claim rest = lock->claim;
-    bool two = splits(lock, claim);
-    if (rest.start >= claim->start && rest.last <= claim->last) {
-        lock_end(locks, lock);
+    struct lock_spec rest = lock->spec;
+    bool is_split = is_split_by(lock, spec);
+    if (rest.start >= spec->start && rest.last <= spec->last) {
+        lock_free(locks, lock);
         return;
     }
-    if (rest.last < claim->start || rest.start > claim->last) /* the ranges only touch */
+    if (rest.last < spec->start || rest.start > spec->last) /* the ranges are only adjacent */
         return;
     unindex_lock(locks, lock);
-    if (rest.start < claim->start)
-        lock->claim.last = claim->start - 1;
+    if (rest.start < spec->start)
+        lock->spec.last = spec->start - 1;
     else
-        lock->claim.start = claim->last + 1;
+        lock->spec.start = spec->last + 1;
     index_lock(lock);
-    if (two) {
-        rest.start = claim->last + 1;
+    if (is_split) {
+        rest.start = spec->last + 1;
         lock_insert(locks, lock->owner, lock->process, spares->rest, &rest);
         spares->rest = NULL;
     }
 }
 
-/* Do the ranges overlap or touch? */
-static bool joins(const struct lock_claim *a, const struct lock_claim *b)
+/* Returns whether the ranges overlap or are adjacent. */
+static bool can_merge(const struct lock_spec *a, const struct lock_spec *b)
 {
     return (a->start <= b->last || a->start - 1 == b->last) && (b->start <= a->last || b->start - 1 == a->last);
 }
 
-/* Adds the claim to the owner's locks and returns the new lock, or with `gives` removes its range from them. */
-static struct lock *change(struct locks *locks, struct lock_owner *owner, const struct lock_claim *claim, bool gives,
-                           struct spares *spares)
+/* Adds `spec` to the owner's locks and returns the new lock. If is_unlock is set, removes the range instead. */
+static struct lock *update_ranges(struct locks *locks, struct lock_owner *owner, const struct lock_spec *spec,
+                                  bool is_unlock, struct lock_spares *spares)
 {
-    struct lock_claim wanted = *claim;
-    uint32_t pid = claim->pid;
+    struct lock_spec wanted = *spec;
+    uint32_t pid = spec->pid;
     struct lock *lock = first_from(owner, wanted.start ? wanted.start - 1 : 0), *next;
-    for (; lock && joins(&lock->claim, &wanted); lock = next) {
+    for (; lock && can_merge(&lock->spec, &wanted); lock = next) {
         next = next_of_owner(lock);
-        if (gives || lock->claim.shared != wanted.shared) {
-            cut(locks, lock, &wanted, spares);
+        if (is_unlock || lock->spec.shared != wanted.shared) {
+            subtract_range(locks, lock, &wanted, spares);
             continue;
         }
-        wanted.start = lock->claim.start < wanted.start ? lock->claim.start : wanted.start;
-        wanted.last = lock->claim.last > wanted.last ? lock->claim.last : wanted.last;
+        wanted.start = lock->spec.start < wanted.start ? lock->spec.start : wanted.start;
+        wanted.last = lock->spec.last > wanted.last ? lock->spec.last : wanted.last;
         pid = lock->process->pid == pid ? pid : 0;
-        lock_end(locks, lock);
+        lock_free(locks, lock);
     }
-    if (gives)
+    if (is_unlock)
         return NULL;
-    struct lock_process *process = process_find(owner->account, pid);
+    struct lock_process *process = process_find(owner->set, pid);
     if (!process) {
         process = spares->process;
         spares->process = NULL;
         *process = (struct lock_process){.pid = pid};
-        RB_INSERT(process_tree, &owner->account->processes, process);
-        lock_queue_wake_process(locks, claim->locker, pid);
+        RB_INSERT(process_tree, &owner->set->processes, process);
+        lock_queue_wake_process(locks, spec->locker, pid);
     }
-    lock = spares->own;
-    spares->own = NULL;
+    lock = spares->lock;
+    spares->lock = NULL;
     lock_insert(locks, owner, process, lock, &wanted);
     return lock;
 }
 
-/* Applies a claim that conflicts with nothing; without `ret_lock` it releases the range. Checks the bound and allocates
- * first; after that nothing can fail. */
-static int apply(struct locks *locks, struct lock_owner *owner, const struct lock_claim *claim, struct lock **ret_lock)
+/* Acquires a lock that has no conflicts, or releases the range if ret_lock is NULL. Checks LOCKS_MAX and allocates
+ * first, so that the update itself cannot fail. */
+static int apply(struct locks *locks, struct lock_owner *owner, const struct lock_spec *spec, struct lock **ret_lock)
 {
-    const struct lock *first = first_from(owner, claim->start);
-    size_t more = (first && splits(first, claim)) + (ret_lock != NULL);
-    struct spares spares = {malloc(sizeof(struct lock)), malloc(sizeof(struct lock)), malloc(sizeof *spares.process)};
-    int rc = spares.own && spares.rest && spares.process ? 0 : -ENOMEM;
+    const struct lock *first = first_from(owner, spec->start);
+    size_t more = (first && is_split_by(first, spec)) + (ret_lock != NULL);
+    struct lock_spares spares = {malloc(sizeof(struct lock)), malloc(sizeof(struct lock)),
+                                 malloc(sizeof *spares.process)};
+    int rc = spares.lock && spares.rest && spares.process ? 0 : -ENOMEM;
     if (more && locks->held + more > LOCKS_MAX)
         rc = -ENOLCK;
-    struct lock *lock = rc == 0 ? change(locks, owner, claim, !ret_lock, &spares) : NULL;
+    struct lock *lock = rc == 0 ? update_ranges(locks, owner, spec, !ret_lock, &spares) : NULL;
     if (lock)
         *ret_lock = lock;
     owner_free_if_idle(owner);
-    free(spares.own);
+    free(spares.lock);
     free(spares.rest);
     free(spares.process);
     return rc;
 }
 
-int locks_add(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock **ret_lock)
+int locks_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock **ret_lock)
 {
-    struct lock_owner *owner = owner_get(locks, file, claim);
-    return owner ? apply(locks, owner, claim, ret_lock) : -ENOMEM;
+    struct lock_owner *owner = owner_get(locks, file, spec);
+    return owner ? apply(locks, owner, spec, ret_lock) : -ENOMEM;
 }
 
-/* Ends up to `max` locks of the owner, and returns how many. */
-static size_t owner_end(struct locks *locks, struct lock_owner *owner, size_t max)
+/* Releases up to `max` of the owner's locks, and returns their number. */
+static size_t drop_owner_locks(struct locks *locks, struct lock_owner *owner, size_t max)
 {
-    size_t ended = 0;
-    for (; ended < max && !RB_EMPTY(&owner->locks); ended++)
-        lock_end(locks, RB_MIN(lock_tree, &owner->locks));
+    size_t dropped = 0;
+    for (; dropped < max && !RB_EMPTY(&owner->locks); dropped++)
+        lock_free(locks, RB_MIN(lock_tree, &owner->locks));
     owner_free_if_idle(owner);
-    return ended;
+    return dropped;
 }
 
-/* Releases an flock(2) lock that is to change between shared and exclusive. True: the owner already has the lock as
- * claimed. */
-static bool flock_has(struct locks *locks, uint64_t node, const struct lock_claim *claim)
+/* Returns true if the owner already holds the requested flock lock. If it holds the lock in the other mode, releases
+ * that lock. */
+static bool prepare_flock(struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
-    struct lock_owner *owner = claim->kind == LOCK_FLOCK ? owner_find(node, claim) : NULL;
+    struct lock_owner *owner = spec->kind == LOCK_FLOCK ? owner_find(inode, spec) : NULL;
     if (!owner)
         return false;
-    if (RB_ROOT(&owner->locks)->claim.shared == claim->shared)
+    if (RB_ROOT(&owner->locks)->spec.shared == spec->shared)
         return true;
-    owner_end(locks, owner, 1);
+    drop_owner_locks(locks, owner, 1);
     return false;
 }
 
-/* Queues the request. Returns 1, or the result of the grant if releasing the owner's flock(2) lock has cleared the
- * queue. on_granted must not fire before the caller knows that the request waits. */
-static int enqueue(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock_wait *wait)
+/* Queues the request and returns 1. If releasing the owner's flock lock has cleared the queue, grants the lock directly
+ * and returns that result, because on_granted must not be called before the caller has seen the 1. */
+static int enqueue(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait)
 {
     struct lock *lock;
-    lock_queue_add(locks, file, claim, wait);
+    lock_queue_add(locks, file, spec, wait);
     locks_finish_change(locks);
     if (lock_queue_block(locks, wait))
         return 1;
     lock_queue_remove(locks, wait);
-    return locks_add(locks, file, claim, &lock);
+    return locks_add(locks, file, spec, &lock);
 }
 
-int locks_take(struct locks *locks, uint64_t node, const struct lock_claim *claim, struct lock_wait *wait)
+int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *spec, struct lock_wait *wait)
 {
-    struct lock_file *file = file_get(locks, node);
+    struct lock_file *file = file_get(locks, inode);
     struct lock *lock;
     int rc;
     if (!file)
         return -ENOMEM;
-    bool behind = wait && lock_queue_find_earlier(locks, file, claim, 0);
-    if (flock_has(locks, node, claim))
+    bool must_queue = wait && lock_queue_find_earlier(locks, file, spec, 0);
+    if (prepare_flock(locks, inode, spec))
         return 0;
     locks_mark_changed(locks, file);
-    bool blocked = lock_queue_find_blocker(locks, file, claim);
+    bool blocked = lock_queue_find_blocker(locks, file, spec);
     if (blocked && !wait)
         rc = -EAGAIN;
-    else if (blocked && lock_queue_would_deadlock(locks, file, claim))
+    else if (blocked && lock_queue_would_deadlock(locks, file, spec))
         rc = -EDEADLK;
-    else if (blocked || behind)
-        rc = enqueue(locks, file, claim, wait);
+    else if (blocked || must_queue)
+        rc = enqueue(locks, file, spec, wait);
     else
-        rc = locks_add(locks, file, claim, &lock);
+        rc = locks_add(locks, file, spec, &lock);
     locks_finish_change(locks);
     return rc;
 }
 
-int locks_give(struct locks *locks, uint64_t node, const struct lock_claim *claim)
+int locks_release(struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
-    struct lock_owner *owner = owner_find(node, claim);
-    int rc = owner ? apply(locks, owner, claim, NULL) : 0;
+    struct lock_owner *owner = owner_find(inode, spec);
+    int rc = owner ? apply(locks, owner, spec, NULL) : 0;
     locks_finish_change(locks);
     return rc;
 }
 
-int locks_give_part(struct locks *locks, uint64_t node, const struct lock_claim *claim, size_t max)
+int locks_release_some(struct locks *locks, uint64_t inode, const struct lock_spec *spec, size_t max)
 {
-    struct lock_owner *owner = owner_find(node, claim);
-    struct lock *lock = owner ? first_from(owner, claim->start) : NULL;
-    struct lock_claim part = *claim;
-    for (; lock && lock->claim.start <= claim->last && max > 0; max--)
+    struct lock_owner *owner = owner_find(inode, spec);
+    struct lock *lock = owner ? first_from(owner, spec->start) : NULL;
+    struct lock_spec part = *spec;
+    for (; lock && lock->spec.start <= spec->last && max > 0; max--)
         lock = next_of_owner(lock);
-    bool has_more = lock && lock->claim.start <= claim->last;
+    bool has_more = lock && lock->spec.start <= spec->last;
     if (has_more)
-        part.last = lock->claim.start - 1;
-    int rc = locks_give(locks, node, &part);
+        part.last = lock->spec.start - 1;
+    int rc = locks_release(locks, inode, &part);
     return rc < 0 ? rc : has_more;
 }
 
-/* --- ending many locks --- */
+/* --- releasing in bulk --- */
 
-void locks_end(struct locks *locks, struct locker *locker) { locks_abandon(locks, locker, SIZE_MAX); }
+void locks_drop_all(struct locks *locks, struct locker *locker) { locks_abandon(locks, locker, SIZE_MAX); }
 
 void locks_abandon(struct locks *locks, struct locker *locker, size_t max)
 {
     CHECK(!locker->waits);
-    while (locker->account && max > 0)
-        max -= owner_end(locks, RB_MIN(owner_tree, &locker->account->owners), max);
-    if (locker->account) {
-        locker->account->locker = NULL;
-        LIST_INSERT_HEAD(&locks->abandoned, locker->account, abandoned);
+    while (locker->set && max > 0)
+        max -= drop_owner_locks(locks, RB_MIN(owner_tree, &locker->set->owners), max);
+    if (locker->set) {
+        locker->set->locker = NULL;
+        LIST_INSERT_HEAD(&locks->abandoned, locker->set, abandoned);
         *locker = (struct locker){0};
     }
     locks_finish_change(locks);
 }
 
-void locks_sweep(struct locks *locks, size_t max)
+void locks_purge(struct locks *locks, size_t max)
 {
     while (locks_has_abandoned(locks) && max > 0)
-        max -= owner_end(locks, RB_MIN(owner_tree, &LIST_FIRST(&locks->abandoned)->owners), max);
+        max -= drop_owner_locks(locks, RB_MIN(owner_tree, &LIST_FIRST(&locks->abandoned)->owners), max);
     locks_finish_change(locks);
 }
 
-static void end_owners(struct locks *locks, struct lock_file *file, bool only_abandoned)
+static void drop_file_locks(struct locks *locks, struct lock_file *file, bool only_abandoned)
 {
     for (int i = 0; file && i < FAMILIES; i++)
         for (struct lock_owner *owner = TAILQ_FIRST(&file->families[i].owners), *next; owner; owner = next) {
             next = TAILQ_NEXT(owner, of_file);
-            if (!only_abandoned || !owner->account->locker)
-                owner_end(locks, owner, SIZE_MAX);
+            if (!only_abandoned || !owner->set->locker)
+                drop_owner_locks(locks, owner, SIZE_MAX);
         }
 }
 
-size_t locks_end_part(struct locks *locks, uint64_t node, const struct locker *locker, size_t max)
+size_t locks_drop_some_on_inode(struct locks *locks, uint64_t inode, const struct locker *locker, size_t max)
 {
-    size_t ended = 0;
-    for (struct lock_owner *owner; ended < max && (owner = first_on_node(locker, node));)
-        ended += owner_end(locks, owner, max - ended);
+    size_t dropped = 0;
+    for (struct lock_owner *owner; dropped < max && (owner = first_on_inode(locker, inode));)
+        dropped += drop_owner_locks(locks, owner, max - dropped);
     locks_finish_change(locks);
-    return ended;
+    return dropped;
 }
 
-void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker)
+void locks_drop_on_inode(struct locks *locks, uint64_t inode, const struct locker *locker)
 {
     if (locker) {
-        locks_end_part(locks, node, locker, SIZE_MAX);
+        locks_drop_some_on_inode(locks, inode, locker, SIZE_MAX);
         return;
     }
-    end_owners(locks, file_find(locks, node), true);
+    drop_file_locks(locks, file_find(locks, inode), true);
     locks_finish_change(locks);
 }
 
-void locks_end_node(struct locks *locks, uint64_t node)
+void locks_clear_inode(struct locks *locks, uint64_t inode)
 {
-    struct lock_file *file = file_find(locks, node);
+    struct lock_file *file = file_find(locks, inode);
     for (int i = 0; file && i < FAMILIES; i++)
         CHECK(TAILQ_EMPTY(&file->families[i].waits));
-    end_owners(locks, file, false);
+    drop_file_locks(locks, file, false);
     locks_finish_change(locks);
 }
 
-size_t locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target,
+size_t locks_move(struct locks *locks, uint64_t inode, const struct locker *from, struct locks *target,
                   struct locker *to, size_t max)
 {
     int rc = 0;
     size_t left = max;
-    struct lock_owner *owner = first_on_node(from, node);
-    for (; rc == 0 && left && owner && owner->node == node; owner = next_of_account(owner))
+    struct lock_owner *owner = first_on_inode(from, inode);
+    for (; rc == 0 && left && owner && owner->inode == inode; owner = next_of_set(owner))
         for (struct lock *lock = first_from(owner, 0); rc == 0 && left && lock; lock = next_of_owner(lock), left--) {
-            struct lock_claim copy = lock->claim;
+            struct lock_spec copy = lock->spec;
             copy.locker = to;
-            rc = locks_take(target, node, &copy, NULL);
+            rc = locks_acquire(target, inode, &copy, NULL);
         }
     if (rc < 0)
-        locks_end_on(target, node, to);
-    return locks_end_part(locks, node, from, max);
+        locks_drop_on_inode(target, inode, to);
+    return locks_drop_some_on_inode(locks, inode, from, max);
 }
 
 /* --- queries --- */
 
-uint64_t locker_any_node(const struct locker *locker)
+uint64_t locker_any_inode(const struct locker *locker)
 {
-    return locker->account ? RB_MIN(owner_tree, &locker->account->owners)->node : 0;
+    return locker->set ? RB_MIN(owner_tree, &locker->set->owners)->inode : 0;
 }
 
-bool locks_held_by(const struct locks *locks, uint64_t node, const struct locker *locker)
+bool locks_is_held_by(const struct locks *locks, uint64_t inode, const struct locker *locker)
 {
-    return locks->held && first_on_node(locker, node);
+    return locks->held && first_on_inode(locker, inode);
 }
 
-struct node_visitor {
-    void (*on_node)(void *user, uint64_t node);
+struct inode_visitor {
+    void (*on_inode)(void *user, uint64_t inode);
     void *user;
 };
 
 static bool visit_wait(struct interval_query *query, struct interval *entry)
 {
-    const struct node_visitor *visitor = query->user;
+    const struct inode_visitor *visitor = query->user;
     const struct lock_wait *wait = container_of(entry, struct lock_wait, of_locker);
-    visitor->on_node(visitor->user, wait->file->node);
+    visitor->on_inode(visitor->user, wait->file->inode);
     return false;
 }
 
-void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user)
+void locker_each_inode(const struct locker *locker, void (*on_inode)(void *user, uint64_t inode), void *user)
 {
-    struct node_visitor visitor = {on_node, user};
-    struct lock_owner *owner = locker->account ? RB_MIN(owner_tree, &locker->account->owners) : NULL;
-    for (; owner; owner = next_of_account(owner))
-        on_node(user, owner->node);
+    struct inode_visitor visitor = {on_inode, user};
+    struct lock_owner *owner = locker->set ? RB_MIN(owner_tree, &locker->set->owners) : NULL;
+    for (; owner; owner = next_of_set(owner))
+        on_inode(user, owner->inode);
     interval_find(locker->waits, &(struct interval_query){.last = UINT64_MAX, .accept = visit_wait, .user = &visitor});
 }
 
-bool locks_has_own(const struct locks *locks, uint64_t node, const struct lock_claim *claim)
+bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
-    struct lock_owner *owner = locks->held ? owner_find(node, claim) : NULL;
-    const struct lock *lock = owner ? first_from(owner, claim->start) : NULL;
-    return lock && lock->claim.start <= claim->last;
+    struct lock_owner *owner = locks->held ? owner_find(inode, spec) : NULL;
+    const struct lock *lock = owner ? first_from(owner, spec->start) : NULL;
+    return lock && lock->spec.start <= spec->last;
 }
 
-static bool note_earlier_owner(struct interval_query *query, struct interval *range)
+static bool record_earlier_owner(struct interval_query *query, struct interval *range)
 {
     query->rank_below = range->rank;
     query->user = ((struct lock *)range)->owner;
     return false;
 }
 
-/* As on Linux, the first lock is the lowest one of the owner that arrived first. */
-const struct lock_claim *locks_test(const struct locks *locks, uint64_t node, const struct lock_claim *claim)
+/* As on Linux, the first conflicting lock is the lowest one of the owner that arrived first. */
+const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, const struct lock_spec *spec)
 {
-    const struct lock_file *file = file_find(locks, node);
-    struct interval_query query = {.accept = note_earlier_owner};
+    const struct lock_file *file = file_find(locks, inode);
+    struct interval_query query = {.accept = record_earlier_owner};
     if (file)
-        locks_find_conflict(file, claim, &query);
+        locks_find_conflict(file, spec, &query);
     struct lock_owner *owner = query.user;
     if (!owner)
         return NULL;
-    struct lock *lock = first_from(owner, claim->start);
-    while (lock->claim.shared && claim->shared)
+    struct lock *lock = first_from(owner, spec->start);
+    while (lock->spec.shared && spec->shared)
         lock = next_of_owner(lock);
-    lock->claim.locker = owner->account->locker;
-    return &lock->claim;
+    lock->spec.locker = owner->set->locker;
+    return &lock->spec;
 }
 
 static bool each_of_file(const struct lock_file *file, enum family family,
-                         bool (*on_lock)(void *user, uint64_t node, const struct lock_claim *claim, bool waits),
+                         bool (*on_lock)(void *user, uint64_t inode, const struct lock_spec *spec, bool waits),
                          void *user)
 {
     struct lock_owner *owner = TAILQ_FIRST(&file->families[family].owners);
     const struct lock_wait *wait = TAILQ_FIRST(&file->families[family].waits);
     for (; owner; owner = TAILQ_NEXT(owner, of_file))
-        for (struct lock *lock = first_from(owner, 0); lock && owner->account->locker; lock = next_of_owner(lock))
-            if (!on_lock(user, file->node, &lock->claim, false))
+        for (struct lock *lock = first_from(owner, 0); lock && owner->set->locker; lock = next_of_owner(lock))
+            if (!on_lock(user, file->inode, &lock->spec, false))
                 return false;
     for (; wait; wait = TAILQ_NEXT(wait, of_file))
-        if (!on_lock(user, file->node, &wait->claim, true))
+        if (!on_lock(user, file->inode, &wait->spec, true))
             return false;
     return true;
 }
 
 void locks_each(const struct locks *locks, uint64_t only,
-                bool (*on_lock)(void *user, uint64_t node, const struct lock_claim *claim, bool waits), void *user)
+                bool (*on_lock)(void *user, uint64_t inode, const struct lock_spec *spec, bool waits), void *user)
 {
     const struct lock_file *file = only ? file_find(locks, only) : LIST_FIRST(&locks->files);
     while (file && each_of_file(file, FAMILY_FLOCK, on_lock, user) && each_of_file(file, FAMILY_RECORD, on_lock, user))

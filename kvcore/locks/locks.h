@@ -1,23 +1,22 @@
-/* File locks as in flock(2) and fcntl(2), across hosts. Pure. A store has one table of locks for its sessions; a mount
- * has one for the locks of its own programs.
+/* A table of advisory file locks with the semantics of flock(2) and fcntl(2), across hosts. No I/O. A store has one
+ * table for its sessions, and a mount has one for the locks of its local processes.
  *
- * FAMILIES. Two families of locks ignore each other: FLOCK locks whole files, RECORD locks ranges of bytes. A lock
- * belongs to an owner, a number within a session. Record locks of one owner never overlap: they split, merge and change
- * between shared and exclusive as fcntl(2) says. An flock(2) lock that changes between shared and exclusive is released
- * first, as flock(2) says, so two readers that both want to write do not wait for each other.
+ * Families: flock locks cover whole files, record locks (POSIX and OFD) cover byte ranges, and the two families never
+ * conflict with each other. A lock belongs to an owner, which is a number within a session. The record locks of one
+ * owner never overlap: they are split, merged and converted as specified by fcntl(2). As in flock(2), converting a
+ * flock lock releases it first, so two readers that both upgrade do not deadlock.
  *
- * QUEUE. Requests for a file's locks are served in the order of arrival. A request also waits behind earlier waiting
- * ones that conflict with it, so a stream of readers cannot keep a writer out for ever. An owner that holds a lock on
- * any file does not have to wait behind them, since they may be waiting for that very lock: so the queue adds no
- * deadlocks to those of the system calls.
+ * Fairness: the requests for a file are served in order of arrival. A request also waits behind earlier conflicting
+ * requests, so readers cannot starve a writer. An owner that holds a lock on any file bypasses the queue, because the
+ * earlier requests may be waiting for that lock. The queue therefore introduces no deadlocks of its own.
  *
- * DEADLOCKS between POSIX locks are detected when a request is about to wait (-EDEADLK), across sessions and files. As
- * on Linux, deadlocks of the other kinds are not detected.
+ * Deadlocks among POSIX locks are detected across sessions and files when a request is about to wait (-EDEADLK). As on
+ * Linux, there is no detection for flock and OFD locks.
  *
- * Locks belong to the node, not to its name, and end with their session. They are not in the log.
+ * Locks are attached to the inode, not to its name, and are released when their session ends. They are not persisted.
  *
- * COST. Taking or releasing a lock is logarithmic in the number of locks and requests, for each lock or request that it
- * changes or wakes. A search for deadlocks visits each lock and request at most once.
+ * Cost: acquiring or releasing a lock takes logarithmic time for each lock that it changes and each request that it
+ * wakes. Deadlock detection visits each lock and request at most once.
  */
 #ifndef KV_LOCKS_LOCKS_H
 #define KV_LOCKS_LOCKS_H
@@ -31,122 +30,129 @@
 
 enum lock_kind { LOCK_FLOCK, LOCK_POSIX, LOCK_OFD };
 
-struct lock_account;
+struct lock_set;
 struct lock_file;
 
-/* The locks of one session in one table. Zeroed: none. */
+/* One session's state in one lock table. A zeroed struct has no locks. */
 struct locker {
-    size_t count; /* locks held */
+    size_t count; /* number of locks held */
     /* The fields below are private. */
-    struct lock_account *account;  /* NULL: it holds no lock */
-    struct interval *waits;        /* its waiting requests, by owner */
-    LIST_HEAD(, lock_wait) queued; /* those that were last seen to queue behind another request */
+    struct lock_set *set;          /* the locks held, or NULL if there are none */
+    struct interval *waits;        /* waiting requests, by owner */
+    LIST_HEAD(, lock_wait) queued; /* waiting requests that were queued behind another request when last checked */
 };
 
-/* A lock that is requested or held. */
-struct lock_claim {
+/* Describes a lock that is requested or held. */
+struct lock_spec {
     struct locker *locker;
     uint64_t owner;
-    uint64_t start, last; /* both inclusive; `last` UINT64_MAX: to the end of the file. FLOCK: always the whole file */
+    uint64_t start, last; /* inclusive; `last` is UINT64_MAX for end of file; flock always covers the whole file */
     enum lock_kind kind;
     bool shared;
-    uint32_t pid; /* the process that asked, to show to others */
+    uint32_t pid; /* the requesting process, which is reported to other clients */
 };
 
-/* A request that waits for its lock. Embedded by the caller, who keeps it until on_granted or locks_leave. */
+/* A request that is waiting for a lock. Owned by the caller, and must stay valid until on_granted or locks_cancel. */
 struct lock_wait {
-    struct lock_claim claim;
-    /* 0: the lock is granted. -ENOLCK, -ENOMEM: no room for the lock any more. Must not call functions of this file. */
+    struct lock_spec spec;
+    /* Called with 0 if the lock is granted, or with -ENOLCK or -ENOMEM if it could not be stored. Must not call back
+     * into the lock table. */
     void (*on_granted)(struct lock_wait *wait, int error);
     /* The fields below are private. */
-    struct lock_file *file; /* NULL: it no longer waits */
+    struct lock_file *file; /* NULL once the request has stopped waiting */
     struct interval range, of_locker;
     TAILQ_ENTRY(lock_wait) of_file;
-    struct lock_wait *left, *right, **parent_link; /* in the heap of its blocker (locks_queue.c) */
-    struct lock_wait *blocked;                     /* heap of the requests that queue behind this one */
+    struct lock_wait *left, *right, **parent_link; /* links in its blocker's heap (locks_queue.c) */
+    struct lock_wait *blocked;                     /* heap of the requests queued behind this one */
     bool is_queued;
     LIST_ENTRY(lock_wait) queued;
-    struct lock_wait *next_unvisited; /* in a search for deadlocks */
+    struct lock_wait *next_unvisited; /* stack link for deadlock detection */
 };
 
 struct locks {
-    void *tree; /* tsearch(3): files with locks or waiting requests, by node */
+    void *tree; /* tsearch(3) tree of the files with locks or waiting requests, by inode id */
     LIST_HEAD(, lock_file) files;
     size_t held, waiting;
     SLIST_HEAD(, lock_file) changed;
-    LIST_HEAD(, lock_account) abandoned;
+    LIST_HEAD(, lock_set) abandoned;
     uint64_t arrivals, searches;
     uint64_t steps; /* locks and requests visited so far, for tests */
 };
 
 void locks_init(struct locks *locks);
-/* All locks must have ended. */
+/* Closes the table, which must have no locks or waiting requests. */
 void locks_close(struct locks *locks);
 
-/* Requests a lock. 0: granted. -EAGAIN: another owner's lock conflicts and `wait` is NULL. 1: the request waits; the
- * table uses `wait`, of which the caller fills only on_granted, until that fires. -EDEADLK, -ENOLCK (more than
- * LOCKS_MAX), -ENOMEM. */
-int locks_take(struct locks *locks, uint64_t node, const struct lock_claim *claim, struct lock_wait *wait);
+/* Requests a lock. The caller sets only on_granted in `wait`, or passes NULL to avoid waiting. Returns:
+ *
+ *   0         the lock is granted
+ *   1         the request is waiting, and the table uses `wait` until on_granted is called
+ *   -EAGAIN   another owner has a conflicting lock, and `wait` is NULL
+ *   -EDEADLK  waiting would deadlock
+ *   -ENOLCK   the table would exceed LOCKS_MAX
+ *   -ENOMEM   out of memory
+ */
+int locks_acquire(struct locks *locks, uint64_t inode, const struct lock_spec *spec, struct lock_wait *wait);
 
-/* Releases the owner's locks of this family in the range. -ENOLCK, -ENOMEM: if one lock would become two. */
-int locks_give(struct locks *locks, uint64_t node, const struct lock_claim *claim);
+/* Releases the owner's locks of this family in the range. May return -ENOLCK or -ENOMEM if a lock has to be split. */
+int locks_release(struct locks *locks, uint64_t inode, const struct lock_spec *spec);
 
-/* The same for the first `max` locks in the range. 1: more remain. */
-int locks_give_part(struct locks *locks, uint64_t node, const struct lock_claim *claim, size_t max);
+/* Like locks_release, but releases at most `max` locks. Returns 1 if more remain in the range. */
+int locks_release_some(struct locks *locks, uint64_t inode, const struct lock_spec *spec, size_t max);
 
-/* Withdraws a waiting request, unless locks_withdraw_all has done so. */
-void locks_leave(struct locks *locks, struct lock_wait *wait);
+/* Cancels a waiting request. May be called for a request that locks_cancel_all has already cancelled. */
+void locks_cancel(struct locks *locks, struct lock_wait *wait);
 
-/* Withdraws all waiting requests of a session at once, so that none of them is granted because another has left. */
-void locks_withdraw_all(struct locks *locks, struct locker *locker);
+/* Cancels all waiting requests of a session atomically, so that cancelling one cannot grant another. */
+void locks_cancel_all(struct locks *locks, struct locker *locker);
 
-/* Ends all locks of a session, which may grant those that others wait for. The session must have no waiting request. */
-void locks_end(struct locks *locks, struct locker *locker);
+/* Releases all locks of a session, which may grant waiting requests. The session itself must have none waiting. */
+void locks_drop_all(struct locks *locks, struct locker *locker);
 
-/* The same, but ends at most `max` locks now. The others are ABANDONED: they belong to no session and are not listed,
- * but conflict with other locks until locks_sweep ends them. */
+/* Like locks_drop_all, but releases at most `max` locks now. The rest are abandoned: they belong to no session and are
+ * not listed, but still conflict with other locks until locks_purge releases them. */
 void locks_abandon(struct locks *locks, struct locker *locker, size_t max);
 
-/* Ends up to `max` abandoned locks. */
-void locks_sweep(struct locks *locks, size_t max);
+/* Releases up to `max` abandoned locks. */
+void locks_purge(struct locks *locks, size_t max);
 static inline bool locks_has_abandoned(const struct locks *locks) { return !LIST_EMPTY(&locks->abandoned); }
 
-/* Ends the session's locks on one node. `locker` NULL: the abandoned ones. */
-void locks_end_on(struct locks *locks, uint64_t node, const struct locker *locker);
+/* Releases the session's locks on one inode, or the abandoned locks on it if `locker` is NULL. */
+void locks_drop_on_inode(struct locks *locks, uint64_t inode, const struct locker *locker);
 
-/* Ends up to `max` of the session's locks on one node, and returns how many. */
-size_t locks_end_part(struct locks *locks, uint64_t node, const struct locker *locker, size_t max);
+/* Releases up to `max` of the session's locks on one inode, and returns their number. */
+size_t locks_drop_some_on_inode(struct locks *locks, uint64_t inode, const struct locker *locker, size_t max);
 
-/* Moves up to `max` locks of `from` on a node into another table, where they belong to `to`. If that fails for any of
- * them, by a conflict or for lack of room, `to` is left without locks on the node. Returns how many `from` has lost. */
-size_t locks_move(struct locks *locks, uint64_t node, const struct locker *from, struct locks *target,
+/* Transfers up to `max` locks on an inode from `from` to the session `to` in another table. If any of them conflicts or
+ * cannot be stored, `to` is left with no locks on the inode. Returns the number of locks removed from `from`. */
+size_t locks_move(struct locks *locks, uint64_t inode, const struct locker *from, struct locks *target,
                   struct locker *to, size_t max);
 
-/* A node on which the session holds a lock. 0: there is none. */
-uint64_t locker_any_node(const struct locker *locker);
+/* Returns any inode on which the session holds a lock, or 0 if there is none. */
+uint64_t locker_any_inode(const struct locker *locker);
 
-/* Does the session hold any lock on this node? */
-bool locks_held_by(const struct locks *locks, uint64_t node, const struct locker *locker);
+/* Returns whether the session holds a lock on the inode. */
+bool locks_is_held_by(const struct locks *locks, uint64_t inode, const struct locker *locker);
 
-/* Ends all locks on a node, for which no request may wait. */
-void locks_end_node(struct locks *locks, uint64_t node);
+/* Releases all locks on an inode, which must have no waiting requests. */
+void locks_clear_inode(struct locks *locks, uint64_t inode);
 
-/* Calls on_node for each node on which the session has a lock or waits for one, at least once. */
-void locker_each_node(const struct locker *locker, void (*on_node)(void *user, uint64_t node), void *user);
+/* Calls on_inode at least once for each inode on which the session holds or waits for a lock. */
+void locker_each_inode(const struct locker *locker, void (*on_inode)(void *user, uint64_t inode), void *user);
 
-/* Does this node have any lock or waiting request? */
-bool locks_has(const struct locks *locks, uint64_t node);
+/* Returns whether the inode has any lock or waiting request. */
+bool locks_has(const struct locks *locks, uint64_t inode);
 
-/* Does the claim's owner hold a lock on any part of its range? */
-bool locks_has_own(const struct locks *locks, uint64_t node, const struct lock_claim *claim);
+/* Returns whether the owner in `spec` holds a lock on any part of the range in `spec`. */
+bool locks_has_own(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
 
-/* The first lock that conflicts with the claim, or NULL. Its `locker` is NULL if it is abandoned. A claim whose
- * `locker` is NULL conflicts with the locks of every owner. */
-const struct lock_claim *locks_test(const struct locks *locks, uint64_t node, const struct lock_claim *claim);
+/* Returns the first lock that conflicts with `spec`, or NULL. The result's `locker` is NULL if the lock is abandoned.
+ * If spec->locker is NULL, the locks of all owners are considered. */
+const struct lock_spec *locks_test(const struct locks *locks, uint64_t inode, const struct lock_spec *spec);
 
-/* Calls on_lock for each lock (waits: false) and each waiting request (true), file by file, until on_lock returns
- * false. `only`: the one node to report, 0 for all. */
+/* Calls on_lock for each held lock (`waits` false) and each waiting request (`waits` true), file by file, until it
+ * returns false. `only` restricts the listing to one inode, unless it is 0. */
 void locks_each(const struct locks *locks, uint64_t only,
-                bool (*on_lock)(void *user, uint64_t node, const struct lock_claim *claim, bool waits), void *user);
+                bool (*on_lock)(void *user, uint64_t inode, const struct lock_spec *spec, bool waits), void *user);
 
 #endif

@@ -1,8 +1,8 @@
-/* The structures of a lock table, shared by locks.c (held locks) and locks_queue.c (waiting requests).
+/* The data structures of a lock table, shared by locks.c (held locks) and locks_queue.c (waiting requests).
  *
- *   file ──> family ──> interval trees of the shared and the exclusive locks, and of the waiting requests
+ *   file ──> family ──> interval trees of the shared locks, the exclusive locks and the waiting requests
  *              └──────> owners, in order of arrival ──> the owner's locks, which never overlap
- *   session ──> account ──> its owners, by file; the number of locks of each process
+ *   session ──> lock set ──> the session's owners, by file, and the number of locks per process
  */
 #ifndef KV_LOCKS_LOCKS_INTERNAL_H
 #define KV_LOCKS_LOCKS_INTERNAL_H
@@ -14,98 +14,99 @@
 enum family { FAMILY_FLOCK, FAMILY_RECORD, FAMILIES };
 
 struct lock {
-    struct interval range; /* first; its rank is the owner's */
-    struct lock_claim claim;
+    struct interval range; /* must be first; has the owner's rank */
+    struct lock_spec spec;
     struct lock_owner *owner;
     struct lock_process *process;
-    struct lock_wait *blocked; /* heap of the requests that wait for this lock */
+    struct lock_wait *blocked; /* heap of the requests waiting for this lock */
     RB_ENTRY(lock) of_owner;
 };
 
-/* An owner of locks of one family on a file. */
+/* One owner's locks of one family on one file. */
 struct lock_owner {
-    uint64_t node, number;
+    uint64_t inode, number;
     enum family family;
     uint64_t rank;   /* order of arrival */
-    uint64_t search; /* the last deadlock search that has visited it */
-    struct lock_account *account;
+    uint64_t search; /* the last deadlock search that visited this owner */
+    struct lock_set *set;
     struct lock_file *file;
-    RB_HEAD(lock_tree, lock) locks; /* ordered by their last byte, which suits the search */
+    RB_HEAD(lock_tree, lock) locks; /* ordered by last byte, to find the first lock that overlaps a range */
     TAILQ_ENTRY(lock_owner) of_file;
-    RB_ENTRY(lock_owner) of_account;
+    RB_ENTRY(lock_owner) of_set;
 };
 
-/* The locks of one session. It is separate from struct locker, so that it can outlive the session. */
-struct lock_account {
-    struct locker *locker; /* NULL: the locks are abandoned */
+/* All locks of one session. This is separate from struct locker so that abandoned locks can outlive the session. */
+struct lock_set {
+    struct locker *locker; /* NULL if the locks are abandoned */
     RB_HEAD(owner_tree, lock_owner) owners;
     RB_HEAD(process_tree, lock_process) processes;
-    LIST_ENTRY(lock_account) abandoned;
+    LIST_ENTRY(lock_set) abandoned;
 };
 
-/* The locks of one family on a file. The trees are indexed by lock_claim.shared. */
+/* The locks of one family on a file. The trees are indexed by lock_spec.shared. */
 struct lock_family {
     struct interval *held[2], *waiting[2];
     TAILQ_HEAD(, lock_owner) owners;
     TAILQ_HEAD(, lock_wait) waits;
-    struct lock_wait *woken;          /* heap of the requests that have to be checked again, ... */
-    uint64_t woken_start, woken_last; /* ... each of which overlaps this range */
+    struct lock_wait *woken;          /* heap of the requests that must be rechecked */
+    uint64_t woken_start, woken_last; /* a range that every woken request overlaps */
 };
 
 struct lock_file {
-    uint64_t node; /* the key of the search tree, so it comes first */
+    uint64_t inode; /* must be first: the key in the tsearch tree */
     LIST_ENTRY(lock_file) list;
-    bool is_changed; /* it is in locks->changed */
+    bool is_changed; /* the file is in locks->changed */
     SLIST_ENTRY(lock_file) changed;
     struct lock_family families[FAMILIES];
 };
 
-static inline enum family family_of(const struct lock_claim *claim)
+static inline enum family family_of(const struct lock_spec *spec)
 {
-    return claim->kind == LOCK_FLOCK ? FAMILY_FLOCK : FAMILY_RECORD;
+    return spec->kind == LOCK_FLOCK ? FAMILY_FLOCK : FAMILY_RECORD;
 }
 
-static inline bool is_owner_of(const struct lock_owner *owner, const struct lock_claim *claim)
+static inline bool is_owner_of(const struct lock_owner *owner, const struct lock_spec *spec)
 {
-    return owner->number == claim->owner && owner->account->locker == claim->locker;
+    return owner->number == spec->owner && owner->set->locker == spec->locker;
 }
 
 /* --- locks.c --- */
 
-/* Searches the locks of other owners that conflict with the claim. Sets the query's range and skipped rank. */
-struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_claim *claim,
+/* Searches other owners' locks for a conflict with `spec`. Sets the query's range and skipped_rank. */
+struct lock *locks_find_conflict(const struct lock_file *file, const struct lock_spec *spec,
                                  struct interval_query *query);
-/* Does the requesting process hold any lock in its session? */
-bool locks_process_has_any(const struct lock_claim *claim);
-/* Adds a lock that conflicts with nothing. -ENOLCK, -ENOMEM. */
-int locks_add(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock **ret_lock);
-/* Notes that the file may have woken requests, or may have become idle. */
+/* Returns whether the requesting process holds any lock in its session. */
+bool locks_process_has_any(const struct lock_spec *spec);
+/* Adds a lock that has no conflicts. Returns -ENOLCK or -ENOMEM on failure. */
+int locks_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock **ret_lock);
+/* Schedules the file for locks_finish_change, because it may have woken requests or have become idle. */
 void locks_mark_changed(struct locks *locks, struct lock_file *file);
-/* Serves the woken requests and frees the idle files. Every public function that changes the table ends with it. */
+/* Serves the woken requests and frees idle files. Every public function that modifies the table calls this last. */
 void locks_finish_change(struct locks *locks);
 
 /* --- locks_queue.c --- */
 
-/* Any lock that conflicts with the claim, or NULL. */
-struct lock *lock_queue_find_blocker(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim);
-/* The request that the claim must queue behind, among those with a lower rank (0: among all). NULL: there is none. */
+/* Returns any lock that conflicts with `spec`, or NULL. */
+struct lock *lock_queue_find_blocker(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
+/* Returns the waiting request behind which `spec` must queue, or NULL. Considers only ranks below `rank`, unless `rank`
+ * is 0. */
 struct lock_wait *lock_queue_find_earlier(struct locks *locks, const struct lock_file *file,
-                                          const struct lock_claim *claim, uint64_t rank);
-/* Would the claim, if it waited, wait for its own owner in the end? */
-bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim);
+                                          const struct lock_spec *spec, uint64_t rank);
+/* Returns whether waiting for `spec` would make its owner wait, directly or indirectly, for itself. */
+bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec);
 
-/* Adds a request at the end of the queue. lock_queue_block must follow. */
-void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lock_claim *claim,
-                    struct lock_wait *wait);
-/* Makes the request wait for a lock or an earlier request that blocks it. False: nothing does. */
+/* Appends a request to the queue. The caller must then call lock_queue_block. */
+void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait);
+/* Attaches the request to a lock or earlier request that blocks it. Returns false if nothing blocks it. */
 bool lock_queue_block(struct locks *locks, struct lock_wait *wait);
 void lock_queue_remove(struct locks *locks, struct lock_wait *wait);
 
-/* Wakes the requests that wait for a lock, which is about to change or end. */
+/* Wakes the requests waiting for a lock that is about to be changed or released. */
 void lock_queue_wake_blocked(struct locks *locks, struct lock *lock);
-/* Wakes the requests of a process (0: of all) that queue behind others, since the process now holds a lock. */
+/* Wakes a process's requests that are queued behind others, because it now holds a lock and may bypass the queue. A pid
+ * of 0 means all processes of the session. */
 void lock_queue_wake_process(struct locks *locks, struct locker *locker, uint32_t pid);
-/* Grants the woken requests of a family in their order, or blocks them again. */
+/* Grants the family's woken requests in order of arrival, or blocks them again. */
 void lock_queue_serve(struct locks *locks, struct lock_family *family);
 
 #endif

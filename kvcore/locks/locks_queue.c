@@ -1,11 +1,11 @@
-/* Requests that wait for locks, and the search for deadlocks.
+/* The queue of waiting lock requests, and deadlock detection.
  *
- * Each waiting request is attached to one thing that blocks it: an earlier request that it queues behind, or else a
- * lock. Only a change of that blocker wakes the request, which is then granted or attached to another. So releasing a
- * lock does not look at unrelated requests, and in a queue for one lock it wakes only the first.
+ * Each waiting request is attached to one blocker: an earlier conflicting request if there is one, and otherwise a held
+ * lock. Only a change to that blocker wakes the request, which is then granted or attached to another blocker.
+ * Releasing a lock therefore touches no unrelated requests, and wakes only the head of a queue for a single lock.
  *
- * The requests of a blocker form a skew heap by arrival (Sleator and Tarjan, 1986), which merges with another in
- * logarithmic time. So all of them are woken at once, and pass at once to the next holder of an exclusive lock.
+ * A blocker's requests form a skew heap ordered by arrival (Sleator and Tarjan, 1986). Two heaps merge in logarithmic
+ * time, so a whole heap can be woken, or passed to the next holder of an exclusive lock, in one step.
  */
 #include "kvcore/locks/locks_internal.h"
 
@@ -13,7 +13,7 @@
 
 static struct lock_family *family_in(const struct lock_wait *wait)
 {
-    return &wait->file->families[family_of(&wait->claim)];
+    return &wait->file->families[family_of(&wait->spec)];
 }
 
 static struct lock_wait *wait_of_range(struct interval *range) { return container_of(range, struct lock_wait, range); }
@@ -50,7 +50,7 @@ static void heap_move(struct lock_wait **to, struct lock_wait **from)
     *from = NULL;
 }
 
-/* Removes the request from its blocker, or from the woken requests. */
+/* Removes the request from its blocker's heap, or from the heap of woken requests. */
 static void detach(struct lock_wait *wait)
 {
     if (wait->parent_link)
@@ -64,35 +64,35 @@ static void detach(struct lock_wait *wait)
 
 /* --- blockers --- */
 
-struct lock *lock_queue_find_blocker(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim)
+struct lock *lock_queue_find_blocker(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec)
 {
     struct interval_query query = {.prefers_high = true}; /* the newest lock is likely to be released last */
-    struct lock *lock = locks_find_conflict(file, claim, &query);
+    struct lock *lock = locks_find_conflict(file, spec, &query);
     locks->steps += query.steps;
     return lock;
 }
 
 static bool is_of_other_owner(struct interval_query *query, struct interval *range)
 {
-    const struct lock_claim *claim = query->user, *other = &wait_of_range(range)->claim;
-    return claim->owner != other->owner || claim->locker != other->locker;
+    const struct lock_spec *spec = query->user, *other = &wait_of_range(range)->spec;
+    return spec->owner != other->owner || spec->locker != other->locker;
 }
 
 struct lock_wait *lock_queue_find_earlier(struct locks *locks, const struct lock_file *file,
-                                          const struct lock_claim *claim, uint64_t rank)
+                                          const struct lock_spec *spec, uint64_t rank)
 {
-    const struct lock_family *family = &file->families[family_of(claim)];
-    if (locks_process_has_any(claim))
+    const struct lock_family *family = &file->families[family_of(spec)];
+    if (locks_process_has_any(spec))
         return NULL;
-    struct lock_claim own = *claim;
-    struct interval_query query = {.start = claim->start,
-                                   .last = claim->last,
+    struct lock_spec own = *spec;
+    struct interval_query query = {.start = spec->start,
+                                   .last = spec->last,
                                    .rank_below = rank,
                                    .prefers_high = true,
                                    .accept = is_of_other_owner,
                                    .user = &own};
     struct interval *writer = interval_find(family->waiting[false], &query);
-    struct interval *reader = claim->shared ? NULL : interval_find(family->waiting[true], &query);
+    struct interval *reader = spec->shared ? NULL : interval_find(family->waiting[true], &query);
     struct interval *latest = !writer || (reader && reader->rank > writer->rank) ? reader : writer;
     locks->steps += query.steps;
     return latest ? wait_of_range(latest) : NULL;
@@ -100,14 +100,14 @@ struct lock_wait *lock_queue_find_earlier(struct locks *locks, const struct lock
 
 bool lock_queue_block(struct locks *locks, struct lock_wait *wait)
 {
-    struct lock_wait *earlier = lock_queue_find_earlier(locks, wait->file, &wait->claim, wait->range.rank);
+    struct lock_wait *earlier = lock_queue_find_earlier(locks, wait->file, &wait->spec, wait->range.rank);
     if (earlier) {
         heap_merge(&earlier->blocked, earlier->blocked, wait);
-        LIST_INSERT_HEAD(&wait->claim.locker->queued, wait, queued);
+        LIST_INSERT_HEAD(&wait->spec.locker->queued, wait, queued);
         wait->is_queued = true;
         return true;
     }
-    struct lock *lock = lock_queue_find_blocker(locks, wait->file, &wait->claim);
+    struct lock *lock = lock_queue_find_blocker(locks, wait->file, &wait->spec);
     if (lock)
         heap_merge(&lock->blocked, lock->blocked, wait);
     return lock;
@@ -115,64 +115,64 @@ bool lock_queue_block(struct locks *locks, struct lock_wait *wait)
 
 /* --- waking --- */
 
-/* Wakes a heap of requests, each of which overlaps the claim. */
-static void wake(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock_wait **heap)
+/* Wakes a heap of requests, each of which overlaps the range of `spec`. */
+static void wake(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait **heap)
 {
-    struct lock_family *family = &file->families[family_of(claim)];
+    struct lock_family *family = &file->families[family_of(spec)];
     locks_mark_changed(locks, file);
     if (!*heap)
         return;
-    if (!family->woken || claim->start < family->woken_start)
-        family->woken_start = claim->start;
-    if (!family->woken || claim->last > family->woken_last)
-        family->woken_last = claim->last;
+    if (!family->woken || spec->start < family->woken_start)
+        family->woken_start = spec->start;
+    if (!family->woken || spec->last > family->woken_last)
+        family->woken_last = spec->last;
     heap_move(&family->woken, heap);
 }
 
 void lock_queue_wake_blocked(struct locks *locks, struct lock *lock)
 {
-    wake(locks, lock->owner->file, &lock->claim, &lock->blocked);
+    wake(locks, lock->owner->file, &lock->spec, &lock->blocked);
 }
 
 void lock_queue_wake_process(struct locks *locks, struct locker *locker, uint32_t pid)
 {
     for (struct lock_wait *wait = LIST_FIRST(&locker->queued), *next; wait; wait = next) {
         next = LIST_NEXT(wait, queued);
-        if (pid && wait->claim.pid != pid)
+        if (pid && wait->spec.pid != pid)
             continue;
         detach(wait);
-        wake(locks, wait->file, &wait->claim, &wait);
+        wake(locks, wait->file, &wait->spec, &wait);
     }
 }
 
 /* --- the queue --- */
 
-void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lock_claim *claim, struct lock_wait *wait)
+void lock_queue_add(struct locks *locks, struct lock_file *file, const struct lock_spec *spec, struct lock_wait *wait)
 {
     uint64_t rank = ++locks->arrivals;
-    *wait = (struct lock_wait){.claim = *claim,
+    *wait = (struct lock_wait){.spec = *spec,
                                .file = file,
                                .on_granted = wait->on_granted,
-                               .range = {.start = claim->start, .last = claim->last, .rank = rank},
-                               .of_locker = {.start = claim->owner, .last = claim->owner, .rank = rank}};
+                               .range = {.start = spec->start, .last = spec->last, .rank = rank},
+                               .of_locker = {.start = spec->owner, .last = spec->owner, .rank = rank}};
     TAILQ_INSERT_TAIL(&family_in(wait)->waits, wait, of_file);
-    interval_insert(&family_in(wait)->waiting[claim->shared], &wait->range);
-    interval_insert(&claim->locker->waits, &wait->of_locker);
+    interval_insert(&family_in(wait)->waiting[spec->shared], &wait->range);
+    interval_insert(&spec->locker->waits, &wait->of_locker);
     locks->waiting++;
 }
 
 void lock_queue_remove(struct locks *locks, struct lock_wait *wait)
 {
     detach(wait);
-    wake(locks, wait->file, &wait->claim, &wait->blocked);
+    wake(locks, wait->file, &wait->spec, &wait->blocked);
     TAILQ_REMOVE(&family_in(wait)->waits, wait, of_file);
-    interval_remove(&family_in(wait)->waiting[wait->claim.shared], &wait->range);
-    interval_remove(&wait->claim.locker->waits, &wait->of_locker);
+    interval_remove(&family_in(wait)->waiting[wait->spec.shared], &wait->range);
+    interval_remove(&wait->spec.locker->waits, &wait->of_locker);
     wait->file = NULL;
     locks->waiting--;
 }
 
-static bool blocks_all_woken(const struct lock_family *family, const struct lock_claim *lock)
+static bool blocks_all_woken(const struct lock_family *family, const struct lock_spec *lock)
 {
     struct interval_query own_waits = {.start = lock->owner, .last = lock->owner};
     return !lock->shared && lock->start <= family->woken_start && lock->last >= family->woken_last &&
@@ -188,8 +188,8 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family)
         if (lock_queue_block(locks, wait))
             continue;
         lock_queue_remove(locks, wait);
-        int rc = locks_add(locks, file, &wait->claim, &lock);
-        if (rc == 0 && blocks_all_woken(family, &lock->claim))
+        int rc = locks_add(locks, file, &wait->spec, &lock);
+        if (rc == 0 && blocks_all_woken(family, &lock->spec))
             heap_move(&lock->blocked, &family->woken);
         wait->on_granted(wait, rc);
     }
@@ -197,53 +197,53 @@ void lock_queue_serve(struct locks *locks, struct lock_family *family)
 
 /* --- deadlocks --- */
 
-/* A search of the graph in which a request leads to the owners that block it, and an owner to its requests. It visits
- * each lock and each request once. */
-struct search {
+/* A search of the wait-for graph, whose edges lead from a request to the owners that block it, and from an owner to its
+ * requests. Visits each lock and request at most once. */
+struct deadlock_search {
     struct locks *locks;
-    const struct lock_claim *claim;
+    const struct lock_spec *spec;
     struct lock_wait *unvisited; /* a stack */
 };
 
 static bool push_wait(struct interval_query *query, struct interval *entry)
 {
-    struct search *search = query->user;
+    struct deadlock_search *search = query->user;
     struct lock_wait *wait = wait_of_locker(entry);
-    if (wait->claim.kind == LOCK_POSIX) {
+    if (wait->spec.kind == LOCK_POSIX) {
         wait->next_unvisited = search->unvisited;
         search->unvisited = wait;
     }
     return false;
 }
 
-/* True: the lock closes the cycle. */
+/* Returns whether the lock closes a cycle. */
 static bool visit_blocker(struct interval_query *query, struct interval *range)
 {
-    struct search *search = query->user;
+    struct deadlock_search *search = query->user;
     struct lock_owner *owner = ((struct lock *)range)->owner;
-    if (is_owner_of(owner, search->claim))
+    if (is_owner_of(owner, search->spec))
         return true;
-    if (owner->search == search->locks->searches || !owner->account->locker)
+    if (owner->search == search->locks->searches || !owner->set->locker)
         return false;
     owner->search = search->locks->searches;
     struct interval_query waits = {
         .start = owner->number, .last = owner->number, .pass = owner->search, .accept = push_wait, .user = search};
-    interval_find(owner->account->locker->waits, &waits);
+    interval_find(owner->set->locker->waits, &waits);
     query->steps += waits.steps;
     return false;
 }
 
-bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_claim *claim)
+bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file, const struct lock_spec *spec)
 {
-    if (claim->kind != LOCK_POSIX || !claim->locker->count || !locks->waiting)
+    if (spec->kind != LOCK_POSIX || !spec->locker->count || !locks->waiting)
         return false;
-    struct search search = {.locks = locks, .claim = claim};
+    struct deadlock_search search = {.locks = locks, .spec = spec};
     struct interval_query query = {.pass = ++locks->searches, .accept = visit_blocker, .user = &search};
-    bool has_cycle = locks_find_conflict(file, claim, &query);
+    bool has_cycle = locks_find_conflict(file, spec, &query);
     while (!has_cycle && search.unvisited) {
         const struct lock_wait *wait = search.unvisited;
         search.unvisited = wait->next_unvisited;
-        has_cycle = locks_find_conflict(wait->file, &wait->claim, &query);
+        has_cycle = locks_find_conflict(wait->file, &wait->spec, &query);
     }
     locks->steps += query.steps;
     return has_cycle;
@@ -251,14 +251,14 @@ bool lock_queue_would_deadlock(struct locks *locks, const struct lock_file *file
 
 /* --- the requests of a session --- */
 
-void locks_withdraw_all(struct locks *locks, struct locker *locker)
+void locks_cancel_all(struct locks *locks, struct locker *locker)
 {
     while (locker->waits)
         lock_queue_remove(locks, wait_of_locker(locker->waits));
     locks_finish_change(locks);
 }
 
-void locks_leave(struct locks *locks, struct lock_wait *wait)
+void locks_cancel(struct locks *locks, struct lock_wait *wait)
 {
     if (wait->file)
         lock_queue_remove(locks, wait);

@@ -28,8 +28,8 @@ int store_init(struct store *store, const struct store_options *options)
 void store_close(struct store *store)
 {
     store_drop_sessions(store);
-    locks_sweep(&store->locks, SIZE_MAX);
-    locks_sweep(&store->expired_locks, SIZE_MAX);
+    locks_purge(&store->locks, SIZE_MAX);
+    locks_purge(&store->expired_locks, SIZE_MAX);
     locks_close(&store->locks);
     locks_close(&store->expired_locks);
     eviction_close(&store->eviction);

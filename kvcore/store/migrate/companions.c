@@ -65,7 +65,7 @@ struct listing {
     int rc;
 };
 
-static bool on_lock(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
+static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     struct listing *listing = user;
     const struct session *session = container_of(spec->locker, struct session, locker);
@@ -115,11 +115,11 @@ int companions_encode(struct buf *out, const struct store *store, const struct m
 
 void companions_forget(struct store *store, uint64_t id)
 {
-    locks_end_node(&store->expired_locks, id);
+    locks_clear_inode(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
     locks_dismiss_leaving(store, &(struct migrating_set){.id = id});
-    locks_end_node(&store->locks, id);
+    locks_clear_inode(&store->locks, id);
 }
 
 /* --- at the target --- */
@@ -128,7 +128,7 @@ static int receive_lock(struct store *store, struct decode *decode)
 {
     struct resumable_session *resumable = sessions_find(&store->state.sessions, decode_varint(decode));
     uint64_t id = decode_varint(decode);
-    struct lock_claim spec = {.owner = decode_varint(decode)};
+    struct lock_spec spec = {.owner = decode_varint(decode)};
     struct store_wait covered = {0};
     struct kv_reply reply = {0};
     spec.start = decode_varint(decode);

@@ -383,7 +383,7 @@ static bool is_own_lock(const struct exec *exec)
     if (exec->request->node.kind != KV_REF_ID ||
         permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
         return false;
-    locker_each_node(&exec->session->locker, on_locked_node, &search);
+    locker_each_inode(&exec->session->locker, on_locked_node, &search);
     return search.found;
 }
 

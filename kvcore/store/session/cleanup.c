@@ -26,8 +26,8 @@ void cleanup_schedule(struct store *store)
 
 bool cleanup_step(struct store *store)
 {
-    locks_sweep(&store->locks, CLEANUP_SLICE);
-    locks_sweep(&store->expired_locks, CLEANUP_SLICE);
+    locks_purge(&store->locks, CLEANUP_SLICE);
+    locks_purge(&store->expired_locks, CLEANUP_SLICE);
     if (!LIST_EMPTY(&store->expiring_sessions))
         fencing_expire_locks(store, LIST_FIRST(&store->expiring_sessions), CLEANUP_SLICE);
     if (store->coherence)

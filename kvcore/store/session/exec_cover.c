@@ -179,7 +179,7 @@ static size_t review_covers(struct store *store, struct resumable_session *resum
     if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
         cover_add_all(&review.locked, &resumable->lock_scope);
     else
-        locker_each_node(&session->locker, on_locked, &review);
+        locker_each_inode(&session->locker, on_locked, &review);
     bool differs =
         !cover_equal(&review.cached, &resumable->lease_scope) || !cover_equal(&review.locked, &resumable->lock_scope);
     if (differs && may_record(store)) {

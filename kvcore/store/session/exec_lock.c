@@ -23,7 +23,7 @@ struct lock_request {
     int error;
     bool early, waits;
     uint64_t node;
-    struct lock_claim claim;
+    struct lock_spec claim;
     TAILQ_ENTRY(lock_request) list; /* link in store->early_locks */
 };
 
@@ -40,11 +40,11 @@ static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
     return 0;
 }
 
-static int read_claim(struct exec *exec, struct lock_claim *ret_spec)
+static int read_claim(struct exec *exec, struct lock_spec *ret_spec)
 {
     const struct kv_request *request = exec->request;
     uint64_t options = request->options;
-    struct lock_claim spec = {
+    struct lock_spec spec = {
         .locker = &exec->session->locker,
         .owner = options & KV_OPT_OWNER ? request->owner : 0,
         .start = options & KV_OPT_OFFSET ? request->offset : 0,
@@ -116,7 +116,7 @@ static void leave(struct deferred *deferred)
     if (request->early)
         TAILQ_REMOVE(&request->store->early_locks, request, list);
     else
-        locks_leave(&request->store->locks, &request->wait);
+        locks_cancel(&request->store->locks, &request->wait);
 }
 
 static void end(struct deferred *deferred) { free(deferred); }
@@ -135,7 +135,7 @@ static int refuse(struct exec *exec, int rc)
     return rc;
 }
 
-static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim *spec)
+static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct locks *locks = &exec->store->locks;
     struct lock_request *request = calloc(1, sizeof *request);
@@ -150,14 +150,14 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_claim 
         rc = exec_defer(exec, &request->deferred, &lock_kind);
         if (rc == 0)
             return 0;
-        locks_leave(locks, &request->wait);
+        locks_cancel(locks, &request->wait);
     }
     free(request);
     return refuse(exec, rc);
 }
 
 /* After a restart no lock is granted before the sessions that may have had one there have claimed theirs. */
-static int ask_later(struct exec *exec, uint64_t id, const struct lock_claim *spec)
+static int ask_later(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct lock_request *request = calloc(1, sizeof *request);
     int rc = request ? exec_defer(exec, &request->deferred, &lock_kind) : -ENOMEM;
@@ -183,7 +183,7 @@ static void serve_early(struct store *store)
             continue;
         TAILQ_REMOVE(&store->early_locks, request, list);
         request->early = false;
-        int rc = locks_take(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
+        int rc = locks_acquire(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
         if (rc != 1)
             on_granted(&request->wait, rc);
     }
@@ -204,7 +204,7 @@ bool store_end_claims_if_due(struct store *store)
     return !sessions->awaiting_reclaim;
 }
 
-static int lock(struct exec *exec, uint64_t id, const struct lock_claim *spec)
+static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct store *store = exec->store;
     const struct resumable_session *resumable = exec->session->resumable;
@@ -222,7 +222,7 @@ int exec_LOCK(struct exec *exec)
 {
     struct store_wait covered = {.reads = true};
     struct node *inode;
-    struct lock_claim spec;
+    struct lock_spec spec;
     int rc = read_claim(exec, &spec);
     if (rc == 0)
         rc = exec_node(exec, &exec->request->node, &inode);
@@ -257,7 +257,7 @@ void locks_dismiss_leaving(struct store *store, const struct migrating_set *migr
 
 /* --- when a right is gone --- */
 
-static struct session *holder_of(const struct lock_claim *spec)
+static struct session *holder_of(const struct lock_spec *spec)
 {
     return container_of(spec->locker, struct session, locker);
 }
@@ -286,7 +286,7 @@ void locks_dismiss_unentitled(struct store *store, struct session *session)
 
 struct held_lock {
     uint64_t node;
-    struct lock_claim claim;
+    struct lock_spec claim;
 };
 
 struct unentitled {
@@ -295,7 +295,7 @@ struct unentitled {
     int rc;
 };
 
-static bool on_held(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
+static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     struct unentitled *found = user;
     const struct held_lock lock = {id, *spec};
@@ -315,9 +315,9 @@ void locks_end_unentitled(struct store *store, uint64_t only)
         memcpy(&lock, found.locks.data + at, sizeof lock);
         struct session *holder = holder_of(&lock.claim);
         if (holder->resumable && holder->resumable->lease_ms) /* a mount loses all its locks on a file, or none */
-            locks_end_on(&store->locks, lock.node, &holder->locker);
+            locks_drop_on_inode(&store->locks, lock.node, &holder->locker);
         else
-            (void)locks_give(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
+            (void)locks_release(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
         fencing_note_revoked(store, holder);
     }
     buf_close(&found.locks);
@@ -327,20 +327,20 @@ void locks_end_unentitled(struct store *store, uint64_t only)
 
 int exec_UNLOCK(struct exec *exec)
 {
-    struct lock_claim spec;
+    struct lock_spec spec;
     uint64_t id = 0;
     int rc = read_claim(exec, &spec);
     if (rc == 0)
         rc = lock_node(exec, &id);
     if (rc == 0)
-        rc = locks_give_part(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
+        rc = locks_release_some(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
     return rc > 0 ? -EINPROGRESS : refuse(exec, rc);
 }
 
 /* --- listing locks --- */
 
 /* `session` NULL: who holds the lock is not told. */
-static void add_lock(struct kv_fields *fields, const struct lock_claim *spec, const struct session *session)
+static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, const struct session *session)
 {
     fields_text(fields, "kind", "%s", kinds[spec->kind]);
     fields_text(fields, "mode", "%s", spec->shared ? "shared" : "exclusive");
@@ -358,7 +358,7 @@ static bool is_admin_of(const struct exec *exec, const struct node *inode)
 
 int exec_GETLOCK(struct exec *exec)
 {
-    struct lock_claim spec;
+    struct lock_spec spec;
     uint64_t id = 0;
     int rc = read_claim(exec, &spec);
     if (rc == 0)
@@ -366,7 +366,7 @@ int exec_GETLOCK(struct exec *exec)
     if (rc < 0)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
-    const struct lock_claim *lock = locks_test(&exec->store->locks, id, &spec);
+    const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock) {
         bool tells_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
                                              is_admin_of(exec, tree_find(exec->tree, id)));
@@ -381,7 +381,7 @@ struct lock_list {
     uint32_t left;
 };
 
-static bool on_lock(void *user, uint64_t id, const struct lock_claim *spec, bool waits)
+static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     struct lock_list *list = user;
     const struct user *restricted = list->exec->user;

@@ -74,7 +74,7 @@ void store_drop_ended_holds(struct store *store)
 
 static void drop_deferred(struct store *store, struct session *session)
 {
-    locks_withdraw_all(&store->locks, &session->locker);
+    locks_cancel_all(&store->locks, &session->locker);
     deferred_list_drop(&session->deferred);
 }
 

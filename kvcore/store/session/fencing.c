@@ -21,7 +21,7 @@ static const struct kv_ref *locked_ref(const struct kv_request *request)
 
 static int check_id(struct exec *exec, uint64_t id)
 {
-    return locks_held_by(&exec->store->locks, id, &exec->session->locker) ? 0 : fail_as_lost(exec);
+    return locks_is_held_by(&exec->store->locks, id, &exec->session->locker) ? 0 : fail_as_lost(exec);
 }
 
 int fencing_check(struct exec *exec)
@@ -41,16 +41,16 @@ void fencing_explain_denial(struct exec *exec)
 
 /* --- grants --- */
 
-void fencing_note_grant(struct store *store, uint64_t id, const struct lock_claim *spec)
+void fencing_note_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
 {
-    const struct lock_claim *expired;
+    const struct lock_spec *expired;
     while ((expired = locks_test(&store->expired_locks, id, spec)))
-        locks_end_on(&store->expired_locks, id, expired->locker);
+        locks_drop_on_inode(&store->expired_locks, id, expired->locker);
 }
 
-int fencing_take(struct store *store, uint64_t id, const struct lock_claim *spec, struct lock_wait *wait)
+int fencing_take(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait)
 {
-    int rc = locks_take(&store->locks, id, spec, wait);
+    int rc = locks_acquire(&store->locks, id, spec, wait);
     if (rc == 0)
         fencing_note_grant(store, id, spec);
     return rc;
@@ -66,7 +66,7 @@ void fencing_delay_grant(const struct store *store, struct store_wait *wait)
 /* --- reclaims --- */
 
 /* A session loses all its locks on a file or none, so one failure also rejects its later reclaims on that file. */
-static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_claim *spec)
+static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct store *store = exec->store;
     struct resumable_session *resumable = exec->session->resumable;
@@ -74,19 +74,19 @@ static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct 
     int rc = is_rejected ? -EAGAIN : fencing_take(store, id, spec, NULL);
     if (rc == 0)
         return 0;
-    locks_end_on(&store->locks, id, &exec->session->locker);
+    locks_drop_on_inode(&store->locks, id, &exec->session->locker);
     if (radix_set(&resumable->failed_reclaims, &store->state.sessions.mem, id, resumable) < 0)
         resumable->rejects_reclaims = true;
     return rc == -EAGAIN ? fail_as_lost(exec) : rc;
 }
 
-int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *spec)
+int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct store *store = exec->store;
     struct session *session = exec->session;
     if (session->resumable && session->resumable->awaiting_reclaim && !session->resumable->locks_unchecked)
         return reclaim_in_grace_period(exec, id, spec);
-    if (locks_held_by(&store->expired_locks, id, &session->expired_locker)) {
+    if (locks_is_held_by(&store->expired_locks, id, &session->expired_locker)) {
         locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
         if (session->non_admin)
             locks_end_unentitled(store, id);
@@ -126,15 +126,15 @@ static void set_expiring(struct store *store, struct session *session, bool is_e
 void fencing_expire_locks(struct store *store, struct session *session, size_t max)
 {
     struct locker *held = &session->locker, *expired = &session->expired_locker;
-    if (session->expiring_inode && !locks_held_by(&store->locks, session->expiring_inode, held))
-        locks_end_on(&store->expired_locks, session->expiring_inode, expired);
+    if (session->expiring_inode && !locks_is_held_by(&store->locks, session->expiring_inode, held))
+        locks_drop_on_inode(&store->expired_locks, session->expiring_inode, expired);
     while (held->count && max > 0) {
-        uint64_t id = locker_any_node(held);
-        if (id == session->expiring_inode && !locks_held_by(&store->expired_locks, id, expired))
-            max -= locks_end_part(&store->locks, id, held, max);
+        uint64_t id = locker_any_inode(held);
+        if (id == session->expiring_inode && !locks_is_held_by(&store->expired_locks, id, expired))
+            max -= locks_drop_some_on_inode(&store->locks, id, held, max);
         else
             max -= locks_move(&store->locks, id, held, &store->expired_locks, expired, max);
-        session->expiring_inode = locks_held_by(&store->locks, id, held) ? id : 0;
+        session->expiring_inode = locks_is_held_by(&store->locks, id, held) ? id : 0;
     }
     set_expiring(store, session, held->count);
 }

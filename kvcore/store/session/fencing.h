@@ -35,14 +35,14 @@ int fencing_check(struct exec *exec);
 /* Such a request was denied with -EACCES. Replaces the error by KV_LOCKLOST if the session has no lock. */
 void fencing_explain_denial(struct exec *exec);
 
-/* locks_take on the store's table. If it returns 1, wait->on_granted must call fencing_note_grant. */
-int fencing_take(struct store *store, uint64_t id, const struct lock_claim *spec, struct lock_wait *wait);
-void fencing_note_grant(struct store *store, uint64_t id, const struct lock_claim *spec);
+/* locks_acquire on the store's table. If it returns 1, wait->on_granted must call fencing_note_grant. */
+int fencing_take(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait);
+void fencing_note_grant(struct store *store, uint64_t id, const struct lock_spec *spec);
 /* Extends the wait of a grant's reply until every earlier loss of a lock is safe in the log. */
 void fencing_delay_grant(const struct store *store, struct store_wait *wait);
 
 /* Runs `lock` with the option `reclaim`. KV_LOCKLOST, -ENOLCK, -ENOMEM. */
-int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_claim *spec);
+int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec);
 /* Runs `claim` with the option `checked`. */
 int fencing_note_checked(struct exec *exec);
 

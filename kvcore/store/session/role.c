@@ -72,7 +72,7 @@ void store_lead(struct store *store)
     CHECK(store->follows);
     store->follows = store->is_ahead = false;
     store->primary[0] = '\0';
-    locks_sweep(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
+    locks_purge(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
     shard_runtime_reset(&store->cluster);
     expect_all(store);
 }

@@ -15,14 +15,14 @@ enum { MANY = 4096, STEPS_EACH_MAX = 100 };
 
 struct request {
     struct lock_wait wait; /* first */
-    struct lock_claim claim;
+    struct lock_spec claim;
     uint64_t node;
     uint64_t arrival; /* 0: it does not wait */
 };
 
 struct held {
     uint64_t node;
-    struct lock_claim claim;
+    struct lock_spec claim;
 };
 
 static struct {
@@ -46,16 +46,16 @@ static int teardown(void **state)
 {
     (void)state;
     for (size_t i = 0; i <= MANY; i++)
-        locks_withdraw_all(&f.locks, &f.lockers[i]);
+        locks_cancel_all(&f.locks, &f.lockers[i]);
     for (size_t i = 0; i <= MANY; i++)
-        locks_end(&f.locks, &f.lockers[i]);
+        locks_drop_all(&f.locks, &f.lockers[i]);
     locks_close(&f.locks);
     return 0;
 }
 
 /* --- the rules --- */
 
-static bool add_held(void *user, uint64_t node, const struct lock_claim *claim, bool waits)
+static bool add_held(void *user, uint64_t node, const struct lock_spec *claim, bool waits)
 {
     (void)user;
     assert_true(f.held_count < HELD_MAX);
@@ -70,18 +70,18 @@ static void list_held(void)
     locks_each(&f.locks, 0, add_held, NULL);
 }
 
-static bool is_same_owner(const struct lock_claim *a, const struct lock_claim *b)
+static bool is_same_owner(const struct lock_spec *a, const struct lock_spec *b)
 {
     return a->locker == b->locker && a->owner == b->owner;
 }
 
-static bool conflict(uint64_t node, const struct lock_claim *a, uint64_t other_node, const struct lock_claim *b)
+static bool conflict(uint64_t node, const struct lock_spec *a, uint64_t other_node, const struct lock_spec *b)
 {
     return node == other_node && (a->kind == LOCK_FLOCK) == (b->kind == LOCK_FLOCK) && !is_same_owner(a, b) &&
            !(a->shared && b->shared) && a->start <= b->last && b->start <= a->last;
 }
 
-static bool is_blocked(uint64_t node, const struct lock_claim *claim)
+static bool is_blocked(uint64_t node, const struct lock_spec *claim)
 {
     for (size_t i = 0; i < f.held_count; i++)
         if (conflict(node, claim, f.held[i].node, &f.held[i].claim))
@@ -89,7 +89,7 @@ static bool is_blocked(uint64_t node, const struct lock_claim *claim)
     return false;
 }
 
-static bool is_queued_behind(uint64_t node, const struct lock_claim *claim, uint64_t arrival)
+static bool is_queued_behind(uint64_t node, const struct lock_spec *claim, uint64_t arrival)
 {
     for (size_t i = 0; i < f.held_count; i++)
         if (f.held[i].claim.locker == claim->locker && (f.held[i].claim.pid == claim->pid || !f.held[i].claim.pid))
@@ -100,7 +100,7 @@ static bool is_queued_behind(uint64_t node, const struct lock_claim *claim, uint
     return false;
 }
 
-static bool leads_to(uint64_t node, const struct lock_claim *claim, const struct lock_claim *goal, bool *visited)
+static bool leads_to(uint64_t node, const struct lock_spec *claim, const struct lock_spec *goal, bool *visited)
 {
     for (const struct held *held = f.held; held < f.held + f.held_count; held++) {
         if (!conflict(node, claim, held->node, &held->claim))
@@ -129,21 +129,21 @@ static void on_granted(struct lock_wait *wait, int error)
     f.grants++;
 }
 
-static int take(struct request *request, uint64_t node, struct lock_claim claim)
+static int take(struct request *request, uint64_t node, struct lock_spec claim)
 {
     *request = (struct request){.wait.on_granted = on_granted, .claim = claim, .node = node};
-    int rc = locks_take(&f.locks, node, &claim, &request->wait);
+    int rc = locks_acquire(&f.locks, node, &claim, &request->wait);
     request->arrival = rc == 1 ? ++f.arrivals : 0;
     return rc;
 }
 
-static struct lock_claim random_claim(struct chance *chance)
+static struct lock_spec random_claim(struct chance *chance)
 {
-    struct lock_claim claim = {.locker = &f.lockers[chance_below(chance, SESSIONS)],
-                               .owner = chance_below(chance, OWNERS),
-                               .last = UINT64_MAX,
-                               .kind = (enum lock_kind)chance_below(chance, 3),
-                               .shared = chance_below(chance, 2)};
+    struct lock_spec claim = {.locker = &f.lockers[chance_below(chance, SESSIONS)],
+                              .owner = chance_below(chance, OWNERS),
+                              .last = UINT64_MAX,
+                              .kind = (enum lock_kind)chance_below(chance, 3),
+                              .shared = chance_below(chance, 2)};
     claim.pid = (uint32_t)claim.owner;
     if (claim.kind != LOCK_FLOCK) {
         claim.start = chance_below(chance, BYTES);
@@ -152,7 +152,7 @@ static struct lock_claim random_claim(struct chance *chance)
     return claim;
 }
 
-static void take_as_the_rules_say(struct request *request, uint64_t node, struct lock_claim claim)
+static void take_as_the_rules_say(struct request *request, uint64_t node, struct lock_spec claim)
 {
     bool visited[WAITS] = {0}, converts = claim.kind == LOCK_FLOCK && locks_has_own(&f.locks, node, &claim);
     int expected = is_blocked(node, &claim) || is_queued_behind(node, &claim, UINT64_MAX);
@@ -168,23 +168,23 @@ static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state
     (void)state;
     struct chance chance = chance_start(__func__);
     for (int step = 0; step < STEPS; step++) {
-        struct lock_claim claim = random_claim(&chance);
+        struct lock_spec claim = random_claim(&chance);
         struct request *request = &f.requests[chance_below(&chance, WAITS)];
         uint64_t node = 1 + chance_below(&chance, FILES), action = chance_below(&chance, 40);
         if (action == 0) {
             for (size_t i = 0; i < WAITS; i++)
                 if (f.requests[i].claim.locker == claim.locker)
                     f.requests[i].arrival = 0;
-            locks_withdraw_all(&f.locks, claim.locker);
-            locks_end(&f.locks, claim.locker);
+            locks_cancel_all(&f.locks, claim.locker);
+            locks_drop_all(&f.locks, claim.locker);
         } else if (action < 16 && f.held_count) {
             const struct held *held = &f.held[chance_below(&chance, f.held_count)];
-            assert_int_equal(locks_give(&f.locks, held->node, action < 5 ? &claim : &held->claim), 0);
+            assert_int_equal(locks_release(&f.locks, held->node, action < 5 ? &claim : &held->claim), 0);
         } else if (!request->arrival) {
             take_as_the_rules_say(request, node, claim);
         } else if (action < 20) {
             request->arrival = 0;
-            locks_leave(&f.locks, &request->wait);
+            locks_cancel(&f.locks, &request->wait);
         }
         list_held();
         for (size_t i = 0; i < f.held_count; i++)
@@ -198,9 +198,9 @@ static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state
 
 /* --- work --- */
 
-static struct lock_claim record(size_t session, uint64_t owner, uint64_t start, uint64_t last, bool shared)
+static struct lock_spec record(size_t session, uint64_t owner, uint64_t start, uint64_t last, bool shared)
 {
-    return (struct lock_claim){&f.lockers[session], owner, start, last, LOCK_POSIX, shared, 0};
+    return (struct lock_spec){&f.lockers[session], owner, start, last, LOCK_POSIX, shared, 0};
 }
 
 static void assert_linear_work(void) { assert_in_range(f.locks.steps, MANY, MANY * STEPS_EACH_MAX); }
@@ -211,7 +211,7 @@ static void the_end_of_many_holders_grants_each_waiting_request_in_a_few_steps(v
     for (size_t session = 0; session < 2; session++)
         for (uint64_t i = 0; i < MANY; i++)
             assert_int_equal(take(&f.requests[i], 1, record(session, i, 2 * i, 2 * i, false)), session);
-    locks_end(&f.locks, &f.lockers[0]);
+    locks_drop_all(&f.locks, &f.lockers[0]);
     assert_int_equal(f.grants, MANY);
     assert_linear_work();
 }
@@ -223,7 +223,7 @@ static void pass_one_lock_along(size_t sessions)
     for (uint64_t i = 0; i < MANY; i++) {
         assert_int_equal(f.grants, i);
         assert_false(f.requests[i].arrival);
-        assert_int_equal(locks_give(&f.locks, 1, &f.requests[i].claim), 0);
+        assert_int_equal(locks_release(&f.locks, 1, &f.requests[i].claim), 0);
     }
     assert_linear_work();
 }
@@ -260,15 +260,15 @@ static void abandoned_locks_conflict_until_they_are_swept(void **state)
     (void)state;
     for (uint64_t i = 0; i < 30; i++)
         assert_int_equal(take(&f.requests[0], 1, record(0, i % 3, 2 * i, 2 * i, false)), 0);
-    struct lock_claim all = record(1, 0, 0, UINT64_MAX, false);
+    struct lock_spec all = record(1, 0, 0, UINT64_MAX, false);
     assert_int_equal(take(&f.requests[0], 1, all), 1);
     locks_abandon(&f.locks, &f.lockers[0], 5);
     list_held();
     assert_true(f.locks.held == 25 && f.lockers[0].count == 0 && f.held_count == 0);
     assert_null(locks_test(&f.locks, 1, &all)->locker);
-    locks_sweep(&f.locks, 24);
+    locks_purge(&f.locks, 24);
     assert_true(f.locks.held == 1 && f.grants == 0);
-    locks_sweep(&f.locks, 24);
+    locks_purge(&f.locks, 24);
     assert_true(f.grants == 1 && !locks_has_abandoned(&f.locks));
 }
 

@@ -35,29 +35,29 @@ static int teardown(void **state)
 {
     (void)state;
     for (int i = 0; i < SESSIONS; i++)
-        locks_end(&locks, &lockers[i]);
+        locks_drop_all(&locks, &lockers[i]);
     locks_close(&locks);
     return 0;
 }
 
 /* Half of the owners are of each session, with numbers that the other session has too. */
-static struct lock_claim claim_of(unsigned owner, enum lock_kind kind, bool shared, uint64_t start, uint64_t last)
+static struct lock_spec claim_of(unsigned owner, enum lock_kind kind, bool shared, uint64_t start, uint64_t last)
 {
-    return (struct lock_claim){.locker = &lockers[owner % SESSIONS],
-                               .owner = owner / SESSIONS,
-                               .start = start,
-                               .last = last,
-                               .kind = kind,
-                               .shared = shared,
-                               .pid = owner + 1};
+    return (struct lock_spec){.locker = &lockers[owner % SESSIONS],
+                              .owner = owner / SESSIONS,
+                              .start = start,
+                              .last = last,
+                              .kind = kind,
+                              .shared = shared,
+                              .pid = owner + 1};
 }
 
-static struct lock_claim whole(unsigned owner, bool shared)
+static struct lock_spec whole(unsigned owner, bool shared)
 {
     return claim_of(owner, LOCK_FLOCK, shared, 0, UINT64_MAX);
 }
 
-static struct lock_claim posix(unsigned owner, uint64_t byte) { return claim_of(owner, LOCK_POSIX, false, byte, byte); }
+static struct lock_spec posix(unsigned owner, uint64_t byte) { return claim_of(owner, LOCK_POSIX, false, byte, byte); }
 
 /* --- the model: what each owner has of each byte --- */
 
@@ -81,10 +81,10 @@ static void random_ranges_are_had_as_byte_by_byte(void **state)
         unsigned owner = (unsigned)chance_below(&chance, OWNERS), start = (unsigned)chance_below(&chance, BYTES);
         unsigned last = start + (unsigned)chance_below(&chance, BYTES - start);
         bool shared = chance_below(&chance, 2), gives = chance_below(&chance, 3) == 0;
-        struct lock_claim claim = claim_of(owner, step % 2 ? LOCK_POSIX : LOCK_OFD, shared, start, last);
+        struct lock_spec claim = claim_of(owner, step % 2 ? LOCK_POSIX : LOCK_OFD, shared, start, last);
         bool possible = gives || model_free(has, owner, shared, start, last);
         assert_int_equal(locks_test(&locks, 7, &claim) == NULL, model_free(has, owner, shared, start, last));
-        assert_int_equal(gives ? locks_give(&locks, 7, &claim) : locks_take(&locks, 7, &claim, NULL),
+        assert_int_equal(gives ? locks_release(&locks, 7, &claim) : locks_acquire(&locks, 7, &claim, NULL),
                          possible ? 0 : -EAGAIN);
         if (possible)
             memset(&has[owner][start], gives ? 0 : shared ? 's' : 'x', last - start + 1);
@@ -101,14 +101,14 @@ static void hundreds_of_thousands_of_ranges_of_one_file_are_no_burden(void **sta
 {
     (void)state;
     for (unsigned i = 0; i < MANY; i++) {
-        struct lock_claim claim = posix(i % OWNERS, 2 * OWNERS * (uint64_t)i), others = posix(OWNERS, claim.start);
-        assert_int_equal(locks_take(&locks, 7, &claim, NULL), 0);
-        assert_int_equal(locks_take(&locks, 7, &others, NULL), -EAGAIN);
+        struct lock_spec claim = posix(i % OWNERS, 2 * OWNERS * (uint64_t)i), others = posix(OWNERS, claim.start);
+        assert_int_equal(locks_acquire(&locks, 7, &claim, NULL), 0);
+        assert_int_equal(locks_acquire(&locks, 7, &others, NULL), -EAGAIN);
     }
     assert_int_equal(locks.held, MANY);
     for (unsigned i = MANY; i-- > 0;) {
-        struct lock_claim claim = posix(i % OWNERS, 2 * OWNERS * (uint64_t)i);
-        assert_int_equal(locks_give(&locks, 7, &claim), 0);
+        struct lock_spec claim = posix(i % OWNERS, 2 * OWNERS * (uint64_t)i);
+        assert_int_equal(locks_release(&locks, 7, &claim), 0);
     }
     assert_int_equal(locks.held, 0);
 }
@@ -149,11 +149,11 @@ static struct answer ours(unsigned owner, pid_t const *pids, const struct order 
 {
     struct answer answer = {0};
     uint64_t start = (uint64_t)order->start, last = order->length ? start + (uint64_t)order->length - 1 : UINT64_MAX;
-    struct lock_claim claim = claim_of(owner, LOCK_POSIX, order->type == F_RDLCK, start, last);
+    struct lock_spec claim = claim_of(owner, LOCK_POSIX, order->type == F_RDLCK, start, last);
     if (order->what == 'f')
         claim = whole(owner, order->type == F_RDLCK);
     if (order->what == 't') {
-        const struct lock_claim *lock = locks_test(&locks, 7, &claim);
+        const struct lock_spec *lock = locks_test(&locks, 7, &claim);
         answer.found.l_type = F_UNLCK;
         if (lock)
             answer.found = (struct flock){.l_type = lock->shared ? F_RDLCK : F_WRLCK,
@@ -161,7 +161,8 @@ static struct answer ours(unsigned owner, pid_t const *pids, const struct order 
                                           .l_len = lock->last == UINT64_MAX ? 0 : (off_t)(lock->last - lock->start + 1),
                                           .l_pid = pids[lock->pid - 1]};
     } else {
-        answer.error = order->type == F_UNLCK ? locks_give(&locks, 7, &claim) : locks_take(&locks, 7, &claim, NULL);
+        answer.error =
+            order->type == F_UNLCK ? locks_release(&locks, 7, &claim) : locks_acquire(&locks, 7, &claim, NULL);
     }
     return answer;
 }
@@ -232,12 +233,12 @@ static int setup_queue(void **state)
     return setup(state);
 }
 
-static int take(uint64_t node, struct lock_claim claim, unsigned owner)
+static int take(uint64_t node, struct lock_spec claim, unsigned owner)
 {
-    return locks_take(&locks, node, &claim, owner < OWNERS ? &waits[owner] : NULL);
+    return locks_acquire(&locks, node, &claim, owner < OWNERS ? &waits[owner] : NULL);
 }
 
-static void give(uint64_t node, struct lock_claim claim) { assert_int_equal(locks_give(&locks, node, &claim), 0); }
+static void give(uint64_t node, struct lock_spec claim) { assert_int_equal(locks_release(&locks, node, &claim), 0); }
 
 static void a_writer_that_waits_holds_back_later_readers(void **state)
 {
@@ -268,15 +269,15 @@ static void who_has_a_lock_does_not_queue_behind_those_that_wait(void **state)
 static void an_owner_of_two_processes_lets_no_third_pass_those_that_wait(void **state)
 {
     (void)state;
-    struct lock_claim parent = claim_of(0, LOCK_OFD, true, 0, 0), child = claim_of(0, LOCK_OFD, true, 5, 5);
-    struct lock_claim third = whole(2, true), inherits = whole(2, true);
+    struct lock_spec parent = claim_of(0, LOCK_OFD, true, 0, 0), child = claim_of(0, LOCK_OFD, true, 5, 5);
+    struct lock_spec third = whole(2, true), inherits = whole(2, true);
     child.pid = inherits.pid = 100;
     assert_int_equal(take(8, parent, 0), 0);
     assert_int_equal(take(8, child, 0), 0);
     assert_int_equal(take(7, whole(3, true), 3), 0);
     assert_int_equal(take(7, whole(1, false), 1), 1);
     assert_int_equal(take(7, third, 2), 1);
-    locks_leave(&locks, &waits[2]);
+    locks_cancel(&locks, &waits[2]);
     assert_int_equal(take(7, inherits, 2), 0);
     give(7, inherits);
     assert_int_equal(take(8, claim_of(0, LOCK_OFD, true, 0, 5), 0), 0); /* one lock now, the child's part in it */
@@ -292,7 +293,7 @@ static void one_that_stops_waiting_lets_those_behind_it_through(void **state)
     assert_int_equal(take(7, whole(0, true), 0), 0);
     assert_int_equal(take(7, whole(1, false), 1), 1);
     assert_int_equal(take(7, whole(2, true), 2), 1);
-    locks_leave(&locks, &waits[1]);
+    locks_cancel(&locks, &waits[1]);
     assert_true(granted[2] == 1 && !granted[1]);
 }
 
@@ -329,7 +330,7 @@ static void a_session_that_ends_leaves_its_locks_to_others(void **state)
     assert_int_equal(take(7, whole(0, false), 0), 0);
     assert_int_equal(take(8, posix(2, 3), 2), 0);
     assert_int_equal(take(7, whole(1, false), 1), 1);
-    locks_end(&locks, &lockers[0]);
+    locks_drop_all(&locks, &lockers[0]);
     assert_true(granted[1]);
     assert_true(lockers[0].count == 0 && locks.held == 1);
 }
@@ -340,9 +341,9 @@ static void past_locks_max_there_are_none_and_giving_up_still_works(void **state
     locks.held += LOCKS_MAX - 1; /* as if others had them */
     assert_int_equal(take(7, claim_of(0, LOCK_POSIX, false, 0, 10), OWNERS), 0);
     assert_int_equal(take(7, posix(1, 20), OWNERS), -ENOLCK);
-    struct lock_claim middle = posix(0, 5), all = claim_of(0, LOCK_POSIX, false, 0, 10);
-    assert_int_equal(locks_give(&locks, 7, &middle), -ENOLCK);
-    assert_int_equal(locks_give(&locks, 7, &all), 0);
+    struct lock_spec middle = posix(0, 5), all = claim_of(0, LOCK_POSIX, false, 0, 10);
+    assert_int_equal(locks_release(&locks, 7, &middle), -ENOLCK);
+    assert_int_equal(locks_release(&locks, 7, &all), 0);
     locks.held -= LOCKS_MAX - 1;
     assert_int_equal(locks.held, 0);
 }
