@@ -1,7 +1,7 @@
 #include "fsd/device.h"
 
 #include "fsd/host/kernel.h"
-#include "fsd/host/mounted.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/ops/ops.h"
 #include "fsd/request/recalls.h"

@@ -59,7 +59,8 @@ int device_unmount_main(const char *mountpoint, const char *number);
 /* Stops serving; unmounts what still is mounted. The session lives on until device_free, since requests that wait for
  * the store still have it. */
 void device_close(struct device *device);
-/* Call it after the loop has ended: until then a thread of refresh.h may use the session. Accepts a zeroed struct. */
+/* Call it after the loop has ended: until then a thread of attr_barrier.h may use the session. Accepts a zeroed
+ * struct. */
 void device_free(struct device *device);
 
 #endif

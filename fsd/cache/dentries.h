@@ -2,9 +2,9 @@
  *
  * A cached dentry pins its inode and its directory's inode, even after it has become invalid. The server recalls only
  * dentries that have a lease. One without a lease (after a failover or an epoch, with the option submounts, before
- * Linux 6.16) stays until the host runs short of memory, and until then the inode looks as if it were open (gone.h).
- * The kernel invalidates a dentry only by directory and name, and that name may be one which the inode lost long ago.
- * So the mount records each name that it gives to the kernel.
+ * Linux 6.16) stays until the host runs short of memory, and until then the inode looks as if it were open
+ * (inuse_replies.h). The kernel invalidates a dentry only by directory and name, and that name may be one which the
+ * inode lost long ago. So the mount records each name that it gives to the kernel.
  *
  * A record ends when the kernel forgets its inode or its directory, or when the name gets another inode. It may
  * outlive the dentry, which costs one needless invalidation.

@@ -1,8 +1,8 @@
 #define FUSE_USE_VERSION 312
 #include "fsd/cache/notifier.h"
 
-#include "fsd/cache/epoch.h"
-#include "fsd/cache/inodes.h"
+#include "fsd/cache/fuse_epoch.h"
+#include "fsd/cache/lookup_counts.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"

@@ -1,6 +1,6 @@
 #include "fsd/host/mountpoint.h"
 
-#include "fsd/host/mounted.h"
+#include "fsd/host/mountinfo.h"
 #include "kvcore/base/error.h"
 
 #include <dirent.h>

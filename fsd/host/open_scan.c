@@ -1,6 +1,6 @@
 #include "fsd/host/open_scan.h"
 
-#include "fsd/host/mounted.h"
+#include "fsd/host/mountinfo.h"
 #include "kvcore/base/hash_set.h"
 #include "kvcore/base/id.h"
 

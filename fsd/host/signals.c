@@ -1,6 +1,6 @@
 #include "fsd/host/signals.h"
 
-#include "fsd/host/status.h"
+#include "fsd/host/proc_status.h"
 
 #include <signal.h>
 

@@ -1,7 +1,7 @@
 /* The lock requests that are in flight, so that the mount never records a lock that the store does not have. Pure.
  *
- * The mount records an unlock when it sends it, and a grant when the reply arrives (granted.h). Threads and processes
- * can share a lock owner, so an owner may unlock while its own lock request is in flight:
+ * The mount records an unlock when it sends it, and a grant when the reply arrives (held_locks.h). Threads and
+ * processes can share a lock owner, so an owner may unlock while its own lock request is in flight:
  *
  *   lock ──> granted ──> unlock ──> reply    the store has no lock
  *   lock ──> waits ──> unlock ──> granted    the store has the lock
@@ -19,7 +19,7 @@
 #ifndef KV_FSD_LOCKS_LOCK_CALLS_H
 #define KV_FSD_LOCKS_LOCK_CALLS_H
 
-#include "fsd/locks/granted.h"
+#include "fsd/locks/held_locks.h"
 
 enum { LOCK_CALL_CONFLICTS_MAX = 4 };
 

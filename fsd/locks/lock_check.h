@@ -3,8 +3,8 @@
 #ifndef KV_FSD_LOCKS_LOCK_CHECK_H
 #define KV_FSD_LOCKS_LOCK_CHECK_H
 
-#include "fsd/cache/inodes.h"
-#include "fsd/locks/granted.h"
+#include "fsd/cache/lookup_counts.h"
+#include "fsd/locks/held_locks.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/backend.h"
 

@@ -1,8 +1,8 @@
 /* Operations on a file's bytes. */
 #include "fsd/ops/ops.h"
 
-#include "fsd/ops/asker.h"
-#include "fsd/request/direct.h"
+#include "fsd/ops/caller.h"
+#include "fsd/request/direct_io.h"
 #include "kvcore/base/error.h"
 
 #include <fcntl.h>
@@ -73,7 +73,7 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
 
 /* The kernel has put the bytes into its cache before it sent them, and may keep them there although the write fails.
  * The answer cannot wait for the notice, which may need a page that this write has locked. So the next read asks for
- * the attributes first, and waits there until the pages are gone (refresh.h). */
+ * the attributes first, and waits there until the pages are gone (attr_barrier.h). */
 static void drop_unwritten(const struct fs_call *call)
 {
     struct fs *fs = call->fs;

@@ -1,7 +1,7 @@
-/* Locks of flock(2) and fcntl(2), kept by the store for all hosts. closes.h says how they end. */
+/* Locks of flock(2) and fcntl(2), kept by the store for all hosts. lock_release.h says how they end. */
 #include "fsd/ops/ops.h"
 
-#include "fsd/locks/closes.h"
+#include "fsd/locks/lock_release.h"
 #include "kvcore/base/error.h"
 
 #include <sys/file.h>

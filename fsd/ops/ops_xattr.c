@@ -2,7 +2,7 @@
  * the answer is ERANGE. */
 #include "fsd/ops/ops.h"
 
-#include "fsd/ops/asker.h"
+#include "fsd/ops/caller.h"
 #include "kvcore/base/error.h"
 
 #include <linux/capability.h>

@@ -3,8 +3,8 @@
  * This mount tells the kernel that it takes S_ISUID and S_ISGID off by itself where chown(2), truncate(2) and write(2)
  * have to (FUSE_HANDLE_KILLPRIV_V2); otherwise the kernel would ask for the xattr security.capability before each
  * single write. In return the kernel says when the bits have to go: with a chown, and with a write or truncate by a
- * process without CAP_FSETID. The store takes them off in the same step (drop_setid in docs/reference/protocol.md). If the kernel
- * knows that a file has such bits, it begins a write with a setattr that sets nothing: see ops_node.c.
+ * process without CAP_FSETID. The store takes them off in the same step (drop_setid in docs/reference/protocol.md). If
+ * the kernel knows that a file has such bits, it begins a write with a setattr that sets nothing: see ops_inode.c.
  */
 #ifndef KV_FSD_OPS_SETATTR_H
 #define KV_FSD_OPS_SETATTR_H

@@ -1,6 +1,6 @@
 #include "fsd/request/fence.h"
 
-#include "fsd/locks/closes.h"
+#include "fsd/locks/lock_release.h"
 #include "fsd/request/fs.h"
 #include "kvcore/base/error.h"
 

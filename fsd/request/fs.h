@@ -25,17 +25,17 @@
 
 #include "fsd/cache/attr.h"
 #include "fsd/cache/dentries.h"
-#include "fsd/cache/gone.h"
-#include "fsd/cache/inodes.h"
-#include "fsd/cache/known.h"
+#include "fsd/cache/inuse_replies.h"
+#include "fsd/cache/lookup_counts.h"
+#include "fsd/cache/meta_cache.h"
 #include "fsd/cache/notifier.h"
-#include "fsd/cache/release.h"
+#include "fsd/cache/releases.h"
 #include "fsd/host/kernel.h"
 #include "fsd/locks/lock_calls.h"
+#include "fsd/request/attr_barrier.h"
 #include "fsd/request/busy_poll.h"
+#include "fsd/request/control_files.h"
 #include "fsd/request/fence.h"
-#include "fsd/request/own.h"
-#include "fsd/request/refresh.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/backend.h"
@@ -65,7 +65,7 @@ typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv
 struct fs_question {
     bool asks_birth; /* see fs.asks_birth */
     bool by_file;    /* the kernel asks about an open file */
-    bool again;      /* the server was asked once more (refresh.h) */
+    bool again;      /* the server was asked once more (attr_barrier.h) */
 };
 
 /* A dentry that an operation names. The name is a copy, since the kernel's message is gone when the reply arrives. */
@@ -130,7 +130,7 @@ struct fs {
     struct kernel kernel;
     bool asks_for_missing;    /* the kernel may not keep that a name is missing (kernel.h) */
     bool pages_late;          /* nor any attributes now: a recall was acknowledged before its pages were dropped */
-    struct bytes part;        /* the key of the directory that is mounted; empty: all of the store (part.h) */
+    struct bytes part;        /* the key of the directory that is mounted; empty: all of the store (subdir.h) */
     bool submounts;           /* others may be mounted inside; then no entries are kept (recalls.h) */
     int64_t trusted_until_ms; /* when the leases end, a time of clock_mono_ms */
     uint64_t recall_count; /* recalls so far, and leases lost or got: no answer is kept if one came since its request */
@@ -145,7 +145,7 @@ struct fs {
     struct busy_poll busy;
     bool asks_birth;     /* the request being run is a getattr that wants the time of birth too (statx.h) */
     bool drops_setid;    /* the request being run takes set-id bits off a file that has them (kernel.h) */
-    uint64_t setid_left; /* a node whose set-id bits the next write to it has to take off (ops_node.c) */
+    uint64_t setid_left; /* a node whose set-id bits the next write to it has to take off (ops_inode.c) */
     bool asks_unnamed;   /* the request being run creates a file without a name (O_TMPFILE) */
     struct inodes inodes;
     struct dentries dentries;
@@ -155,12 +155,12 @@ struct fs {
     struct gone gone;
     struct kv_attr root; /* the root's attributes, as last known */
     struct buf scratch;  /* listings and xattr names */
-    struct buf groups;   /* the groups of the last asker (asker.h) */
+    struct buf groups;   /* the groups of the last asker (caller.h) */
     struct fs_call *free_calls;
     size_t call_count;                           /* calls allocated so far; each is under way or in the free list */
     struct fs_call *first, *last;                /* the calls with a deadline, the earliest first */
     struct fs_call *awaiting;                    /* calls that wait for the notifier */
-    unsigned direct_waiting, direct_waiting_max; /* how many of those are direct writes (direct.h) */
+    unsigned direct_waiting, direct_waiting_max; /* how many of those are direct writes (direct_io.h) */
     uv_timer_t timer;                            /* runs until the first deadline */
 };
 

@@ -1,6 +1,6 @@
 #include "fsd/request/overlay.h"
 
-#include "fsd/host/system_call.h"
+#include "fsd/host/proc_syscall.h"
 #include "kvcore/base/log.h"
 
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 #include "fsd/request/recalls.h"
 
-#include "fsd/cache/epoch.h"
-#include "fsd/cache/guard.h"
+#include "fsd/cache/fuse_epoch.h"
+#include "fsd/cache/watchdog.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 

@@ -10,8 +10,8 @@
  * entries are (an epoch: Linux 6.16). After these two the kernel shows nothing old: it looks up each entry again at its
  * next use, and checks pages against the new attributes (FUSE_CAP_AUTO_INVAL_DATA). But it drops those pages a moment
  * after it shows the new attributes. So until the notices have been told the kernel may keep no attributes, and whoever
- * reads an open file waits for its pages to be dropped (fs.pages_late, refresh.h). Where the kernel has no epochs, it
- * keeps no entries at all: it looks up each one at each use, with leases or without.
+ * reads an open file waits for its pages to be dropped (fs.pages_late, attr_barrier.h). Where the kernel has no epochs,
+ * it keeps no entries at all: it looks up each one at each use, with leases or without.
  *
  * UNKNOWN. A program may have got an older answer and not run since, so that the kernel has yet to make the inode. It
  * would then open the file and read what the answer said. So the acknowledgement waits a while for the inode. Not for

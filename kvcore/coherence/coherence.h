@@ -25,11 +25,11 @@
  *
  * WHAT A MOUNT ADDS. A recall makes a kernel ask; it does not give the kernel the new attributes. The answer is from
  * after the change, but the kernel may drop that answer, and serve the program by what the inode had before. So a mount
- * lets an answer leave only where that does no harm, or when the inode has what the answer says (fsd/request/refresh.h). This
- * holds only if no older answer can reach the inode any more. So every answer about a file is leased: the notice of a
- * recall makes the kernel drop all answers that left before it. An answer without a lease has no such end, and the
- * mount itself has to see to that. Directories may go without a lease for a while (leases.h, DAMPING), since programs
- * are served by little of their attributes.
+ * lets an answer leave only where that does no harm, or when the inode has what the answer says
+ * (fsd/request/attr_barrier.h). This holds only if no older answer can reach the inode any more. So every answer about
+ * a file is leased: the notice of a recall makes the kernel drop all answers that left before it. An answer without a
+ * lease has no such end, and the mount itself has to see to that. Directories may go without a lease for a while
+ * (leases.h, DAMPING), since programs are served by little of their attributes.
  *
  * TERM. A session renews its leases by any message; a mount pings every third of a term. A session is lost if it has
  * been silent for a term, or has not acknowledged a recall for a term: its leases end, and its connection is closed.

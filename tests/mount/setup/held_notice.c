@@ -1,4 +1,4 @@
-/* Holds a thread of fsd/request/refresh.c in its notice to the kernel until the mount has ended (LD_PRELOAD).
+/* Holds a thread of fsd/request/attr_barrier.c in its notice to the kernel until the mount has ended (LD_PRELOAD).
  *
  * The library reports by files in the folder that HELD_NOTICE names: `held` when the thread has arrived, and then
  * `alive` or `freed`, for what has become of the FUSE session. The thread is told from others by its working directory,

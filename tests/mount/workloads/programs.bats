@@ -132,15 +132,15 @@ sqlite_works() {
 @test "a C program is built with make, and runs" {
     mkdir "$M/src"
     cd "$M/src"
-    printf '#include "part.h"\nint main(void) { return part() - 42; }\n' >main.c
+    printf '#include "subdir.h"\nint main(void) { return part() - 42; }\n' >main.c
     printf 'int part(void);\n' >part.h
-    printf '#include "part.h"\nint part(void) { return 42; }\n' >part.c
+    printf '#include "subdir.h"\nint part(void) { return 42; }\n' >subdir.c
     printf 'prog: main.o part.o\n\t$(CC) -o $@ $^\nmain.o part.o: part.h\n' >Makefile
     env -u MAKEFLAGS -u MAKELEVEL make -s
     ./prog
     # Nothing has changed: the times are such that make sees it.
     env -u MAKEFLAGS -u MAKELEVEL make -q
-    printf '#include "part.h"\nint part(void) { return 43; }\n' >part.c
+    printf '#include "subdir.h"\nint part(void) { return 43; }\n' >subdir.c
     says 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
     env -u MAKEFLAGS -u MAKELEVEL make -s
     fails ./prog

@@ -1,5 +1,5 @@
 /* Tests a mount's answer to the question which nodes it still uses, whatever is in flight meanwhile. */
-#include "fsd/cache/gone.h"
+#include "fsd/cache/inuse_replies.h"
 #include "kvcore/base/limits.h"
 
 #include <setjmp.h>

@@ -1,7 +1,7 @@
 /* Tests which holders have given up a lock: descriptors of this process, open file descriptions that are always ready
  * as those of a mount are (eventfd(2)), and files that a process has open.
  */
-#include "fsd/locks/holders.h"
+#include "fsd/locks/lock_owners.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

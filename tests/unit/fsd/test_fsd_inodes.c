@@ -1,5 +1,5 @@
 /* Tests the inode table against a naive model with random operations, and what it reports about held nodes. */
-#include "fsd/cache/inodes.h"
+#include "fsd/cache/lookup_counts.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

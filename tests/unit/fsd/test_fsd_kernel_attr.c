@@ -1,5 +1,5 @@
 /* Which answers about attributes may leave before the kernel's inode has them. */
-#include "fsd/cache/kernel_attr.h"
+#include "fsd/cache/attr_state.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 /* Tests what the mount may answer by itself about a server's nodes, against a real store with leases. This session and
  * another one act at random, and answers and recalls arrive late. Each answer of the mount must be at least as new as
  * the last change that had returned. */
-#include "fsd/cache/known.h"
+#include "fsd/cache/meta_cache.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
 #include "kvcore/rpc/message.h"

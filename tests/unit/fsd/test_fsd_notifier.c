@@ -1,6 +1,6 @@
 /* Tests notices to the kernel: their bytes, their order, and when the loop learns that all have been delivered. */
 #define FUSE_USE_VERSION 312
-#include "fsd/cache/inodes.h"
+#include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/notifier.h"
 
 #include <errno.h>

@@ -1,5 +1,5 @@
 /* Tests the command lines of kvfs and mount.kvfs, and the messages about mount points. */
-#include "fsd/host/mounted.h"
+#include "fsd/host/mountinfo.h"
 #include "fsd/host/mountpoint.h"
 #include "fsd/options.h"
 #include "kvcore/base/error.h"

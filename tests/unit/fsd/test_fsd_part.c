@@ -1,5 +1,5 @@
 /* A directory of a store that is mounted as if it were the whole store: its ids, and the events that a watcher gets. */
-#include "fsd/request/part.h"
+#include "fsd/request/subdir.h"
 #include "kvcore/client/route/subtree_root.h"
 
 #include <setjmp.h>

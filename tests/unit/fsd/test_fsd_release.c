@@ -1,5 +1,5 @@
 /* Tests how nodes that the kernel has forgotten are released while the store fails or answers late. */
-#include "fsd/cache/release.h"
+#include "fsd/cache/releases.h"
 #include "kvcore/base/error.h"
 
 #include <setjmp.h>

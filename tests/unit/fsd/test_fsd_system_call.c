@@ -1,4 +1,4 @@
-#include "fsd/host/system_call.h"
+#include "fsd/host/proc_syscall.h"
 
 #include <fcntl.h>
 #include <setjmp.h>

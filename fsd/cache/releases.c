@@ -1,0 +1,98 @@
+#include "fsd/cache/releases.h"
+
+#include "kvcore/base/check.h"
+#include "kvcore/base/error.h"
+
+#include <stdlib.h>
+
+enum { BATCH_FIRST = 256 };
+
+static void put_back(struct releases *releases)
+{
+    const struct kv_ref *nodes = (const struct kv_ref *)(const void *)releases->batch.data;
+    for (size_t i = 0; i < releases->batch.len / sizeof *nodes; i++)
+        releases_add(releases, nodes[i].id);
+}
+
+/* While the server is away, the batch waits for the next request, or until the server is back. */
+static void on_timer(uv_timer_t *timer)
+{
+    struct releases *releases = timer->data;
+    releases->refused = false;
+    if (backend_connected(releases->backend))
+        releases_send(releases);
+}
+
+static void batch_end(struct releases *releases, int error)
+{
+    releases->under_way = false;
+    releases->refused =
+        error == -ETIMEDOUT || error == KV_BUSY || error == -ENOMEM || error == -ENOSPC || error == -EIO;
+    if (releases->refused) {
+        put_back(releases);
+        uv_timer_start(&releases->timer, on_timer, RELEASES_AGAIN_MS, 0);
+    }
+    if (error == -ECANCELED) /* the backend closes, and the session with it: no node is held any more */
+        releases->count = 0;
+}
+
+static void on_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct releases *releases = (struct releases *)call;
+    batch_end(releases, reply->error);
+    releases_send(releases);
+}
+
+int releases_init(struct releases *releases, uv_loop_t *loop, struct backend *backend)
+{
+    *releases = (struct releases){.call.on_reply = on_reply, .backend = backend, .timer.data = releases};
+    return uv_timer_init(loop, &releases->timer);
+}
+
+void releases_close(struct releases *releases)
+{
+    CHECK(!releases->under_way);
+    free(releases->nodes);
+    releases->nodes = NULL;
+    buf_close(&releases->batch);
+    uv_close((uv_handle_t *)&releases->timer, NULL);
+}
+
+void releases_add(struct releases *releases, uint64_t id)
+{
+    if (releases->count == releases->capacity) {
+        size_t capacity = releases->capacity ? releases->capacity * 2 : BATCH_FIRST;
+        struct kv_ref *nodes = realloc(releases->nodes, capacity * sizeof *nodes);
+        if (!nodes)
+            return; /* the hold lasts until the session ends */
+        releases->nodes = nodes;
+        releases->capacity = capacity;
+    }
+    releases->nodes[releases->count++] = kv_ref_id(id);
+}
+
+void releases_send(struct releases *releases)
+{
+    while (releases->count && !releases->under_way && !releases->refused) {
+        size_t count = releases->count < REFS_MAX ? releases->count : REFS_MAX, first = releases->count - count;
+        struct kv_request request = {.op = KV_OP_RELEASE, .nodes = releases->nodes + first, .node_count = count};
+        releases->batch.len = 0;
+        /* Without memory the batch is sent only once. */
+        (void)buf_append(&releases->batch, request.nodes, count * sizeof *request.nodes);
+        releases->count = first;
+        releases->under_way = true;
+        const struct kv_reply *reply = backend_submit(releases->backend, &request, &releases->call);
+        if (reply)
+            batch_end(releases, reply->error);
+    }
+}
+
+void releases_send_soon(struct releases *releases)
+{
+    if (!releases->count)
+        return;
+    if (!releases->backend->shared || releases->count >= RELEASES_DELAYED_MAX)
+        releases_send(releases);
+    else if (!uv_is_active((uv_handle_t *)&releases->timer))
+        uv_timer_start(&releases->timer, on_timer, RELEASES_DELAY_MS, 0);
+}

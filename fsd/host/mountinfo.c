@@ -1,0 +1,266 @@
+#include "fsd/host/mountinfo.h"
+
+#include "kvcore/base/buf.h"
+#include "kvcore/base/error.h"
+#include "kvcore/topology/address.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mount.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+#include <unistd.h>
+
+enum { READ_STEP_BYTES = 65536 };
+
+/* Undoes the kernel's escapes, such as "\040" for a space. */
+static void unescape(char *text)
+{
+    char *out = text;
+    for (const char *in = text; *in; out++) {
+        unsigned code;
+        if (in[0] == '\\' && sscanf(in + 1, "%3o", &code) == 1) {
+            *out = (char)code;
+            in += 4;
+        } else {
+            *out = *in++;
+        }
+    }
+    *out = '\0';
+}
+
+/* A line of mountinfo. */
+struct entry {
+    unsigned id, parent_id;
+    char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
+};
+
+/* Takes the next valid line from the text. False: there is none. */
+static bool next_entry(const char **text, struct entry *ret_entry)
+{
+    while (*text && **text) {
+        const char *line = *text, *dash = strstr(line, " - "), *end = strchr(line, '\n');
+        *text = end ? end + 1 : NULL;
+        if (!dash || (end && dash > end) ||
+            sscanf(line, "%u %u %31s %4095s %4095s", &ret_entry->id, &ret_entry->parent_id, ret_entry->device,
+                   ret_entry->root, ret_entry->path) != 5 ||
+            sscanf(dash, " - %63s %4095s", ret_entry->type, ret_entry->source) != 2)
+            continue;
+        unescape(ret_entry->root);
+        unescape(ret_entry->path);
+        unescape(ret_entry->source);
+        return true;
+    }
+    return false;
+}
+
+bool mounted_find(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+{
+    struct entry entry;
+    bool found = false;
+    while (next_entry(&mountinfo, &entry)) {
+        if (strcmp(entry.path, path) != 0 || strcmp(entry.type, "fuse.kvfs") != 0)
+            continue;
+        snprintf(ret_device, device_bytes, "%s", entry.device);
+        found = true;
+    }
+    return found;
+}
+
+bool mounted_follow(const char *device, const char *mountinfo, char *path, size_t path_bytes)
+{
+    struct entry entry;
+    char was[PATH_MAX];
+    bool found = false;
+    snprintf(was, sizeof was, "%s", path);
+    while (next_entry(&mountinfo, &entry)) {
+        if (strcmp(entry.device, device) != 0) {
+            found &= strcmp(entry.path, path) != 0; /* this mount lies over ours */
+        } else if (!found || strcmp(entry.path, was) == 0) {
+            snprintf(path, path_bytes, "%s", entry.path);
+            found = true;
+        }
+    }
+    return found;
+}
+
+/* Do the two addresses name one store, or one of them a directory in the other (kv://h, kv://h/d)? */
+static bool overlap(const char *a, const char *b)
+{
+    struct address first, second;
+    struct errmsg errmsg;
+    if (!address_is_tcp(a) || !address_is_tcp(b))
+        return strcmp(a, b) == 0;
+    return address_parse(a, &first, &errmsg) == 0 && address_parse(b, &second, &errmsg) == 0 &&
+           address_overlap(&first, &second);
+}
+
+bool mounted_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
+{
+    struct entry entry;
+    while (next_entry(&mountinfo, &entry))
+        if (strcmp(entry.type, "fuse.kvfs") == 0 && overlap(entry.source, store)) {
+            snprintf(ret_path, path_bytes, "%s", entry.path);
+            return true;
+        }
+    return false;
+}
+
+bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
+{
+    struct entry entry;
+    struct address wanted, shown;
+    struct errmsg errmsg;
+    while (next_entry(&mountinfo, &entry)) {
+        if (strcmp(entry.type, "fuse.kvfs") != 0 || !overlap(entry.source, store) ||
+            address_parse(store, &wanted, &errmsg) < 0 || address_parse(entry.source, &shown, &errmsg) < 0 ||
+            strlen(shown.path) > strlen(wanted.path))
+            continue;
+        const char *below = wanted.path + strlen(shown.path);
+        snprintf(ret_path, path_bytes, "%s%s%s", entry.path, *below && *below != '/' ? "/" : "", below);
+        return true;
+    }
+    return false;
+}
+
+/* Reports the directory of `parent` on which `child` is mounted. */
+static void report_mount_point(const struct entry *parent, const struct entry *child,
+                               mounted_on_directory *on_directory, void *user)
+{
+    char path[2 * PATH_MAX];
+    size_t len = strcmp(parent->path, "/") == 0 ? 0 : strlen(parent->path);
+    if (strncmp(child->path, parent->path, len) != 0 || child->path[len] != '/' || !child->path[len + 1])
+        return;
+    snprintf(path, sizeof path, "%s%s", parent->root[1] ? parent->root : "", child->path + len);
+    on_directory(user, path);
+}
+
+void mounted_directories(const char *device, const char *mountinfo, mounted_on_directory *on_directory, void *user)
+{
+    struct entry entry;
+    struct buf found = {0};
+    for (const char *text = mountinfo; next_entry(&text, &entry);) {
+        if (strcmp(entry.device, device) != 0)
+            continue;
+        if (entry.root[0] == '/' && entry.root[1])
+            on_directory(user, entry.root);
+        (void)buf_append(&found, &entry, sizeof entry);
+    }
+    /* A second pass, since a mount may be listed before its parent. */
+    const struct entry *parents = (const struct entry *)(const void *)found.data;
+    while (found.len && next_entry(&mountinfo, &entry))
+        for (size_t i = 0; i < found.len / sizeof entry; i++)
+            if (parents[i].id == entry.parent_id)
+                report_mount_point(&parents[i], &entry, on_directory, user);
+    buf_close(&found);
+}
+
+/* The text of /proc/PID/mountinfo, empty if it cannot be read. The caller closes it. */
+static struct buf read_mountinfo(pid_t process)
+{
+    struct buf text = {0};
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/mountinfo", (int)process);
+    FILE *file = fopen(path, "re");
+    size_t got = 1;
+    while (file && got > 0 && buf_reserve(&text, READ_STEP_BYTES + 1) == 0) {
+        got = fread(text.data + text.len, 1, READ_STEP_BYTES, file);
+        text.len += got;
+    }
+    if (file)
+        fclose(file);
+    if (text.data)
+        text.data[text.len] = '\0';
+    return text;
+}
+
+typedef bool search(const char *what, const char *mountinfo, char *answer, size_t answer_bytes);
+
+static bool search_now(search *by, const char *what, char *answer, size_t answer_bytes)
+{
+    struct buf text = read_mountinfo(getpid());
+    bool found = by(what, text.data, answer, answer_bytes);
+    buf_close(&text);
+    return found;
+}
+
+bool mounted_device(const char *path, char *ret_device, size_t device_bytes)
+{
+    return search_now(mounted_find, path, ret_device, device_bytes);
+}
+
+bool mounted_store_now(const char *store, char *ret_path, size_t path_bytes)
+{
+    return search_now(mounted_store, store, ret_path, path_bytes);
+}
+
+bool mounted_root_now(const char *store, char *ret_path, size_t path_bytes)
+{
+    return search_now(mounted_root, store, ret_path, path_bytes);
+}
+
+bool mounted_now(const char *device, char *path, size_t path_bytes)
+{
+    return search_now(mounted_follow, device, path, path_bytes);
+}
+
+void mounted_directories_now(pid_t process, const char *device, mounted_on_directory *on_directory, void *user)
+{
+    struct buf text = read_mountinfo(process);
+    mounted_directories(device, text.data, on_directory, user);
+    buf_close(&text);
+}
+
+/* The number of a process's mount namespace; 0: it cannot be seen. */
+static uint64_t namespace_of(pid_t process)
+{
+    char path[64];
+    struct stat of_namespace;
+    snprintf(path, sizeof path, "/proc/%d/ns/mnt", (int)process);
+    return stat(path, &of_namespace) == 0 ? of_namespace.st_ino : 0;
+}
+
+pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes)
+{
+    DIR *processes = opendir("/proc");
+    const struct dirent *entry;
+    uint64_t ours = namespace_of(getpid()), last = ours; /* a container's processes mostly follow each other */
+    pid_t found = 0;
+    while (processes && !found && (entry = readdir(processes))) {
+        pid_t process = atoi(entry->d_name);
+        uint64_t its = process ? namespace_of(process) : 0;
+        if (!its || its == ours || its == last)
+            continue;
+        last = its;
+        struct buf text = read_mountinfo(process);
+        if (text.data && mounted_store(store, text.data, ret_path, path_bytes))
+            found = process;
+        buf_close(&text);
+    }
+    if (processes)
+        closedir(processes);
+    return found;
+}
+
+uint64_t mounted_number(const char *mountpoint)
+{
+    struct statx file;
+    if (statx(AT_FDCWD, mountpoint, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
+        return 0;
+    return makedev(file.stx_dev_major, file.stx_dev_minor);
+}
+
+int mounted_remount(const char *path, unsigned long flags, struct errmsg *errmsg)
+{
+    char real[PATH_MAX], device[32];
+    if (!realpath(path, real) || !mounted_device(real, device, sizeof device))
+        return errmsg_set(errmsg, -EINVAL, "%s: there is no kvfs to remount", path);
+    if (mount(NULL, real, NULL, MS_REMOUNT | MS_NOATIME | flags, NULL) == 0)
+        return 0;
+    int error = errno;
+    return errmsg_set(errmsg, -error, "%s: the mount cannot be changed: %s", path, strerror(error));
+}

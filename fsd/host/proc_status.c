@@ -1,0 +1,51 @@
+#include "fsd/host/proc_status.h"
+
+#include <endian.h>
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Without memory a group is left out. */
+static void take_groups(struct buf *groups, const char *at)
+{
+    char *end;
+    for (unsigned long gid = strtoul(at, &end, 10); end != at; gid = strtoul(at, &end, 10)) {
+        uint32_t group = htole32((uint32_t)gid);
+        (void)buf_append(groups, &group, sizeof group);
+        at = end;
+    }
+}
+
+static void take_line(struct status *status, struct buf *groups, const char *line)
+{
+    const struct {
+        const char *name;
+        uint64_t *set;
+    } sets[] = {{"CapEff:", &status->capabilities}, {"SigPnd:", &status->pending}, {"ShdPnd:", &status->pending},
+                {"SigBlk:", &status->blocked},      {"SigIgn:", &status->ignored}, {"SigCgt:", &status->caught}};
+    for (size_t i = 0; i < sizeof sets / sizeof sets[0]; i++)
+        if (strncmp(line, sets[i].name, 7) == 0)
+            *sets[i].set |= strtoull(line + 7, NULL, 16);
+    if (strncmp(line, "Tgid:", 5) == 0)
+        status->process = (pid_t)strtol(line + 5, NULL, 10);
+    if (groups && strncmp(line, "Groups:", 7) == 0)
+        take_groups(groups, line + 7);
+}
+
+int status_read(pid_t thread, struct status *ret_status, struct buf *groups)
+{
+    struct status status = {0};
+    char path[64], *line = NULL;
+    size_t room = 0;
+    snprintf(path, sizeof path, "/proc/%d/status", (int)thread);
+    FILE *file = fopen(path, "re");
+    if (!file)
+        return -errno;
+    while (getline(&line, &room, file) > 0)
+        take_line(&status, groups, line);
+    free(line);
+    fclose(file);
+    *ret_status = status;
+    return 0;
+}

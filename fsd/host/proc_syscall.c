@@ -1,0 +1,71 @@
+#include "fsd/host/proc_syscall.h"
+
+#include <fcntl.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <sys/syscall.h>
+
+/* Those in which the kernel asks for attributes without the lock: reading, opening, and looking. Not getdents64(2),
+ * which shares the lock of the directory with other readers. */
+static const long without_lock[] = {
+    SYS_read,      SYS_pread64,    SYS_readv,  SYS_preadv,     SYS_preadv2,  SYS_sendfile,
+    SYS_splice,    SYS_mmap,       SYS_openat, SYS_newfstatat, SYS_fstat,    SYS_statx,
+    SYS_faccessat, SYS_faccessat2, SYS_chdir,  SYS_execve,     SYS_execveat,
+#ifdef SYS_open
+    SYS_open,      SYS_stat,       SYS_lstat,  SYS_access,
+#endif
+};
+
+struct call {
+    bool running; /* the thread is not asleep, so /proc shows no system call */
+    long number;
+    unsigned long arguments[6], stack;
+};
+
+static bool read_call(int thread, struct call *ret_call)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/syscall", thread);
+    FILE *file = fopen(path, "re");
+    unsigned long *to = ret_call->arguments;
+    bool is_read = file && fscanf(file, "%ld %lx %lx %lx %lx %lx %lx %lx", &ret_call->number, &to[0], &to[1], &to[2],
+                                  &to[3], &to[4], &to[5], &ret_call->stack) == 8;
+    ret_call->running = file && !is_read && fgetc(file) == 'r';
+    if (file)
+        fclose(file);
+    return is_read;
+}
+
+/* Whoever may create a file holds the directory's lock meanwhile; whoever truncates it, the file's. */
+static bool opens_to_change(const struct call *call)
+{
+    unsigned long flags = call->number == SYS_openat ? call->arguments[2] : 0;
+#ifdef SYS_open
+    flags = call->number == SYS_open ? call->arguments[1] : flags;
+#endif
+    return flags & (O_CREAT | O_TRUNC);
+}
+
+/* A 32-bit program on a 64-bit kernel: its calls have other numbers. */
+static bool is_foreign(const struct call *call) { return sizeof(long) > 4 && call->stack <= UINT32_MAX; }
+
+bool system_call_may_lock(int thread)
+{
+    struct call call = {0};
+    if (!read_call(thread, &call) || is_foreign(&call) || opens_to_change(&call))
+        return true;
+    for (size_t i = 0; i < sizeof without_lock / sizeof without_lock[0]; i++)
+        if (call.number == without_lock[i])
+            return false;
+    return true;
+}
+
+enum system_call_kind system_call_classify(int thread)
+{
+    struct call call = {0};
+    if (!read_call(thread, &call))
+        return call.running ? SYSTEM_CALL_RUNNING : SYSTEM_CALL_OTHER;
+    bool mounts = !is_foreign(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
+    return mounts ? SYSTEM_CALL_MOUNT : SYSTEM_CALL_OTHER;
+}

@@ -1,0 +1,204 @@
+/* Operations on a node's attributes, and on the file system as a whole. */
+#include "fsd/ops/ops.h"
+
+#include "fsd/locks/lock_release.h"
+#include "fsd/ops/caller.h"
+#include "fsd/ops/setattr.h"
+#include "fsd/request/recalls.h"
+#include "kvcore/base/error.h"
+
+#include <linux/capability.h>
+#include <linux/fs.h>
+
+enum { STATFS_BLOCK_BYTES = 4096 };
+
+/* Answers our own thread, which passes the root on its way to a node (attr_barrier.h), so that the kernel asks for the
+ * root's attributes. If the server were asked, it would lease the root again, and others would have to wait for that.
+ * So the answer has the last known attributes, and the kernel is kept from taking them in. */
+static void let_pass(fuse_req_t req)
+{
+    fuse_lowlevel_notify_inval_inode(fs_of(req)->session, FUSE_ROOT_ID, -1, 0);
+    fs_reply_last_known_root(req, false);
+}
+
+void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
+{
+    struct fs *fs = fs_of(req);
+    struct refresh_run *run = refresh_asker(&fs->refresh, req);
+    const struct fs_question question = {.asks_birth = fs->asks_birth, .by_file = file};
+    if (own_getattr(req, ino))
+        return;
+    if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
+        fs_reply_last_known_root(req, fs->asks_birth);
+        return;
+    }
+    const struct kv_attr *known = fs_knows(fs) ? known_attr(&fs->known, id_of_ino(ino)) : NULL;
+    if (known && !(file && fence_forbids_caching(fs, known->id))) {
+        fs_reply_known(req, &question, known);
+        return;
+    }
+    if (run && !run->asks) {
+        let_pass(req);
+        return;
+    }
+    if (run)
+        run->unanswered = true;
+    fs_ask_attr(req, id_of_ino(ino), &question, ino == FUSE_ROOT_ID || run || closes_asks(fs->closes, req));
+}
+
+/* Has a truncate left S_ISGID on although it must go? On a file that does not run as its group, the bit goes only if
+ * the asker is not in that group. A truncate does not tell the store the asker's groups, since they are slow to find
+ * out. */
+static bool leaves_setgid(struct fs_call *call, const struct kv_attr *attr)
+{
+    struct asker asker;
+    if (!(call->second.options & KV_OPT_DROP_SETID) || call->second.options & KV_OPT_GROUPS || S_ISDIR(attr->mode) ||
+        !(attr->mode & S_ISGID) || call->fs->view.has_gid)
+        return false;
+    asker_look(call->req, &asker);
+    struct stat shown = attr_to_stat(attr, &call->fs->view);
+    return !asker_in_group(&asker, attr->gid) && !asker_can_for(&asker, CAP_FSETID, &shown);
+}
+
+/* setattr: attr, or err. An asker who is not the owner may have a capability for the change. */
+static const struct kv_request *finish_setattr(struct fs_call *call, const struct kv_reply *reply)
+{
+    struct kv_request *request = &call->second;
+    if (reply->error == -EPERM && request->options & KV_OPT_IF_OWNER && !own_concerns(request)) {
+        call->finish = finish_attr;
+        return asker_entitle(call);
+    }
+    if (reply->error || !leaves_setgid(call, &reply->attr))
+        return finish_attr(call, reply);
+    *request = (struct kv_request){
+        .op = KV_OP_SETATTR, .options = KV_OPT_DROP_SETID | KV_OPT_GROUPS, .node = kv_ref_id(call->id)};
+    return request;
+}
+
+/* --- a setattr that sets nothing ---
+ *
+ * The kernel sends it before a write that has to take set-id bits off. The same message comes from a chown(2) that
+ * changes neither owner nor group, which the kernel lets anybody do. So the bits go at once only if the asker may
+ * change the mode. Otherwise they are left to the write, if one follows (ops_data.c): the user who writes was allowed
+ * to open the file for that.
+ */
+
+/* The kernel must not keep the mode, since the write is about to change it. */
+static const struct kv_request *finish_left(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error || call->fs->backend->shared)
+        return finish_attr(call, reply);
+    fs_reply_stat(call->req, false, &reply->attr, 0);
+    return NULL;
+}
+
+static const struct kv_request *leave_setid(struct fs_call *call)
+{
+    call->fs->setid_left = call->id;
+    call->finish = finish_left;
+    call->second = (struct kv_request){.op = KV_OP_SETATTR, .node = kv_ref_id(call->id)};
+    return &call->second;
+}
+
+static const struct kv_request *finish_dropped(struct fs_call *call, const struct kv_reply *reply)
+{
+    return reply->error == -EPERM && !own_concerns(&call->second) ? leave_setid(call) : finish_attr(call, reply);
+}
+
+static const struct kv_request *drop_setid(struct fs_call *call)
+{
+    const struct attr_view *view = &call->fs->view;
+    uid_t uid = fuse_req_ctx(call->req)->uid;
+    if (view->has_uid && uid && uid != view->uid)
+        return leave_setid(call);
+    call->finish = finish_dropped;
+    call->second.options = KV_OPT_DROP_SETID;
+    return asker_entitle(call);
+}
+
+void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, struct fuse_file_info *file)
+{
+    (void)file;
+    const struct kv_request *first;
+    struct fs_call *call = fs_call(req, finish_setattr);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->second = setattr_request(call->id, attr, valid, call->fs->drops_setid);
+    if (!valid) {
+        first = drop_setid(call);
+    } else if (fuse_req_ctx(req)->uid && setattr_is_for_members(attr, valid)) {
+        call->finish = finish_attr;
+        first = asker_entitle(call);
+    } else {
+        if (setattr_is_for_owners(valid))
+            asker_must_own(req, &call->second);
+        first = &call->second;
+    }
+    fs_submit(call, first);
+}
+
+/* statfs: statfs, or err */
+static const struct kv_request *finish_statfs(struct fs_call *call, const struct kv_reply *reply)
+{
+    if (reply->error) {
+        fuse_reply_err(call->req, error_to_errno(reply->error));
+        return NULL;
+    }
+    uint64_t free_blocks = kv_reply_number(reply, "bytes_free") / STATFS_BLOCK_BYTES;
+    uint64_t free_nodes = kv_reply_number(reply, "nodes_free");
+    struct statvfs stat = {
+        .f_bsize = STATFS_BLOCK_BYTES,
+        .f_frsize = STATFS_BLOCK_BYTES,
+        .f_blocks = kv_reply_number(reply, "bytes_total") / STATFS_BLOCK_BYTES,
+        .f_bfree = free_blocks,
+        .f_bavail = free_blocks,
+        .f_files = kv_reply_number(reply, "nodes_total"),
+        .f_ffree = free_nodes,
+        .f_favail = free_nodes,
+        .f_namemax = NAME_BYTES_MAX,
+    };
+    struct recalls *recalls = call->fs->recalls;
+    if (recalls && recalls->started && recalls->uses_epochs)
+        overlay_reply_statfs(&recalls->overlay, call->req, &stat);
+    else
+        fuse_reply_statfs(call->req, &stat);
+    return NULL;
+}
+
+/* umount(8) sends a statfs, and must not wait for a server that is away. An error will do: it goes on. fanotify_mark(2)
+ * makes the kernel send one in the name of our own thread, and does not use the answer's content. */
+void op_statfs(fuse_req_t req, fuse_ino_t ino)
+{
+    static const struct statvfs none;
+    (void)ino;
+    if (closes_asks(fs_of(req)->closes, req)) {
+        fuse_reply_statfs(req, &none);
+        return;
+    }
+    struct fs_call *call = fs_call(req, finish_statfs);
+    if (!call)
+        return;
+    struct kv_request request = {.op = KV_OP_STATFS};
+    if (fs_submit(call, &request))
+        fs_set_deadline(call, -ETIMEDOUT);
+}
+
+/* ioctl: ioctl, or err. For lsattr(1) and chattr(1): no file has any of their flags, or can be given one. */
+void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
+              unsigned flags, const void *given, size_t given_size, size_t size)
+{
+    static const struct fsxattr none; /* longer than the other form of the answer, an int */
+    (void)ino;
+    (void)argument;
+    (void)file;
+    (void)flags;
+    bool gets = command == FS_IOC_GETFLAGS || command == FS_IOC_FSGETXATTR;
+    bool sets = command == FS_IOC_SETFLAGS || command == FS_IOC_FSSETXATTR;
+    if (gets && size <= sizeof none)
+        fuse_reply_ioctl(req, 0, &none, size);
+    else if (sets && given_size <= sizeof none && memcmp(given, &none, given_size) == 0)
+        fuse_reply_ioctl(req, 0, NULL, 0);
+    else
+        fuse_reply_err(req, sets ? EOPNOTSUPP : ENOTTY);
+}

@@ -1,0 +1,260 @@
+#include "fsd/request/control_watch.h"
+
+#include "fsd/request/fs.h"
+#include "fsd/request/subdir.h"
+#include "kvcore/base/error.h"
+#include "kvcore/client/watch/events.h"
+#include "kvcore/os/clock.h"
+
+#include <stdlib.h>
+
+struct own_watch {
+    struct kv_call call; /* first: what the backend hands back */
+    struct fs *fs;
+    int number;
+    uint64_t lookups;
+    bool asking;
+    struct kv_request request; /* offset: the index of the last change in the file */
+    struct buf cursor;
+    struct kv_ref key;
+    struct buf text;
+    size_t size; /* what the kernel may know of the text's length */
+    int64_t time_ns;
+    struct buf bytes; /* memory of the key */
+    char name[NAME_BYTES_MAX + 1];
+};
+
+/* --- names ------------------------------------------------------------------------------------------------------ */
+
+static int digit(char c)
+{
+    static const char digits[] = "0123456789abcdef";
+    const char *found = c ? strchr(digits, c >= 'A' && c <= 'F' ? c - 'A' + 'a' : c) : NULL;
+    return found ? (int)(found - digits) : -1;
+}
+
+/* "a%2Fb" -> "a/b". A '%' without two digits stands for itself. */
+static struct bytes decode_name(const char *name, char *out)
+{
+    size_t len = 0;
+    for (; *name; name++) {
+        int high = *name == '%' ? digit(name[1]) : -1, low = high >= 0 ? digit(name[2]) : -1;
+        out[len++] = low >= 0 ? (char)(high << 4 | low) : *name;
+        name += low >= 0 ? 2 : 0;
+    }
+    if (len == 1 && out[0] == '/')
+        len = 0;
+    return (struct bytes){out, len};
+}
+
+static struct own_watch *watch_of(struct fs *fs, uint64_t number)
+{
+    return number < OWN_WATCHES_MAX ? fs->own.watches.files[number] : NULL;
+}
+
+/* The key as this mount names it: without the directory that is mounted. */
+static struct bytes watch_key(const struct own_watch *watch)
+{
+    struct event event = {.key = watch->key.name};
+    part_event(watch->fs->part, &event);
+    return event.key;
+}
+
+int own_watch_find(struct fs *fs, const char *name)
+{
+    char out[NAME_BYTES_MAX + 1];
+    struct bytes key = decode_name(name, out);
+    for (int i = 0; i < OWN_WATCHES_MAX; i++) {
+        const struct own_watch *watch = fs->own.watches.files[i];
+        if (watch && watch->lookups && bytes_equal(watch_key(watch), key))
+            return i;
+    }
+    return -ENOENT;
+}
+
+/* --- the text --------------------------------------------------------------------------------------------------- */
+
+static void add_line(struct own_watch *watch, const struct event *event)
+{
+    char *line = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&line, &len);
+    if (!out)
+        return;
+    event_print(out, event, false);
+    if (fclose(out) == 0)
+        (void)buf_append(&watch->text, line, len);
+    free(line);
+}
+
+static void add_gone(struct own_watch *watch)
+{
+    struct event event = {.index = watch->request.offset, .what = bytes_of("gone"), .key = watch_key(watch)};
+    add_line(watch, &event);
+}
+
+/* Shows the file's new size to the kernel. On an embedded store it must first drop its old pages (control_watch.h,
+ * SIZE). */
+static void show(struct own_watch *watch)
+{
+    const struct fs *fs = watch->fs;
+    watch->time_ns = clock_real_ns(clock_system());
+    if (fs->backend->shared || !fs->notifier ||
+        !notifier_inode(fs->notifier, id_of_ino(OWN_INO_WATCH + (fuse_ino_t)watch->number), true))
+        watch->size = watch->text.len;
+}
+
+void own_watch_told(struct fs *fs)
+{
+    for (int i = 0; i < OWN_WATCHES_MAX; i++)
+        if (fs->own.watches.files[i])
+            fs->own.watches.files[i]->size = fs->own.watches.files[i]->text.len;
+}
+
+/* --- following -------------------------------------------------------------------------------------------------- */
+
+static void watch_free(struct own_watch *watch)
+{
+    watch->fs->own.watches.files[watch->number] = NULL;
+    buf_close(&watch->text);
+    buf_close(&watch->cursor);
+    buf_close(&watch->bytes);
+    free(watch);
+}
+
+/* Adds the store's events to the file. False: do not ask again. */
+static bool take(struct own_watch *watch, const struct kv_reply *reply)
+{
+    struct event event;
+    size_t at = 0;
+    bool grown = false;
+    if (reply->error) {
+        add_gone(watch);
+        show(watch);
+        watch->request.options = 0; /* the next request begins at the store's present index */
+        return reply->error == -ERANGE;
+    }
+    while (events_next(reply, &at, &event)) {
+        if (!event.what.data) {
+            event_go_on(&watch->request, &event, &watch->cursor);
+            continue;
+        }
+        watch->request.offset = event.index;
+        if (!part_event(watch->fs->part, &event))
+            continue;
+        if (watch->text.len >= OWN_WATCH_BYTES_MAX) {
+            watch->text.len = 0;
+            add_gone(watch);
+        }
+        add_line(watch, &event);
+        grown = true;
+    }
+    if (grown)
+        show(watch);
+    return true;
+}
+
+static void ask(struct own_watch *watch)
+{
+    const struct kv_reply *reply;
+    do
+        reply = backend_submit(watch->fs->backend, &watch->request, &watch->call);
+    while (reply && take(watch, reply));
+    watch->asking = !reply;
+}
+
+static void on_reply(struct kv_call *call, const struct kv_reply *reply)
+{
+    struct own_watch *watch = (struct own_watch *)call;
+    watch->asking = false;
+    if (!watch->lookups)
+        watch_free(watch);
+    else if (reply->error != -ECANCELED && take(watch, reply))
+        ask(watch);
+}
+
+/* --- life ------------------------------------------------------------------------------------------------------- */
+
+/* The key as the store names it: with the directory that is mounted. */
+static int whole_key(const struct fs *fs, const char *name, struct buf *ret_key)
+{
+    char out[NAME_BYTES_MAX + 1];
+    struct bytes key = decode_name(name, out);
+    int rc = buf_reserve(ret_key, fs->part.len + 1 + key.len);
+    if (rc < 0)
+        return rc;
+    (void)buf_append(ret_key, fs->part.data, fs->part.len);
+    if (fs->part.len && key.len)
+        (void)buf_append(ret_key, "/", 1);
+    return buf_append(ret_key, key.data, key.len);
+}
+
+int own_watch_new(struct fs *fs, const char *name)
+{
+    int number = 0;
+    while (number < OWN_WATCHES_MAX && fs->own.watches.files[number])
+        number++;
+    if (number == OWN_WATCHES_MAX)
+        return -ENFILE;
+    struct own_watch *watch = calloc(1, sizeof *watch);
+    if (!watch || whole_key(fs, name, &watch->bytes) < 0) {
+        free(watch);
+        return -ENOMEM;
+    }
+    watch->call.on_reply = on_reply;
+    watch->fs = fs;
+    watch->number = number;
+    watch->lookups = 1;
+    snprintf(watch->name, sizeof watch->name, "%s", name);
+    watch->key = kv_ref_key(buf_bytes(&watch->bytes));
+    watch->request = (struct kv_request){.op = KV_OP_WATCH, .nodes = &watch->key, .node_count = 1};
+    watch->time_ns = clock_real_ns(clock_system());
+    fs->own.watches.files[number] = watch;
+    return number;
+}
+
+const char *own_watch_name(struct fs *fs, int number) { return watch_of(fs, (uint64_t)number)->name; }
+
+const struct kv_request *own_watch_question(struct fs *fs, int number)
+{
+    return &watch_of(fs, (uint64_t)number)->request;
+}
+
+void own_watch_begin(struct fs *fs, int number, const struct kv_reply *reply)
+{
+    struct own_watch *watch = watch_of(fs, (uint64_t)number);
+    if (take(watch, reply))
+        ask(watch);
+}
+
+void own_watch_keep(struct fs *fs, int number) { watch_of(fs, (uint64_t)number)->lookups++; }
+
+void own_watch_forget(struct fs *fs, int number, uint64_t lookups)
+{
+    struct own_watch *watch = watch_of(fs, (uint64_t)number);
+    if (!watch || !watch->lookups)
+        return;
+    watch->lookups -= lookups < watch->lookups ? lookups : watch->lookups;
+    if (watch->lookups)
+        return;
+    if (watch->asking)
+        backend_withdraw(fs->backend, &watch->call); /* on_reply frees the watch */
+    else
+        watch_free(watch);
+}
+
+bool own_watch_get(struct fs *fs, uint64_t number, struct own_watch_file *ret_file)
+{
+    const struct own_watch *watch = watch_of(fs, number);
+    if (!watch || !watch->lookups)
+        return false;
+    *ret_file = (struct own_watch_file){buf_bytes(&watch->text), watch->size, watch->time_ns};
+    return true;
+}
+
+void own_watch_close(struct own_watches *watches)
+{
+    for (int i = 0; i < OWN_WATCHES_MAX; i++)
+        if (watches->files[i])
+            watch_free(watches->files[i]);
+}

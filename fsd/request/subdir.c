@@ -1,0 +1,50 @@
+#include "fsd/request/subdir.h"
+
+#include "kvcore/base/error.h"
+
+#include <sys/stat.h>
+
+int part_find(struct client *client, const struct address *store, struct errmsg *errmsg)
+{
+    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(store->path))};
+    const struct kv_reply *reply = client_call(client, &stat);
+    int server_len = (int)address_store_len(store);
+    if (reply->error == -ENOENT)
+        errmsg_set(errmsg, -ENOENT, "%s: the store has no directory '%s'; to make it, say: kv -s %.*s mkdir -p '%s'",
+                   store->text, store->path, server_len, store->text, store->path);
+    else if (reply->error)
+        errmsg_set(errmsg, reply->error, "%s: %s", store->text,
+                   reply->text[0] ? reply->text : error_text(reply->error));
+    else if (!S_ISDIR(reply->attr.mode))
+        errmsg_set(errmsg, -ENOTDIR, "%s: '%s' is not a directory", store->text, store->path);
+    else
+        client_set_root(client, reply->attr.id);
+    return reply->error ? reply->error : S_ISDIR(reply->attr.mode) ? 0 : -ENOTDIR;
+}
+
+/* Cuts off the directory's key `part` and the slash behind it. False: the key lies elsewhere. */
+static bool cut(struct bytes part, struct bytes *key)
+{
+    if (!key->data || !part.len) /* part.data is NULL on a mount of the whole store */
+        return key->data;
+    if (key->len < part.len || memcmp(key->data, part.data, part.len) != 0 ||
+        (key->len > part.len && key->data[part.len] != '/'))
+        return false;
+    size_t len = key->len > part.len ? part.len + 1 : part.len;
+    *key = bytes_make(key->data + len, key->len - len);
+    return true;
+}
+
+bool part_event(struct bytes part, struct event *event)
+{
+    bool has_key = cut(part, &event->key), has_to = cut(part, &event->to);
+    if (!event->to.data || (has_key && has_to))
+        return has_key;
+    bool exchanged = bytes_equal(event->what, bytes_of("exchange"));
+    if (has_to)
+        event->key = event->to;
+    if (has_key || has_to)
+        event->what = bytes_of(has_to || exchanged ? "create" : "remove");
+    event->to = (struct bytes){0};
+    return has_key || has_to;
+}
